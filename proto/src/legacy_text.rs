@@ -33,7 +33,7 @@ pub fn upgrade_search(text: &v1::TextQuery, scoring: &shard::TextScoring) -> sha
                 (!words.is_empty()).then_some(wire::Slot { words })
             });
             let patterns = vec![wire::Pattern { field: 0, slots: slots.collect::<Option<_>>()? }];
-            Some(wire::Variant { factor: edit_factor(edits as u8), patterns })
+            Some(wire::Variant { factor: edit_factor(edits as u8), is_synonym: false, patterns })
         });
         let weight: f64 = adjacent.iter().map(|clause| clause.weight).sum();
         let boost = weight / (bm25::weight(RECORDS, 0) * slot_count as f64);

@@ -327,7 +327,6 @@ def test_query_above_a_limit_is_rejected(create, query):
         ("metadata", "PATCH", "", {"metadata": {"owner": "north"}}),
         ("relevance_feedback", "POST", "/points/query", {"query": {"relevance_feedback": {"target": 1, "feedback": []}}}),
         ("text", "POST", "/points/query", {"query": {"text": "disks", "model": "small"}}),
-        ("nested", "PUT", "/index", {"field_name": "offers[].title", "field_schema": {"type": "text", "nested": "offers"}}),
     ],
 )
 def test_missing_feature_is_rejected_by_name(http, create, feature, method, path, body):

@@ -149,6 +149,30 @@ def test_index_options_are_reported(texts):
         assert texts.client.get_collection(texts.name).payload_schema["t"].params == params
 
 
+def test_conditions_on_a_nested_index_test_each_element(texts):
+    lists = [[{"t": "red apple"}, {"t": "green pie"}], [{"t": "Red pie"}, {}], [{"t": ["red", "pie"]}], [{"t": None}], []]
+    for n, offers in enumerate(lists):
+        texts.client.upsert(texts.name, [models.PointStruct(id=n, vector={}, payload={"offers": offers})])
+        texts.shard.update(edge.UpdateOperation.upsert_points([edge.Point(n, {}, {"offers": offers})]))
+    key = "offers[].t"
+    options = {"nested": "offers", "scoring": True, "phrase_matching": True}
+    texts.client.create_payload_index(texts.name, key, models.TextIndexParams(type="text", **options))
+    texts.shard.update(edge.UpdateOperation.create_field_index(key, edge.TextIndexParams(**options)))
+    assert [index.params.nested for index in texts.client.get_collection(texts.name).payload_schema.values()] == ["offers"]
+    for test in [
+        *({"key": key, "match": {kind: "red pie"}} for kind in ("text", "text_any", "phrase")),
+        {"is_empty": {"key": key}},
+        {"nested": {"key": "offers", "filter": {"must": [{"key": "t", "match": {"text": "red pie"}}]}}},
+    ]:
+        for clause in ("must", "must_not"):
+            found, _ = texts.client.scroll(texts.name, models.Filter(**{clause: [test]}), limit=100)
+            expected, _ = texts.shard.scroll(edge.ScrollRequest(limit=100, filter=condition({clause: [test]})))
+            assert [point.id for point in found] == [point.id for point in expected], (clause, test)
+    # Difference: Qdrant scores each element.
+    with pytest.raises((UnexpectedResponse, grpc.RpcError), match="`nested`"):
+        texts.found(models.TextQuery(text="pie"), key)
+
+
 def test_corpus_changes_scores_and_filter_does_not(texts):
     texts.index(scoring=True)
     text = "apple tart cream"

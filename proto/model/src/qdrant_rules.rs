@@ -6,6 +6,7 @@ use qdrant_rust_stemmers::{Algorithm, Stemmer};
 use serde::{Deserialize, Serialize};
 
 use crate::Violation;
+use crate::checks::check_path;
 use crate::limits::QDRANT_STOP_WORDS_BYTES_MAX;
 use crate::stop_lists::stop_list;
 
@@ -73,6 +74,8 @@ pub struct QdrantRules {
     pub has_scoring: bool,
     /// Only reported to clients: each text index supports phrases.
     pub has_phrase_matching: bool,
+    /// The dotted path of a list around the field. Conditions of the Qdrant API then test each element alone.
+    pub nested: Option<String>,
 }
 
 impl QdrantRules {
@@ -84,6 +87,7 @@ impl QdrantRules {
         if let Some(language) = self.stemmer.as_ref().filter(|language| !QdrantRules::has_stemmer(language)) {
             return Err(Violation::new("stemmer", format!("unsupported language: {language:?}")));
         }
+        self.nested.iter().try_for_each(|list| check_path("nested", list))?;
         let bytes: usize = self.stop_words.iter().map(String::len).sum();
         if bytes > QDRANT_STOP_WORDS_BYTES_MAX {
             let description = format!("{bytes} bytes, the limit is {QDRANT_STOP_WORDS_BYTES_MAX}");

@@ -84,6 +84,7 @@ fn analyzer_from_wire(wire: v1::TextAnalyzer, rules: NativeRules) -> Result<Anal
         token_chars_max: wire.max_token_len,
         has_scoring: wire.scoring,
         has_phrase_matching: wire.phrase_matching,
+        nested: wire.nested,
     };
     rules.check().map_err(|error| error.with_prefix("qdrant"))?;
     Ok(rules.into())
@@ -101,6 +102,7 @@ fn analyzer_to_wire(analyzer: &Analyzer) -> v1::TextAnalyzer {
         max_token_len: rules.token_chars_max,
         scoring: rules.has_scoring,
         phrase_matching: rules.has_phrase_matching,
+        nested: rules.nested.clone(),
     });
     let code = matches!(analyzer, Analyzer::Native(rules) if rules.splits_identifiers);
     v1::TextAnalyzer { code, version: RULES_VERSION, qdrant }

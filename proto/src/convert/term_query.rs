@@ -96,7 +96,11 @@ fn variant_from_wire(variant: wire::Variant, field_count: usize) -> Result<Varia
         })?;
         Ok(Pattern { field, slots })
     })?;
-    Ok(Variant { factor: checked_number("terms.factor", variant.factor, (f64::EPSILON, 1.0))?, patterns })
+    Ok(Variant {
+        factor: checked_number("terms.factor", variant.factor, (f64::EPSILON, 1.0))?,
+        is_synonym: variant.is_synonym,
+        patterns,
+    })
 }
 
 fn word_from_wire(shard::Word { text, is_form, records }: shard::Word) -> Result<Word, Violation> {
@@ -141,6 +145,7 @@ fn clause_to_wire(clause: &Clause) -> wire::Clause {
     };
     let variants = clause.variants.iter().map(|variant| wire::Variant {
         factor: variant.factor,
+        is_synonym: variant.is_synonym,
         patterns: variant.patterns.iter().map(pattern_to_wire).collect(),
     });
     wire::Clause {

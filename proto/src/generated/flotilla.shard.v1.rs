@@ -315,6 +315,8 @@ pub mod term_query {
         pub factor: f64,
         #[prost(message, repeated, tag = "2")]
         pub patterns: ::prost::alloc::vec::Vec<Pattern>,
+        #[prost(bool, tag = "3")]
+        pub is_synonym: bool,
     }
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Pattern {

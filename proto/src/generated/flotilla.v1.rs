@@ -566,6 +566,9 @@ pub struct QdrantTextRules {
     pub scoring: bool,
     #[prost(bool, tag = "10")]
     pub phrase_matching: bool,
+    /// a list around the field: Qdrant's conditions test each element alone
+    #[prost(string, optional, tag = "11")]
+    pub nested: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Settings of a text field for ranked search. Filters ignore them, and a change needs no new index. An update keeps absent parts.
 /// A list has at most 512 KiB; all lists together have at most 1 MiB per collection, 2 MiB per tenant and 16 MiB per cluster.

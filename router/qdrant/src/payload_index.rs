@@ -37,7 +37,7 @@ struct IndexParameters {
     options: TextOptions,
     phrase_matching: Option<bool>,
     scoring: Option<Value>,
-    nested: Option<String>,
+    nested: Option<JsonPath>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -59,7 +59,7 @@ pub(crate) async fn create(mut call: RestCall) -> Result<Answer, Failure> {
     let schema = field_schema
         .ok_or_else(|| Failure::bad_input("Can't auto-detect field type, please specify `field_schema`"))?;
     let (path, _) = field_name.with_elements(None);
-    let kind = schema.field_type()?;
+    let kind = schema.field_type(&path)?;
     let declared = collection.fields.get(&path);
     // Applications repeat this request at each start. Without options, it must not replace the rules of a plain text field.
     let keeps_rules = kind == FieldType::text(QdrantRules::default())
@@ -97,7 +97,8 @@ pub(crate) async fn delete(call: RestCall) -> Result<Answer, Failure> {
 }
 
 impl IndexSchema {
-    fn field_type(self) -> Result<FieldType, Failure> {
+    /// `path` is the dotted path of the field.
+    fn field_type(self, path: &str) -> Result<FieldType, Failure> {
         let parameters = match self.0 {
             TextOrObject::Text(name) => IndexParameters::deserialize(json!({"type": name}))?,
             TextOrObject::Object(parameters) => parameters,
@@ -110,15 +111,19 @@ impl IndexSchema {
             IndexType::Geo => FieldType::Geo,
             IndexType::Datetime => FieldType::Datetime,
             IndexType::Uuid => FieldType::Uuid,
-            IndexType::Text => FieldType::text(parameters.text_rules()?),
+            IndexType::Text => FieldType::text(parameters.text_rules(path)?),
         })
     }
 }
 
 impl IndexParameters {
-    fn text_rules(self) -> Result<QdrantRules, Failure> {
-        if self.nested.is_some() {
-            return Err(Failure::unsupported("A text index with `nested` is"));
+    fn text_rules(self, path: &str) -> Result<QdrantRules, Failure> {
+        let nested = self.nested.map(|list| list.with_elements(None).0);
+        if let Some(list) = nested.as_ref().filter(|list| !path.starts_with(&format!("{list}."))) {
+            return Err(Failure::invalid(
+                "nested",
+                format!("the list `{list}` does not contain the field `{path}`"),
+            ));
         }
         let has_scoring = match self.scoring {
             None => false,
@@ -128,7 +133,12 @@ impl IndexParameters {
         };
         let rules = self.options.into_rules(None);
         let rules = rules.map_err(|violation| Failure::invalid(&violation.field, violation.description))?;
-        Ok(QdrantRules { has_scoring, has_phrase_matching: self.phrase_matching == Some(true), ..rules })
+        Ok(QdrantRules {
+            has_scoring,
+            has_phrase_matching: self.phrase_matching == Some(true),
+            nested,
+            ..rules
+        })
     }
 }
 
@@ -138,7 +148,7 @@ mod tests {
     use crate::text_options::shown_options;
 
     fn field_type(schema: &Value) -> Result<FieldType, Failure> {
-        IndexSchema::deserialize(schema)?.field_type()
+        IndexSchema::deserialize(schema)?.field_type("offers.title")
     }
 
     #[test]
@@ -161,7 +171,7 @@ mod tests {
         let schema = json!({
             "type": "text", "tokenizer": "prefix", "lowercase": false, "ascii_folding": true, "phrase_matching": true,
             "stopwords": {"languages": ["french"], "custom": ["Inc"]}, "min_token_len": 2, "max_token_len": 9,
-            "stemmer": {"type": "snowball", "language": "tamil"}, "scoring": {"type": "bm25"},
+            "stemmer": {"type": "snowball", "language": "tamil"}, "scoring": {"type": "bm25"}, "nested": "offers",
         });
         assert_eq!(shown_options(field_type(&schema).unwrap().analyzer().qdrant().unwrap()), schema);
     }
@@ -174,7 +184,7 @@ mod tests {
             (json!({"type": "text", "stopwords": "latin"}), 422, "latin"),
             (json!({"type": "text", "min_token_len": 3, "max_token_len": 2}), 422, "min_token_len"),
             (json!({"type": "text", "scoring": {"type": "tfidf"}}), 422, "scoring"),
-            (json!({"type": "text", "nested": "offers"}), 501, "nested"),
+            (json!({"type": "text", "nested": "offer"}), 422, "nested"),
         ] {
             let failure = field_type(&schema).unwrap_err();
             assert!(failure.code == code && failure.text.contains(reason), "{failure:?}");

@@ -111,6 +111,7 @@ pub(crate) fn shown_options(rules: &QdrantRules) -> Value {
         "max_token_len": rules.token_chars_max,
         "phrase_matching": rules.has_phrase_matching.then_some(true),
         "scoring": rules.has_scoring.then(|| json!({"type": "bm25"})),
+        "nested": rules.nested,
     });
     // Older clients reject members that their version lacks, even with the value null.
     if let Some(members) = shown.as_object_mut() {

@@ -13,7 +13,7 @@ use flotilla_model::filter::{Bounds, CompiledFilter, Filter};
 use flotilla_model::fulltext::{FieldCombination, Language, MatchMode};
 use flotilla_model::query::text::{FieldCounts, Fuzziness, SearchedField, TextOptions, TextQuery};
 use flotilla_model::record::{Key, Record, Value};
-use flotilla_model::schema::{CollectionSpec, FieldType};
+use flotilla_model::schema::{CollectionSpec, FieldType, TextSettings, WordList};
 use flotilla_storage::store::{Options, Store};
 use flotilla_storage::test_data::TestRandom;
 use flotilla_storage::{Fault, SegmentView, StoredRow, View};
@@ -183,7 +183,9 @@ impl Case {
 
 /// Returns a query for the first `fields` of [`FIELDS`].
 fn parse(kind: &FieldType, fields: usize, input: &str, options: TextOptions) -> TextQuery {
-    let spec = spec(Some(kind));
+    let mut spec = CollectionSpec::clone(&spec(Some(kind)));
+    let synonyms = Some(WordList::new("fill => upload, disk full\nwofbb, wogbb, wobbb wocbb"));
+    spec.text_settings.insert(FIELDS[0].into(), TextSettings { synonyms, ..Default::default() });
     let fields = FIELDS[..fields].iter().map(|name| SearchedField {
         name,
         weight: 1.0,

@@ -74,7 +74,7 @@ impl<'a> ClauseList<'a> {
                 let texts = reader.covering_lists().iter_mut().filter_map(&impact_of).map(Impact::best_text);
                 frequency += texts.map(|(count, length)| field.norm.frequency(count, length)).sum::<f64>();
             }
-            variant.saturation.score(frequency)
+            if frequency > 0.0 { variant.saturation.score(frequency) } else { 0.0 }
         });
         bounds.fold(0.0, f64::max)
     }

@@ -10,6 +10,17 @@
 //! `N` is the number of records with at least one word in the field, and `n` the number of those with the word. With one field,
 //! this is the usual formula. If the fields differ in `k1`, the first line uses their mean.
 //!
+//! **Synonyms.** This score approaches 0 in long texts, so no factor keeps a synonym below the typed word.
+//! The two therefore get separate ranges. A synonym has at most half the weight of the typed word, and:
+//!
+//! ```text
+//! word with synonyms = weight / 2 * (1 + (k1 + 1) * x / (x + 1))    above half its weight
+//! synonym            = weight / 2 * (1 + x / (x + 1))               below its weight
+//! ```
+//!
+//! One occurrence of the typed word in a text of mean length keeps its score. Both scores grow with `x`,
+//! which pruning requires.
+//!
 //! **Reproducibility.** The statistics are integers, the logarithm does not depend on the platform, and the scores of words are
 //! rounded so that their sum is exact in any order. So a record has the same score on every replica.
 
@@ -57,25 +68,34 @@ impl LengthNorm {
 /// Converts `x` to the score of a variant.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Saturation {
-    score_max: f64,
+    /// The score approaches `floor` for a low `x`, and `floor + range` for a high one.
+    floor: f64,
+    range: f64,
 }
 
 impl Saturation {
     /// Returns the function for a variant of a clause. For the best field, `query` is the result of [`TermQuery::in_field`].
     pub fn new(query: &TermQuery, clause: &Clause, variant: &Variant) -> Saturation {
         let fields = variant.patterns.iter().filter_map(|pattern| query.fields.get(pattern.field));
-        let scales = fields.map(|field| match query.combination {
-            FieldCombination::Bm25f => field.k1 + 1.0,
-            FieldCombination::BestField => (field.k1 + 1.0) * field.weight,
-        });
-        let scale = scales.sum::<f64>() / variant.patterns.len().max(1) as f64;
-        Saturation { score_max: query.weight(clause, variant) * scale }
+        let field_count = variant.patterns.len().max(1) as f64;
+        let mut weight = query.weight(clause, variant);
+        if query.combination == FieldCombination::BestField {
+            weight *= fields.clone().map(|field| field.weight).sum::<f64>() / field_count;
+        }
+        let range = weight * (fields.map(|field| field.k1 + 1.0).sum::<f64>() / field_count);
+        if variant.is_synonym {
+            Saturation { floor: weight / 2.0, range: weight / 2.0 }
+        } else if variant.factor == 1.0 && clause.has_synonyms() {
+            Saturation { floor: weight / 2.0, range: range / 2.0 }
+        } else {
+            Saturation { floor: 0.0, range }
+        }
     }
 
-    /// Returns the score for the sum of [`LengthNorm::frequency`] over the fields.
+    /// Returns the score for the sum of [`LengthNorm::frequency`] over the fields, which must be above 0.
     #[inline]
     pub fn score(self, frequency: f64) -> f64 {
-        (self.score_max * frequency / (frequency + 1.0) + ROUNDING) - ROUNDING
+        (self.range * frequency / (frequency + 1.0) + (self.floor + ROUNDING)) - ROUNDING
     }
 }
 
@@ -89,7 +109,8 @@ mod tests {
             QueryField { name: "t".into(), analyzer: Analyzer::default(), weight: 1.0, k1, b, totals };
         let norm = LengthNorm::new(&field, FieldCombination::Bm25f);
         let slots = vec![vec![Word { records: containing, ..Word::term("a") }]];
-        let variants = vec![Variant { factor: 1.0, patterns: vec![Pattern { field: 0, slots }] }];
+        let variants =
+            vec![Variant { factor: 1.0, is_synonym: false, patterns: vec![Pattern { field: 0, slots }] }];
         let clause = Clause { role: Role::Optional, boost: 1.0, names_field: false, variants };
         let query = TermQuery { fields: vec![field], ..TermQuery::default() };
         Saturation::new(&query, &clause, &clause.variants[0]).score(norm.frequency(count, length))

@@ -94,6 +94,8 @@ pub enum Role {
 pub struct Variant {
     /// Multiplies its score; above 0 and at most 1. Below 1, the variant never counts as rarer than the first one of its clause.
     pub factor: f64,
+    /// Whether it scores below the first variant of its clause in every record: see [`bm25`].
+    pub is_synonym: bool,
     /// At most one for each field.
     pub patterns: Vec<Pattern>,
 }
@@ -117,6 +119,19 @@ pub struct Word {
     pub is_form: bool,
     /// Number of counted records that contain it in the field.
     pub records: u64,
+}
+
+impl Clause {
+    pub(super) fn has_synonyms(&self) -> bool {
+        self.variants.iter().any(|variant| variant.is_synonym)
+    }
+}
+
+impl Pattern {
+    fn rarity(&self, records: u64) -> f64 {
+        let counts = self.slots.iter().map(|slot| slot.iter().map(|word| word.records).max().unwrap_or(0));
+        counts.map(|containing| bm25::weight(records, containing)).sum()
+    }
 }
 
 impl Word {
@@ -168,10 +183,28 @@ impl TermQuery {
         let mut query = self.clone();
         let clauses =
             query.clauses.iter_mut().filter(|clause| !clause.names_field && clause.role != Role::Excluded);
-        for variant in clauses.flat_map(|clause| &mut clause.variants) {
-            variant.patterns.retain(|pattern| pattern.field == field);
+        for clause in clauses {
+            // A synonym must also score below the typed word in each other field.
+            if clause.has_synonyms() {
+                let share = self.weakest_field_share(&clause.variants[0], field);
+                let synonyms = clause.variants.iter_mut().filter(|variant| variant.is_synonym);
+                synonyms.for_each(|variant| variant.factor *= share);
+            }
+            for variant in &mut clause.variants {
+                variant.patterns.retain(|pattern| pattern.field == field);
+            }
         }
         query
+    }
+
+    /// Returns the lowest weight of a variant in any single field, divided by its weight in `field`.
+    fn weakest_field_share(&self, variant: &Variant, field: usize) -> f64 {
+        let mut weights = variant.patterns.iter().filter_map(|pattern| {
+            let searched = self.fields.get(pattern.field)?;
+            Some((pattern.field, searched.weight * pattern.rarity(searched.totals.records)))
+        });
+        let lowest = weights.clone().map(|(_, weight)| weight).fold(f64::INFINITY, f64::min);
+        weights.find(|(other, _)| *other == field).map_or(1.0, |(_, weight)| lowest / weight)
     }
 
     /// Returns the weight of a variant of `clause`: its inverse document frequency with all factors.
@@ -187,11 +220,6 @@ impl TermQuery {
     fn rarity(&self, variant: &Variant) -> Option<f64> {
         let fields = variant.patterns.iter().filter_map(|pattern| self.fields.get(pattern.field));
         let records = fields.map(|field| field.totals.records).max()?;
-        let rarities = variant.patterns.iter().map(|pattern| {
-            let counts =
-                pattern.slots.iter().map(|slot| slot.iter().map(|word| word.records).max().unwrap_or(0));
-            counts.map(|containing| bm25::weight(records, containing)).sum::<f64>()
-        });
-        rarities.reduce(f64::min)
+        variant.patterns.iter().map(|pattern| pattern.rarity(records)).reduce(f64::min)
     }
 }

@@ -15,7 +15,7 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use super::{ConditionScope, OneOrMany, all, any, filter, has_several, not, within_elements};
+use super::{ConditionScope, OneOrMany, all, any, element, filter, has_several, not, within_elements};
 use crate::failure::Failure;
 use crate::json_path::JsonPath;
 
@@ -165,6 +165,14 @@ impl FieldTests {
         let key = key.ok_or_else(|| Failure::invalid("filter", "a condition lacks the member `key`"))?;
         let (path, elements) = scope.resolve(&key)?;
         let kind = scope.spec.fields.get(&path).filter(|_| !scope.spec.lenient_fields.contains(&path));
+        // A text index with `nested` applies these tests to each element, unless the filter selects elements.
+        let uses_index = self.r#match.is_some() || is_empty.is_some();
+        let nested_list = scope
+            .spec
+            .fields
+            .get(&path)
+            .filter(|_| uses_index && scope.list.is_none() && elements.is_empty())
+            .and_then(|declared| declared.analyzer().qdrant()?.nested.clone());
         let field = TestedField { kind, path };
         let mut tests = Vec::new();
         if let Some(test) = self.r#match {
@@ -225,7 +233,11 @@ impl FieldTests {
         }
         let has_value = (!tests.is_empty()).then(|| within_elements(&elements, any(tests)));
         let lacks_value = negated.into_iter().map(|test| not(within_elements(&elements, test)));
-        Ok(any(has_value.into_iter().chain(lacks_value).collect()))
+        let condition = any(has_value.into_iter().chain(lacks_value).collect());
+        Ok(match nested_list {
+            Some(list) => element(list, None, condition),
+            None => condition,
+        })
     }
 }
 

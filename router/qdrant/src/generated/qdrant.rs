@@ -474,7 +474,6 @@ pub struct TextIndexParams {
     /// enables the query `text`
     #[prost(message, optional, tag = "12")]
     pub scoring: ::core::option::Option<TextScoringParams>,
-    /// Flotilla rejects it
     #[prost(string, optional, tag = "13")]
     pub nested: ::core::option::Option<::prost::alloc::string::String>,
 }

@@ -60,7 +60,7 @@ pub(super) fn text_index_message(shown: &Value) -> PayloadIndexParams {
         max_token_len: shown["max_token_len"].as_u64(),
         phrase_matching: shown["phrase_matching"].as_bool(),
         scoring: shown.get("scoring").map(|_| TextScoringParams::default()),
-        nested: None,
+        nested: shown["nested"].as_str().map(str::to_owned),
     };
     PayloadIndexParams { index_params: Some(IndexParams::TextIndexParams(params)) }
 }

@@ -55,6 +55,10 @@ impl TextInput {
                 "The text index on `{using}` does not score: create it with `scoring`"
             )));
         }
+        // The index has one length and one count per point, so it cannot score single elements.
+        if analyzer.qdrant().is_some_and(|rules| rules.nested.is_some()) {
+            return Err(Failure::unsupported("The query `text` on an index with `nested` is"));
+        }
         let Bm25Parameters { k, b } = self.scoring.map(|scoring| scoring.bm25).unwrap_or_default();
         for (member, value, max) in [("k", k, FIELD_K1_MAX as f32), ("b", b, 1.0)] {
             if let Some(value) = value.filter(|value| !(0.0..=max).contains(value)) {

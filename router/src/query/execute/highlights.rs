@@ -252,12 +252,14 @@ impl<'a> FieldHighlighter<'a> {
         let end = expand_right(text, last.bytes.end, remaining - used.min(remaining));
         let mut output = String::new();
         let mut offset = start;
-        for mark in marks {
-            output.push_str(text.get(offset..mark.bytes.start).unwrap_or_default());
+        // Words without a separator, such as the parts of `JavaScript`, share one pair of marks.
+        for adjoining in marks.chunk_by(|a, b| a.bytes.end == b.bytes.start) {
+            let bytes = adjoining[0].bytes.start..adjoining[adjoining.len() - 1].bytes.end;
+            output.push_str(text.get(offset..bytes.start).unwrap_or_default());
+            offset = bytes.end;
             output.push_str(&self.options.before);
-            output.push_str(text.get(mark.bytes.clone()).unwrap_or_default());
+            output.push_str(text.get(bytes).unwrap_or_default());
             output.push_str(&self.options.after);
-            offset = mark.bytes.end;
         }
         output.push_str(text.get(offset..end).unwrap_or_default());
         output
@@ -381,6 +383,7 @@ mod tests {
             slots.chunks(if match_mode == MatchMode::Phrase { slots.len() } else { 1 }).map(|slots| {
                 let variants = vec![Variant {
                     factor: 1.0,
+                    is_synonym: false,
                     patterns: vec![Pattern { field: 0, slots: slots.to_vec() }],
                 }];
                 Clause { role: Role::Optional, boost: 1.0, names_field: false, variants }
@@ -447,6 +450,19 @@ mod tests {
         let show = |query: &str, match_mode| marked(query, match_mode, &highlight(1, 80), text.into());
         assert_eq!(show("東京 京都", MatchMode::Any), ["昨日、[東京都]庁に行った。[京都]ではない。"]);
         assert_eq!(show("東京 京都 都", MatchMode::Phrase), ["昨日、[東京都]庁に行った。京都ではない。"]);
+    }
+
+    #[test]
+    fn adjoining_parts_of_an_identifier_have_one_mark() {
+        let code = flotilla_model::schema::FieldType::from_name("text/code").unwrap().analyzer();
+        let passages = marked_in(
+            code,
+            "java script",
+            MatchMode::Any,
+            &highlight(1, 80),
+            "JavaScriptCore, java_script".into(),
+        );
+        assert_eq!(passages, ["[JavaScript]Core, [java]_[script]"]);
     }
 
     #[test]

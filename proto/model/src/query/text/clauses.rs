@@ -15,7 +15,7 @@ use crate::fulltext::{
 };
 use crate::limits::{TEXT_SYNONYM_WORDS_MAX, TEXT_WORDS_MAX};
 
-/// The score of a synonym relative to that of the typed word.
+/// The weight of a synonym relative to that of the typed word. With more, their ranges of scores would overlap.
 const SYNONYM_FACTOR: f64 = 0.5;
 
 /// Collects the clauses of a query within its limits.
@@ -257,7 +257,7 @@ impl<'a> ClauseBuilder<'a> {
             return None;
         }
         self.word_count += words;
-        let variants = vec![Variant { factor: 1.0, patterns }];
+        let variants = vec![Variant { factor: 1.0, is_synonym: false, patterns }];
         self.clauses.push(Clause { role, boost: 1.0, names_field: part.field.is_some(), variants });
         self.sources.push(ClauseSource { spellings: vec![spellings], expansions });
         Some(self.clauses.len() - 1)
@@ -267,10 +267,12 @@ impl<'a> ClauseBuilder<'a> {
     fn add_synonyms(&mut self, clause: usize, field: usize, entry: &[TypedWord]) {
         let rules = &self.fields[field].rules;
         let found = rules.synonyms.as_ref().and_then(|synonyms| synonyms.longest_match(terms_of(entry)));
-        self.add_variants(clause, field, entry, found.into_iter().flat_map(|(_, synonyms)| synonyms));
+        let added =
+            self.add_variants(clause, field, entry, found.into_iter().flat_map(|(_, synonyms)| synonyms));
+        added.iter_mut().for_each(|variant| variant.is_synonym = true);
     }
 
-    /// In code, the case splits words: `JavaScript` has two, and `javascript` one. The latter counts like a synonym, so that the
+    /// In code, the case splits words: `JavaScript` has two, and `javascript` one. The latter is a variant, so that the
     /// former finds it, requires it or excludes it.
     fn add_lower_case(&mut self, clause: usize, field: usize, words: &[TypedWord], text: &str) {
         let [first, .., last] = words else { return };
@@ -281,24 +283,25 @@ impl<'a> ClauseBuilder<'a> {
         }
     }
 
-    /// Adds other ways to write `entry`.
+    /// Adds other ways to write `entry`, and returns the new variants.
     fn add_variants<'b>(
         &mut self,
         clause: usize,
         field: usize,
         entry: &[TypedWord],
         synonyms: impl Iterator<Item = &'b String>,
-    ) {
+    ) -> &mut [Variant] {
         let rules = &self.fields[field].rules;
         let variants = &mut self.clauses[clause].variants;
         let spellings = &mut self.sources[clause].spellings;
+        let first_added = variants.len();
         for synonym in synonyms {
             let words = with_terms(word_tokens(synonym, &rules.analyzer, true), &rules.analyzer);
             // Repeated synonyms count too, which bounds the time.
             self.synonym_word_count += words.len();
             if self.synonym_word_count > TEXT_SYNONYM_WORDS_MAX {
                 self.warnings.insert(TextWarning::ManySynonyms);
-                return;
+                break;
             }
             let pattern = pattern_of(field, &words);
             if terms_of(&words).eq(terms_of(entry))
@@ -311,13 +314,18 @@ impl<'a> ClauseBuilder<'a> {
             // All fields with this synonym share a variant.
             let position =
                 (1..variants.len()).find(|other| spellings[*other][0] == *synonym).unwrap_or_else(|| {
-                    variants.push(Variant { factor: SYNONYM_FACTOR, patterns: Vec::new() });
+                    variants.push(Variant {
+                        factor: SYNONYM_FACTOR,
+                        is_synonym: false,
+                        patterns: Vec::new(),
+                    });
                     spellings.push(Vec::new());
                     variants.len() - 1
                 });
             variants[position].patterns.push(pattern);
             spellings[position].push(synonym.clone());
         }
+        &mut variants[first_added..]
     }
 }
 

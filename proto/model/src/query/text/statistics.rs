@@ -118,7 +118,7 @@ fn variant_for(clause: &mut Clause, first_added: usize, edits: u8) -> &mut Varia
     let known =
         std::iter::once(0).chain(first_added..variants.len()).find(|known| variants[*known].factor == factor);
     let position = known.unwrap_or_else(|| {
-        variants.push(Variant { factor, patterns: Vec::new() });
+        variants.push(Variant { factor, is_synonym: false, patterns: Vec::new() });
         variants.len() - 1
     });
     &mut variants[position]

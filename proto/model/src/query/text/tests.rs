@@ -3,6 +3,7 @@ use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::filter::CompiledFilter;
+use crate::fulltext::bm25::Saturation;
 use crate::fulltext::{Pattern, Variant};
 use crate::limits::TEXT_EXPANSIONS_MAX;
 use crate::schema::{FieldType, TextSettings, WordList};
@@ -162,6 +163,31 @@ proptest! {
         rng_seed: RngSeed::Fixed(45),
         ..ProptestConfig::default()
     })]
+
+    #[test]
+    fn synonym_scores_below_the_typed_word_in_any_text_and_field(
+        fields in prop::array::uniform2((0.1..10.0, 0.0..5.0, prop::array::uniform2(0..1_000_u64))),
+        is_best_field: bool,
+    ) {
+        let mut query = TermQuery::clone(&analyze("t en", "usa", search_box()).terms);
+        for (field, (weight, k1, counts)) in fields.into_iter().enumerate() {
+            query.fields[field].weight = weight;
+            query.fields[field].k1 = k1;
+            query.fields[field].totals.records = 1_000;
+            query.words_mut(field).zip(counts).for_each(|(word, records)| word.records = records);
+        }
+        let passes = if is_best_field {
+            query.combination = FieldCombination::BestField;
+            vec![query.in_field(0), query.in_field(1)]
+        } else {
+            vec![query]
+        };
+        let scores = |variant: usize, frequency| passes.iter().map(move |pass| {
+            Saturation::new(pass, &pass.clauses[0], &pass.clauses[0].variants[variant]).score(frequency)
+        });
+        let synonym = scores(1, 1e5).fold(0.0, f64::max);
+        prop_assert!(synonym > 0.0 && scores(0, 1e-5).all(|typed| typed > synonym));
+    }
 
     #[test]
     fn search_box_accepts_any_input(
