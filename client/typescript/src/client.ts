@@ -16,6 +16,7 @@ import {
   type Hosts,
   splitOptions,
   type TlsOptions,
+  type MessageOptions,
 } from "./options.js";
 import type { Transport } from "./transport.js";
 import type { CreateOptions, Payload } from "./types.js";
@@ -97,7 +98,7 @@ export class Client {
   call<M extends UnaryMethod>(
     method: M,
     request?: RequestOf<M>,
-    options: CallOptions = {},
+    options: MessageOptions = {},
   ): Promise<ResponseOf<M>> {
     return this.#dispatcher.call(method, request ?? {}, options);
   }
@@ -106,7 +107,7 @@ export class Client {
   stream<M extends StreamMethod>(
     method: M,
     request?: RequestOf<M>,
-    options: CallOptions = {},
+    options: MessageOptions = {},
   ): AsyncGenerator<ResponseOf<M>, void> {
     return this.#dispatcher.stream(method, request ?? {}, options);
   }

@@ -12,13 +12,19 @@ export {
 /** The messages of the HTTP API. */
 export type * as v1 from "./generated/messages.js";
 export type { Methods } from "./generated/methods.js";
-export { parse as parseJson, stringify as stringifyJson } from "./json.js";
+export {
+  parse as parseJson,
+  parseExact as parseExactJson,
+  RawJson,
+  stringify as stringifyJson,
+} from "./json.js";
 export type { Items, Method, RequestOf, ResponseOf, StreamMethod, UnaryMethod } from "./methods.js";
 export type {
   CallOptions,
   ClientOptions,
   ConnectOptions,
   Hosts,
+  MessageOptions,
   OpenOptions,
   ReadPreference,
   TlsOptions,

@@ -2,7 +2,6 @@
 
 import { aborted, FlotillaError, fromResponse, fromWire, invalid, NOT_SENT } from "./error.js";
 import { Host } from "./hosts.js";
-import { parse } from "./json.js";
 import type { ReadPreference } from "./options.js";
 import type { HttpResponse, Transport } from "./transport.js";
 
@@ -23,6 +22,8 @@ export interface Call {
   /** Present if the call is idempotent. */
   attemptTimeoutMs?: number;
   isResponseStream: boolean;
+  parse: (text: string) => unknown;
+  vectorEncoding?: "base64";
   signal?: AbortSignal;
 }
 
@@ -131,13 +132,16 @@ export class Connection {
         );
       }, timeoutMs + TIMEOUT_GRACE_MS);
     }
+    if (call.vectorEncoding) {
+      url += `${url.includes("?") ? "&" : "?"}vectors=${call.vectorEncoding}`;
+    }
     const body = typeof call.body === "string" ? call.body : abortOnError(call.body, controller);
     const contentType = typeof body === "string" ? "application/json" : "application/x-ndjson";
     const headers = { ...this.#headers, "content-type": contentType };
     try {
       const request = { url, headers, body, signal, isRetryable: call.attemptTimeoutMs !== undefined };
       const response = await Promise.race([this.#transport.send(request), whenAborted(signal)]);
-      for await (const message of readMessages(response, call.isResponseStream)) {
+      for await (const message of readMessages(response, call)) {
         signal.throwIfAborted();
         yield message;
       }
@@ -262,14 +266,14 @@ async function* abortOnError(
   }
 }
 
-async function* readMessages({ status, chunks }: HttpResponse, isStream: boolean): AsyncGenerator<unknown> {
-  const hasLines = isStream && status === 200;
+async function* readMessages({ status, chunks }: HttpResponse, call: Call): AsyncGenerator<unknown> {
+  const hasLines = call.isResponseStream && status === 200;
   let pending = "";
   for await (const chunk of chunks) {
     const [first, ...rest] = hasLines ? chunk.split("\n") : [chunk];
     pending += first;
     for (const next of rest) {
-      yield parseMessage(pending);
+      yield parseMessage(pending, call);
       pending = next;
     }
   }
@@ -277,11 +281,11 @@ async function* readMessages({ status, chunks }: HttpResponse, isStream: boolean
     throw fromResponse(status, pending);
   }
   if (pending || !hasLines) {
-    yield parseMessage(pending);
+    yield parseMessage(pending, call);
   }
 }
 
-function parseMessage(text: string): unknown {
+function parseMessage(text: string, { parse }: Call): unknown {
   let message;
   try {
     message = parse(text) as { error?: Parameters<typeof fromWire>[0] };

@@ -5,7 +5,7 @@ import type { Call, Connection } from "./connection.js";
 import { describe, invalid } from "./error.js";
 import type { Coverage, ReadOptions } from "./generated/messages.js";
 import { REQUEST_STREAMS, RESPONSE_STREAMS } from "./generated/methods.js";
-import { stringify } from "./json.js";
+import { parse, stringify } from "./json.js";
 import {
   type Items,
   type Method,
@@ -20,6 +20,7 @@ import {
   checkObject,
   checkOptions,
   type ClientOptions,
+  type MessageOptions,
   type ReadPreference,
 } from "./options.js";
 import { RequestIdPool } from "./request-id.js";
@@ -67,7 +68,7 @@ export class Dispatcher {
   async call<M extends UnaryMethod>(
     method: M,
     request: object,
-    options: CallOptions,
+    options: MessageOptions,
   ): Promise<ResponseOf<M>> {
     checkCall(method, request, options, false);
     if (RULES[method] === "write" && !REQUEST_STREAMS.has(method) && !(request as RequestFields).request) {
@@ -83,13 +84,13 @@ export class Dispatcher {
   async *stream<M extends StreamMethod>(
     method: M,
     request: object,
-    options: CallOptions,
+    options: MessageOptions,
   ): AsyncGenerator<ResponseOf<M>, void> {
     checkCall(method, request, options, true);
     yield* this.#send(method, request, options) as AsyncGenerator<ResponseOf<M>>;
   }
 
-  async *#send(method: Method, request: RequestFields, options: CallOptions): AsyncGenerator<unknown> {
+  async *#send(method: Method, request: RequestFields, options: MessageOptions): AsyncGenerator<unknown> {
     const rule = RULES[method];
     const preference = options.readPreference ?? this.#options.readPreference ?? "master";
     const collections = new Set<string>();
@@ -108,6 +109,8 @@ export class Dispatcher {
       preference: rule === "read" ? preferenceOf(request.searches?.[0] ?? request, preference) : "master",
       isResponseStream: RESPONSE_STREAMS.has(method),
       signal: options.signal,
+      parse: options.parse ?? parse,
+      vectorEncoding: options.vectorEncoding,
       ...this.#timeouts(method, request, options),
     });
     for await (const response of responses as AsyncIterable<ResponseFields>) {

@@ -22,7 +22,14 @@ function parseNumber(text: string): number | bigint {
   return isInteger(text) && !Number.isSafeInteger(number) ? BigInt(text) : number;
 }
 
-/** A part of a request that is already encoded. */
+/** Like `parse`, but a float without a fraction, such as `1.0`, becomes a {@link RawJson}. */
+export function parseExact(text: string): unknown {
+  return parseLossless(text, null, (digits) =>
+    !isInteger(digits) && Number.isSafeInteger(Number(digits)) ? new RawJson(digits) : parseNumber(digits),
+  );
+}
+
+/** A value that is already encoded. A request contains its text unchanged and unchecked. */
 export class RawJson {
   constructor(readonly text: string) {}
 }

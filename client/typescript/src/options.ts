@@ -20,6 +20,14 @@ export interface CallOptions {
   timeoutMs?: number;
   /** Overrides the read preference of the client. */
   readPreference?: ReadPreference;
+  /** Parses the response instead of `parseJson`. With `parseExactJson`, `1.0` and `1` remain different. */
+  parse?: (text: string) => unknown;
+}
+
+/** The options of `call` and `stream`, which return the messages of the API unchanged. */
+export interface MessageOptions extends CallOptions {
+  /** Returns dense vectors as base64 of little-endian 32-bit floats. */
+  vectorEncoding?: "base64";
 }
 
 export interface ClientOptions {
@@ -57,7 +65,7 @@ export interface OpenOptions extends ClientOptions {
   signal?: AbortSignal;
 }
 
-export const CALL_OPTIONS = ["signal", "timeoutMs", "readPreference"];
+export const CALL_OPTIONS = ["signal", "timeoutMs", "readPreference", "parse", "vectorEncoding"];
 export const CLIENT_OPTIONS = ["timeoutMs", "attemptTimeoutMs", "readPreference", "onWarning"];
 const TIMEOUT_MS_MAX = 99_999_999;
 
@@ -94,6 +102,6 @@ export function checkOptions(options: ClientOptions, known: string[]): void {
 /** Separates the fields of a request from the options of its call. The server rejects unknown fields. */
 export function splitOptions<T extends CallOptions>(options: T): [Omit<T, keyof CallOptions>, CallOptions] {
   checkObject("options", options);
-  const { signal, timeoutMs, readPreference, ...fields } = options;
-  return [fields, { signal, timeoutMs, readPreference }];
+  const { signal, timeoutMs, readPreference, parse, ...fields } = options;
+  return [fields, { signal, timeoutMs, readPreference, parse }];
 }

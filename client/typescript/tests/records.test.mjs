@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { Readable } from "node:stream";
 import { after, test } from "node:test";
 
-import { open } from "flotilla-db";
+import { open, parseExactJson, stringifyJson } from "flotilla-db";
 
 import { collect, freshFolder } from "./support.mjs";
 
@@ -31,6 +31,14 @@ test("values return unchanged, each one alone in its response", async () => {
     );
     assert.deepEqual(page.records[0].payload, { value });
   }
+});
+
+test("the exact parser keeps floats without a fraction", async () => {
+  const items = await db.createCollection("floats");
+  const text = '{"a":1.0,"b":1,"c":-0.0,"d":[0.5,18446744073709551615]}';
+  await items.upsert([{ key: 1, payload: parseExactJson(text) }]);
+  const [record] = await items.get([1], { parse: parseExactJson });
+  assert.equal(stringifyJson(record.payload), text);
 });
 
 test("keys, filters and sums distinguish adjacent large integers", async () => {

@@ -1399,9 +1399,10 @@ export type LeavingNode = {
   replicas: Int64;
 };
 
-export type ListCollectionsRequest = { [key: string]: never };
 
 export type ListCollectionsResponse = {
+  total: number;
+  sizes: { [key: string]: CollectionSize };
   /** the name of the collection of each alias */
   aliases: {
     [key: string]: string;
@@ -1951,6 +1952,7 @@ export type PlacementMap = {
 
 /** The goal of a plan. Without a goal: rebalance. */
 export type PlanRequest = {
+  scale?: number;
   /** At most one of: rebalance, drain, remove, replace, move_replica, add_partitions. */
   add_partitions?: AddPartitions;
   /**
@@ -1974,6 +1976,8 @@ export type PlanRequest = {
 };
 
 export type PlanResponse = {
+  is_impossible: boolean;
+  scale?: { leaving: Int64[]; returning: Int64[] };
   /**
    * estimated number of bytes to copy
    */
@@ -2001,6 +2005,8 @@ export type QdrantTextRules = {
    * in characters
    */
   min_token_len?: number;
+  /** a list around the field: Qdrant's conditions test each element alone */
+  nested?: string;
   phrase_matching: boolean;
   scoring: boolean;
   /** the language of the stemmer */
@@ -2025,6 +2031,8 @@ export type QdrantTextRulesInput = {
    * in characters
    */
   min_token_len?: number;
+  /** a list around the field: Qdrant's conditions test each element alone */
+  nested?: string;
   phrase_matching?: boolean;
   scoring?: boolean;
   /** the language of the stemmer */
@@ -3333,3 +3341,269 @@ export type WeightedFusion = {
  * - `update_only`: write a record only if its key exists
  * - `if_version`: write a record only if the stored version equals Record.version; 0: the key does not exist */
 export type WriteMode = "upsert" | "insert_only" | "update_only" | "if_version";
+
+export type ListBackupsRequest = {
+  limit?: number;
+  before?: string;
+};
+
+export type ListBackupsResponse = {
+  repository?: BackupRepository;
+  backups: StoredBackup[];
+  total: number;
+};
+
+export type BackupRepository = {
+  url: string;
+  is_encrypted: boolean;
+  interval_seconds: Int64;
+  is_continuous: boolean;
+};
+
+export type StoredBackup = {
+  id: string;
+  time_ms: Int64;
+  collections: string[];
+  collection_count: number;
+  records: Int64;
+  bytes: Int64;
+  is_partial: boolean;
+  omitted_count: number;
+  error: string;
+};
+
+export type CreateBackupRequest = {
+  collections?: string[];
+  dry_run?: boolean;
+};
+
+export type RestoreBackupRequest = {
+  backup?: string;
+  collections?: string[];
+  name?: string;
+  dry_run?: boolean;
+};
+
+export type StartBackupJobResponse = {
+  plan?: BackupPlan;
+  job?: BackupJob;
+};
+
+export type BackupPlan = {
+  collections: PlannedCollection[];
+  collection_count: number;
+  records: Int64;
+  bytes: Int64;
+  transfer_bytes: Int64;
+  warnings: string[];
+};
+
+export type PlannedCollection = {
+  name: string;
+  records: Int64;
+  bytes: Int64;
+  partitions: number;
+};
+
+export type BackupJob = {
+  id: string;
+  kind: "backup" | "restore";
+  state: "running" | "succeeded" | "failed";
+  node: Int64;
+  caller: string;
+  backup: string;
+  collections: string[];
+  started_ms: Int64;
+  finished_ms: Int64;
+  done_bytes: Int64;
+  total_bytes: Int64;
+  records: Int64;
+  error: string;
+  warnings: string[];
+};
+
+export type BackupJobsRequest = {
+};
+
+export type BackupJobsResponse = {
+  jobs: BackupJob[];
+  silent_nodes: Int64[];
+};
+
+export type IdentifyRequest = {
+};
+
+export type IdentifyResponse = {
+  has_authentication: boolean;
+  name: string;
+  tenant: string;
+  grants: CallerGrant[];
+  expires_ms: Int64;
+};
+
+export type CallerGrant = {
+  role: string;
+  rights: string[];
+  has_all_collections: boolean;
+  collections: string[];
+};
+
+export type Severity = "unspecified" | "info" | "warning" | "critical";
+
+export type ReplicaRole = "unspecified" | "leader" | "follower" | "learner";
+
+export type ReplicaState = "unspecified" | "active" | "idle" | "quarantined" | "unavailable";
+
+export type SummaryRequest = {
+};
+
+export type SummaryResponse = {
+  notices: Notice[];
+  totals?: ClusterTotals;
+  nodes: NodeSummary[];
+  moves: Move[];
+  moves_paused: boolean;
+  backup?: BackupSummary;
+  traffic: TrafficSample[];
+  slow_queries: SlowQuery[];
+  slow_query_ms: Int64;
+  is_limited: boolean;
+  version: string;
+  epoch: Int64;
+  time_ms: Int64;
+};
+
+export type Notice = {
+  severity: Severity;
+  code: string;
+  text: string;
+  remedy: string;
+  node: Int64;
+  collection: string;
+  partition: Int64;
+};
+
+export type ClusterTotals = {
+  collections: Int64;
+  partitions: Int64;
+  partitions_without_leader: Int64;
+  size?: CollectionSize;
+  moves_running: Int64;
+  moves_queued: Int64;
+};
+
+export type NodeSummary = {
+  node?: Node;
+  status?: NodeStatus;
+  replicas: Int64;
+  lag_entries: Int64;
+  resources?: NodeResources;
+};
+
+export type NodeResources = {
+  version: string;
+  uptime_seconds: Int64;
+  cpu_used: number | ("NaN" | "Infinity" | "-Infinity");
+  cpus: number | ("NaN" | "Infinity" | "-Infinity");
+  memory_bytes: Int64;
+  memory_limit_bytes: Int64;
+  memory: UsageShare[];
+  disk_bytes: Int64;
+  disk_free_bytes: Int64;
+  disk_reserve_bytes: Int64;
+  disk: UsageShare[];
+};
+
+export type UsageShare = {
+  purpose: string;
+  bytes: Int64;
+  description: string;
+};
+
+export type BackupSummary = {
+  interval_seconds: Int64;
+  last_success_ms: Int64;
+  has_failed: boolean;
+};
+
+export type TrafficSample = {
+  time_ms: Int64;
+  reads?: RequestRate;
+  writes?: RequestRate;
+};
+
+export type RequestRate = {
+  per_second: number | ("NaN" | "Infinity" | "-Infinity");
+  errors_per_second: number | ("NaN" | "Infinity" | "-Infinity");
+  p50_ms?: number | ("NaN" | "Infinity" | "-Infinity");
+  p99_ms?: number | ("NaN" | "Infinity" | "-Infinity");
+};
+
+export type SlowQuery = {
+  time_ms: Int64;
+  operation: string;
+  collection: string;
+  duration_ms: Int64;
+  code: string;
+  filter: string;
+  plan: string;
+};
+
+export type PartitionsRequest = {
+  collection?: string;
+  partition?: Int64;
+};
+
+export type PartitionsResponse = {
+  placement?: CollectionPlacement;
+  partitions: PartitionDetail[];
+  nodes: Node[];
+};
+
+export type PartitionDetail = {
+  id: Int64;
+  leader: Int64;
+  replicas: ReplicaDetail[];
+};
+
+export type ReplicaDetail = {
+  node: Int64;
+  role: ReplicaRole;
+  state: ReplicaState;
+  error: string;
+  term: Int64;
+  log_index: Int64;
+  applied_index: Int64;
+  lag_entries: Int64;
+  records: Int64;
+  disk_bytes: Int64;
+  memory_bytes: Int64;
+  stored_bytes: Int64;
+  index_progress: number | ("NaN" | "Infinity" | "-Infinity");
+  is_recall_low: boolean;
+  segments: SegmentDetail[];
+};
+
+export type SegmentDetail = {
+  id: Int64;
+  is_sealed: boolean;
+  rows: Int64;
+  deleted: Int64;
+  bytes: Int64;
+  indexes: { [key: string]: string };
+};
+
+export type CollectionSize = {
+  records: Int64;
+  stored_bytes: Int64;
+  disk_bytes: Int64;
+  index_progress: number | ("NaN" | "Infinity" | "-Infinity");
+  partitions_missing: Int64;
+};
+
+export type ListCollectionsRequest = {
+  name_contains?: string;
+  offset?: number;
+  limit?: number;
+  with_sizes?: boolean;
+};

@@ -4,6 +4,13 @@ import type * as v1 from "./messages.js";
 
 /** The messages of each RPC. */
 export interface Methods {
+  "cluster/partitions": { request: v1.PartitionsRequest; isRequestStream: false; response: v1.PartitionsResponse; isResponseStream: false };
+  "cluster/summary": { request: v1.SummaryRequest; isRequestStream: false; response: v1.SummaryResponse; isResponseStream: false };
+  "cluster/identify": { request: v1.IdentifyRequest; isRequestStream: false; response: v1.IdentifyResponse; isResponseStream: false };
+  "backups/jobs": { request: v1.BackupJobsRequest; isRequestStream: false; response: v1.BackupJobsResponse; isResponseStream: false };
+  "backups/restore": { request: v1.RestoreBackupRequest; isRequestStream: false; response: v1.StartBackupJobResponse; isResponseStream: false };
+  "backups/create": { request: v1.CreateBackupRequest; isRequestStream: false; response: v1.StartBackupJobResponse; isResponseStream: false };
+  "backups/list": { request: v1.ListBackupsRequest; isRequestStream: false; response: v1.ListBackupsResponse; isResponseStream: false };
   /** Creates the collection from finished partitions, each with one replica. The cluster then adds the other replicas. Errors:
    * ALREADY_EXISTS if another collection has the name. */
   "backups/commit": {

@@ -1,0 +1,138 @@
+// The client, its key, and the state of the connection.
+//
+// Only `cluster/identify` determines that state. It needs no node, so a failed partition never looks like a
+// lost server.
+
+import { type Client, connect, FlotillaError, type ResponseOf, stringifyJson } from "flotilla-db";
+
+import { persistentStore, Store, unlessBlocked, useStore } from "./store";
+
+const PROBE_INTERVAL_MS = 5_000;
+/** Includes the client's retries, so a short restart of a router causes no message. */
+const PROBE_TIMEOUT_MS = 4_000;
+const SIGN_IN_TIMEOUT_MS = 15_000;
+/** An attempt can use the whole timeout of its call, because a retry would only restart a slow read. */
+const ATTEMPT_TIMEOUT_MS = 120_000;
+
+export type Caller = ResponseOf<"cluster/identify">;
+
+/** Keeps the path prefix of a reverse proxy. */
+export const serverUrl = new URL("..", location.href).href.replace(/\/\/[^/]*@/, "//").replace(/\/$/, "");
+/** With `rejected`, the server requires a key, and the current one is missing or invalid. */
+export const connection = new Store<"connecting" | "connected" | "lost" | "rejected">("connecting");
+/** Undefined before the sign-in. It remains after the loss of the server or of the key. */
+export const caller = new Store<Caller | undefined>(undefined);
+/** The reason why the latest probe failed. */
+export const probeError = new Store<unknown>(undefined);
+export const isSignInOpen = new Store(false);
+export const isVisible = new Store(!document.hidden);
+
+// Unlike a cookie, this storage ends with the tab, and the browser never adds it to a request.
+const apiKey = persistentStore("sessionStorage", "flotilla.key");
+let current = createClient(apiKey.value);
+let isProbing = false;
+
+function createClient(key: string): Client {
+  // Pages show the warnings of their own responses.
+  return connect(serverUrl, {
+    apiKey: key || undefined,
+    attemptTimeoutMs: ATTEMPT_TIMEOUT_MS,
+    onWarning() {},
+  });
+}
+
+/** Do not keep the result: each sign-in replaces the client. */
+export function client(): Client {
+  return current;
+}
+
+export function hasKey(): boolean {
+  return apiKey.value !== "";
+}
+
+/** Only for pages, which the shell renders after the sign-in. */
+export function useCaller(): Caller {
+  return useStore(caller)!;
+}
+
+/** Changes nothing if the server rejects the key. */
+export async function signIn(key: string): Promise<void> {
+  const candidate = createClient(key);
+  const identity = await identify(candidate, SIGN_IN_TIMEOUT_MS);
+  current = candidate;
+  apiKey.set(key);
+  accept(identity);
+}
+
+export function signOut(): void {
+  void current.close();
+  current = createClient("");
+  apiKey.set("");
+  // Pages store the keys of selected records there.
+  unlessBlocked(() => sessionStorage.clear());
+  connection.set("rejected");
+  caller.set(undefined);
+}
+
+/** Checks the connection at once if `error` may mean that the server or the key is lost. */
+export function reportFailure(error: unknown): void {
+  if (hasCode(error, "unauthenticated", "unavailable", "deadline_exceeded")) {
+    void probe();
+  }
+}
+
+export function watchSession(): void {
+  document.addEventListener("visibilitychange", () => isVisible.set(!document.hidden));
+  isVisible.subscribe(probeIfVisible);
+  setInterval(probeIfVisible, PROBE_INTERVAL_MS);
+  void probe();
+}
+
+function probeIfVisible(): void {
+  if (isVisible.value) {
+    void probe();
+  }
+}
+
+async function probe(): Promise<void> {
+  // Further calls with a rejected key would only fill the audit log.
+  if (isProbing || connection.value === "rejected") {
+    return;
+  }
+  isProbing = true;
+  const probed = current;
+  const [result] = await Promise.allSettled([identify(probed, PROBE_TIMEOUT_MS)]);
+  isProbing = false;
+  if (probed !== current) {
+    return;
+  }
+  if (result.status === "fulfilled") {
+    return accept(result.value);
+  }
+  probeError.set(result.reason);
+  if (hasCode(result.reason, "unauthenticated")) {
+    connection.set("rejected");
+    isSignInOpen.set(true);
+  } else {
+    // Any other error, such as a rate limit, proves that the server responds.
+    connection.set(hasCode(result.reason, "unavailable", "deadline_exceeded") ? "lost" : "connected");
+  }
+}
+
+function identify(target: Client, timeoutMs: number): Promise<Caller> {
+  return target.call("cluster/identify", {}, { timeoutMs });
+}
+
+function accept(identity: Caller): void {
+  // A new object would render the whole page again after each probe.
+  if (stringifyJson(identity) !== stringifyJson(caller.value ?? null)) {
+    caller.set(identity);
+  }
+  probeError.set(undefined);
+  isSignInOpen.set(false);
+  connection.set("connected");
+}
+
+function hasCode(error: unknown, ...codes: FlotillaError["code"][]): boolean {
+  return error instanceof FlotillaError && codes.includes(error.code);
+}

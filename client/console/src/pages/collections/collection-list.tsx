@@ -1,0 +1,176 @@
+// The list of collections. The server filters and pages it, so a response has a bounded size.
+
+import type { v1 } from "flotilla-db";
+import { Database, Plus, Upload } from "lucide-preact";
+import { useState } from "preact/hooks";
+
+import { collectionHref, href, navigate, setParams, useCall, useDebounced, useParam } from "../../app";
+import {
+  Badge,
+  Button,
+  Card,
+  type Column,
+  EmptyState,
+  formatBytes,
+  formatCount,
+  formatPercent,
+  Input,
+  Loaded,
+  PageHeader,
+  Pager,
+  Table,
+  truncate,
+} from "../../ui";
+import { CreateDialog } from "./create-dialog";
+import { useRight } from "./rights";
+import { own } from "./values";
+
+const PAGE_SIZE = 50;
+const POLL_MS = 10_000;
+
+interface Entry {
+  spec: v1.CollectionSpec;
+  replicas: number;
+  size?: v1.CollectionSize;
+  aliases: string[];
+}
+
+const COLUMNS: Column<Entry>[] = [
+  {
+    id: "name",
+    header: "Name",
+    cell: ({ spec, aliases }) => (
+      <>
+        <a href={collectionHref(spec.name)}>{spec.name}</a>
+        {aliases.length > 0 && <span class="muted small"> alias {truncate(aliases.join(", "), 60)}</span>}
+      </>
+    ),
+  },
+  {
+    id: "state",
+    header: "State",
+    cell: ({ size }) =>
+      size && <StateBadge progress={Number(size.index_progress)} isPartial={size.partitions_missing > 0} />,
+  },
+  {
+    id: "vectors",
+    header: "Vectors",
+    wide: true,
+    cell: ({ spec }) => <span class="muted">{describeVectors(spec)}</span>,
+  },
+  { id: "records", header: "Records", numeric: true, cell: ({ size }) => size && formatCount(size.records) },
+  { id: "size", header: "Size", numeric: true, cell: ({ size }) => size && formatBytes(size.stored_bytes) },
+  { id: "partitions", header: "Partitions", numeric: true, wide: true, cell: ({ spec }) => spec.partitions },
+  { id: "replicas", header: "Replicas", numeric: true, wide: true, cell: ({ replicas }) => replicas },
+];
+
+export function StateBadge({ progress, isPartial }: { progress: number; isPartial: boolean }) {
+  if (isPartial) {
+    return (
+      <Badge dot tone="danger">
+        Partitions unavailable
+      </Badge>
+    );
+  }
+  return (
+    <Badge dot tone={progress < 1 ? "info" : "success"}>
+      {progress < 1 ? `Indexing ${formatPercent(progress)}` : "Ready"}
+    </Badge>
+  );
+}
+
+function describeVectors({ vectors }: v1.CollectionSpec): string {
+  const parts = Object.values(vectors).map(({ dims, distance }) =>
+    dims ? `${dims} · ${distance}` : "sparse",
+  );
+  return truncate(parts.join(", "), 50) || "None";
+}
+
+function entriesOf({ collections, sizes, aliases }: v1.ListCollectionsResponse): Entry[] {
+  const aliasNames = Object.keys(aliases);
+  return collections.map(({ spec, replicas }) => ({
+    spec: spec!,
+    replicas,
+    size: own(sizes, spec!.name),
+    aliases: aliasNames.filter((alias) => aliases[alias] === spec!.name),
+  }));
+}
+
+export function CollectionList() {
+  const [query] = useParam("name");
+  const [offsetText, setOffset] = useParam("offset", "0");
+  const [isCreating, setCreating] = useState(false);
+  const offset = Number(offsetText) || 0;
+  const request = {
+    name_contains: useDebounced(query.trim(), 150),
+    offset,
+    limit: PAGE_SIZE,
+    with_sizes: true,
+  };
+  const list = useCall("collections/list", request, { keepData: true, pollMs: POLL_MS });
+  const actions = (
+    <>
+      {useRight("write") && (
+        <Button icon={Upload} href={href("/import")}>
+          Import a file
+        </Button>
+      )}
+      {useRight("admin") && (
+        <Button variant="primary" icon={Plus} onClick={() => setCreating(true)}>
+          New collection
+        </Button>
+      )}
+    </>
+  );
+  const empty =
+    query || offset ? (
+      "No collection matches."
+    ) : (
+      <EmptyState icon={Database} title="No collections yet">
+        Import a CSV or JSON Lines file, or create an empty collection.
+      </EmptyState>
+    );
+  return (
+    <>
+      <PageHeader title="Collections" actions={actions} />
+      <Input
+        type="search"
+        class="collections-search"
+        aria-label="Find a collection"
+        placeholder="Find a collection"
+        value={query}
+        onValue={(name) => setParams({ name, offset: undefined })}
+      />
+      <Card flush>
+        <Loaded load={list}>
+          {(data) => (
+            <>
+              <Table
+                label="Collections"
+                rows={entriesOf(data)}
+                rowKey={({ spec }) => spec.name}
+                columns={COLUMNS}
+                onRowClick={({ spec }) => navigate(collectionHref(spec.name))}
+                empty={empty}
+              />
+              {data.total > 0 && (
+                <Pager
+                  onPrevious={
+                    offset > 0 ? () => setOffset(String(Math.max(offset - PAGE_SIZE, 0))) : undefined
+                  }
+                  onNext={
+                    offset + PAGE_SIZE < data.total ? () => setOffset(String(offset + PAGE_SIZE)) : undefined
+                  }
+                >
+                  {offset < data.total &&
+                    `${formatCount(offset + 1)}–${formatCount(Math.min(offset + PAGE_SIZE, data.total))} of ${formatCount(data.total)}`}
+                </Pager>
+              )}
+            </>
+          )}
+        </Loaded>
+      </Card>
+      {isCreating && <CreateDialog onClose={() => setCreating(false)} />}
+    </>
+  );
+}

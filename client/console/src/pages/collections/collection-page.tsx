@@ -1,0 +1,88 @@
+// The frame of one collection: its header and its tabs.
+
+import { FlotillaError, stringifyJson, type v1 } from "flotilla-db";
+import { ChartScatter, Database, ListTree, Search, Table2, Upload } from "lucide-preact";
+import { useEffect, useMemo, useState } from "preact/hooks";
+
+import { collectionHref, href, useCall } from "../../app";
+import { Button, EmptyState, formatBytes, Loaded, PageHeader, plural, Tabs } from "../../ui";
+import { MapTab } from "../map/map-tab";
+import { SearchTab } from "../search/search-tab";
+import { StateBadge } from "./collection-list";
+import { RecordsTab } from "./records/records-tab";
+import { useRight } from "./rights";
+import { SchemaTab } from "./schema-tab";
+
+const POLL_MS = 5_000;
+const TABS = [
+  { id: "records", label: "Records", icon: Table2 },
+  { id: "search", label: "Search", icon: Search },
+  { id: "map", label: "Vector map", icon: ChartScatter },
+  { id: "schema", label: "Schema", icon: ListTree },
+];
+
+export interface CollectionProps {
+  name: string;
+  info: v1.GetCollectionResponse;
+}
+
+export function CollectionPage({ name, tab }: { name: string; tab: string }) {
+  const [isChanging, setChanging] = useState(false);
+  // The call reaches each partition, so the other tabs let an idle collection hibernate.
+  const load = useCall(
+    "collections/get",
+    { name },
+    { pollMs: isChanging || tab === "schema" ? POLL_MS : undefined },
+  );
+  const status = load.data?.status;
+  const collection = useMemo(() => load.data?.collection, [stringifyJson(load.data?.collection ?? null)]);
+  const info = useMemo(() => ({ collection, status }), [collection, status]);
+  const progress = Number(status?.index_progress ?? 1);
+  const isPartial = Boolean(status?.coverage?.missing.length);
+  useEffect(() => setChanging(progress < 1 || isPartial), [progress, isPartial]);
+  const canWrite = useRight("write");
+  const isMissing = !collection && load.error instanceof FlotillaError && load.error.code === "not_found";
+  return (
+    <>
+      <PageHeader
+        title={name}
+        crumbs={[{ label: "Collections", href: href("/collections") }]}
+        badge={status && <StateBadge progress={progress} isPartial={isPartial} />}
+        description={status && `${plural(status.records, "record")} · ${formatBytes(status.stored_bytes)}`}
+        actions={
+          collection &&
+          canWrite && (
+            <Button icon={Upload} href={href("/import", { collection: name })}>
+              Import
+            </Button>
+          )
+        }
+      />
+      {isMissing ? (
+        <EmptyState
+          icon={Database}
+          title="This collection does not exist"
+          actions={<Button href={href("/collections")}>Show all collections</Button>}
+        />
+      ) : (
+        <>
+          <Tabs
+            label="Collection"
+            current={tab}
+            items={TABS.map((item) => ({ ...item, href: collectionHref(name, item.id) }))}
+          />
+          <Loaded key={name} load={load}>
+            {() => (
+              <>
+                {tab === "records" && <RecordsTab spec={collection!.spec!} onChange={load.reload} />}
+                {tab === "search" && <SearchTab name={name} info={info} />}
+                {tab === "map" && <MapTab name={name} info={info} />}
+                {tab === "schema" && <SchemaTab collection={collection!} status={status!} />}
+              </>
+            )}
+          </Loaded>
+        </>
+      )}
+    </>
+  );
+}

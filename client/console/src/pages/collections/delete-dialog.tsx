@@ -1,0 +1,40 @@
+import type { ComponentChildren } from "preact";
+import { useState } from "preact/hooks";
+
+import { useAction } from "../../app";
+import { Button, Dialog, ErrorNotice, Field, Input } from "../../ui";
+
+interface DeleteDialogProps {
+  title: string;
+  /** A text that the user must type first. */
+  confirmation?: string;
+  onDelete(): Promise<void>;
+  onClose(): void;
+  children: ComponentChildren;
+}
+
+export function DeleteDialog({ title, confirmation = "", onDelete, onClose, children }: DeleteDialogProps) {
+  const [typed, setTyped] = useState("");
+  const action = useAction(() => onDelete().then(onClose));
+  const footer = (
+    <>
+      <Button disabled={action.isRunning} onClick={onClose}>
+        Cancel
+      </Button>
+      <Button variant="danger" disabled={typed !== confirmation} busy={action.isRunning} onClick={action.run}>
+        Delete permanently
+      </Button>
+    </>
+  );
+  return (
+    <Dialog title={title} onClose={() => action.isRunning || onClose()} footer={footer}>
+      <p>{children} You cannot undo this.</p>
+      {confirmation && (
+        <Field label={`Type ${confirmation} to confirm`}>
+          <Input autofocus value={typed} onValue={setTyped} />
+        </Field>
+      )}
+      <ErrorNotice error={action.error} />
+    </Dialog>
+  );
+}

@@ -1,0 +1,211 @@
+// Edits a record as JSON. Each write is conditional, so it never replaces an unseen change.
+
+import { parseExactJson, type v1 } from "flotilla-db";
+import { useMemo, useState } from "preact/hooks";
+
+import { client, useAction, useUnsavedGuard } from "../../../app";
+import {
+  Button,
+  Dialog,
+  Drawer,
+  ErrorNotice,
+  Field,
+  Input,
+  Notice,
+  plural,
+  Segmented,
+  TextArea,
+  toast,
+  truncate,
+} from "../../../ui";
+import { own, prettyJson, previewText } from "../values";
+import { changedNames, type Merge, merge, parseObject } from "./edits";
+import type { RecordRow } from "./use-scan";
+
+const COLLISIONS_SHOWN_MAX = 20;
+/** Wrapping a very long line slows down each keystroke, and hides the following fields. */
+const WRAPPED_CHARS_MAX = 100_000;
+
+export async function readRecord(
+  collection: string,
+  key: v1.Key,
+  signal?: AbortSignal,
+): Promise<RecordRow | null> {
+  const [record] = await client()
+    .collection(collection)
+    .get([key], { with_vectors: true, parse: parseExactJson, signal });
+  return record ?? null;
+}
+
+/** Without `base`, inserts the record. Otherwise keeps its expiry time and its unchanged vectors. */
+async function writeRecord(
+  name: string,
+  record: RecordRow,
+  base: RecordRow | null,
+): Promise<v1.Conflict | undefined> {
+  const collection = client().collection(name);
+  if (!base) {
+    return (await collection.upsert([record], { mode: "insert_only" })).conflicts[0];
+  }
+  const changed = changedNames(base.vectors, record.vectors);
+  const patch = {
+    key: base.key,
+    if_version: base.version,
+    vectors: Object.fromEntries(
+      Object.entries(record.vectors).filter(
+        ([vector, values]) => values !== null && changed.includes(vector),
+      ),
+    ),
+    unset_vectors: changed.filter((vector) => (own(record.vectors, vector) ?? null) === null),
+  };
+  return (await collection.patch([patch], { change: { replace: record.payload as v1.MapValueInput } }))
+    .conflicts[0];
+}
+
+function toTexts(record?: { payload?: unknown; vectors?: unknown }) {
+  return { Payload: prettyJson(record?.payload ?? {}), Vectors: prettyJson(record?.vectors ?? {}) };
+}
+
+interface RecordEditorProps {
+  spec: v1.CollectionSpec;
+  /** Absent for a new record. */
+  record?: RecordRow;
+  onSave(record: RecordRow): void;
+  onClose(): void;
+}
+
+export function RecordEditor({ spec, record, onSave, onClose }: RecordEditorProps) {
+  const original = useMemo(() => toTexts(record), []);
+  // The stored version that the texts are based on.
+  const [base, setBase] = useState(record ?? null);
+  const [texts, setTexts] = useState(original);
+  const [newKey, setNewKey] = useState("");
+  const [part, setPart] = useState<keyof typeof texts>("Payload");
+  const [collisions, setCollisions] = useState<Merge["collisions"]>();
+  const [isDiscarding, setDiscarding] = useState(false);
+  const isDirty = newKey !== "" || texts.Payload !== original.Payload || texts.Vectors !== original.Vectors;
+  useUnsavedGuard(isDirty);
+
+  const save = useAction(async () => {
+    const content = {
+      payload: parseObject("Payload", texts.Payload),
+      vectors: parseObject("Vectors", texts.Vectors),
+    };
+    const edited = { key: newKey, ...record, ...content } as RecordRow;
+    const conflict = await writeRecord(spec.name, edited, base);
+    if (!conflict) {
+      toast("Saved the record.");
+      onSave(edited);
+      onClose();
+      return;
+    }
+    if (!record || conflict.version === base?.version) {
+      throw new Error(`The record was not saved: ${conflict.reason}`);
+    }
+    const stored = await readRecord(spec.name, record.key);
+    setBase(stored);
+    if (stored) {
+      const { payload, vectors } = base ?? record;
+      const merged = merge({ payload, vectors }, content, { ...stored });
+      setTexts(toTexts(merged.fields));
+      setCollisions(merged.collisions);
+    }
+  });
+
+  function requestClose() {
+    if (isDirty) {
+      setDiscarding(true);
+    } else {
+      onClose();
+    }
+  }
+
+  const footer = (
+    <>
+      <span class="grow small muted">{isDirty && "Unsaved changes"}</span>
+      <Button onClick={requestClose}>Cancel</Button>
+      <Button variant="primary" busy={save.isRunning} onClick={save.run}>
+        Save
+      </Button>
+    </>
+  );
+  const discardFooter = (
+    <>
+      <Button autofocus onClick={() => setDiscarding(false)}>
+        Keep editing
+      </Button>
+      <Button variant="danger" onClick={onClose}>
+        Discard
+      </Button>
+    </>
+  );
+  return (
+    <>
+      <Drawer
+        title={record ? `Edit record ${record.key}` : "New record"}
+        onClose={requestClose}
+        footer={footer}
+      >
+        <ErrorNotice error={save.error} />
+        {record && !base && (
+          <Notice tone="warning" title="Not saved: the record was deleted while you edited it.">
+            Save again to create it.
+          </Notice>
+        )}
+        {base && collisions && <MergeNotice key={base.version} collisions={collisions} />}
+        {!record && (
+          <Field label="Key" hint="A text or an integer.">
+            <Input mono autofocus value={newKey} onValue={setNewKey} />
+          </Field>
+        )}
+        {Object.keys(spec.vectors).length > 0 && (
+          <Segmented label="Part of the record" options={Object.keys(texts)} value={part} onValue={setPart} />
+        )}
+        <Field
+          key={part}
+          class="record-editor"
+          label={`${part} as JSON`}
+          hint={
+            part === "Payload"
+              ? "1 is an integer, and 1.0 is a float."
+              : `By name: ${Object.keys(spec.vectors).join(", ")}.`
+          }
+        >
+          <TextArea
+            mono
+            autofocus={Boolean(record)}
+            readOnly={save.isRunning} wrap={original[part].length > WRAPPED_CHARS_MAX ? "off" : "soft"}
+            value={texts[part]}
+            onValue={(text) => setTexts({ ...texts, [part]: text })}
+          />
+        </Field>
+      </Drawer>
+      {isDiscarding && (
+        <Dialog title="Discard your changes?" onClose={() => setDiscarding(false)} footer={discardFooter}>
+          <p>Your changes to this record are not saved.</p>
+        </Dialog>
+      )}
+    </>
+  );
+}
+
+function MergeNotice({ collisions }: Pick<Merge, "collisions">) {
+  return (
+    <Notice tone="warning" title="Not saved: the record changed while you edited it.">
+      The editor now shows the new version with your changes. Check it and save again.
+      {collisions.length > 0 && (
+        <>
+          {" "}
+          Your changes replace {plural(collisions.length, "newer value")}:
+          <ul>
+            {collisions.slice(0, COLLISIONS_SHOWN_MAX).map(({ path, stored }) => (
+              <li key={path}>
+                <code>{truncate(path, 100)}</code>: {previewText(stored) || "(removed)"}
+              </li>
+            ))}
+          </ul>
+        </>
+      )}
+    </Notice>
+  );
+}

@@ -1,0 +1,79 @@
+import type { ComponentChildren } from "preact";
+import { useEffect } from "preact/hooks";
+
+import { type Load, useAction } from "../../app";
+import { Button, Dialog, ErrorNotice, formatCount, Loaded, Notice, sentence } from "../../ui";
+
+const WARNINGS_MAX = 5;
+
+interface PlanDialogProps<P> {
+  title: string;
+  /** The explanation and the inputs above the plan. */
+  children: ComponentChildren;
+  /** Must have no data while the inputs differ from those of the plan. */
+  plan: Load<P>;
+  renderPlan(plan: P): ComponentChildren;
+  canStart(plan: P): boolean;
+  startLabel: string;
+  isIrreversible?: boolean;
+  start(plan: P): Promise<void>;
+  onClose(): void;
+}
+
+/** Shows the plan of an operation. The operation can start only while its plan is visible. */
+export function PlanDialog<P>(props: PlanDialogProps<P>) {
+  const { plan, onClose } = props;
+  const start = useAction(async (shown: P) => {
+    try {
+      await props.start(shown);
+    } catch (error) {
+      plan.reload();
+      throw error;
+    }
+    onClose();
+  });
+  // The error refers to other inputs.
+  useEffect(start.reset, [plan.data === undefined]);
+  const isReady = plan.data !== undefined && !plan.error && props.canStart(plan.data);
+  const footer = (
+    <>
+      <Button onClick={onClose}>{start.isRunning ? "Close" : "Cancel"}</Button>
+      <Button
+        variant={props.isIrreversible ? "danger" : "primary"}
+        disabled={!isReady}
+        busy={start.isRunning || plan.isLoading}
+        onClick={() => start.run(plan.data!)}
+      >
+        {props.startLabel}
+      </Button>
+    </>
+  );
+  return (
+    <Dialog title={props.title} class="operations-dialog" onClose={onClose} footer={footer}>
+      {props.children}
+      <ErrorNotice error={!plan.error && start.error} />
+      <section class="stack" aria-label="Plan">
+        <Loaded load={plan}>{props.renderPlan}</Loaded>
+      </section>
+    </Dialog>
+  );
+}
+
+export function PlanWarnings({ warnings, title }: { warnings: string[]; title?: string }) {
+  if (warnings.length === 0) {
+    return null;
+  }
+  return (
+    <Notice tone="warning" title={title}>
+      {warnings.slice(0, WARNINGS_MAX).map((warning) => (
+        <p>{sentence(warning)}</p>
+      ))}
+      {warnings.length > WARNINGS_MAX && (
+        <details>
+          <summary>{formatCount(warnings.length - WARNINGS_MAX)} more</summary>
+          <p class="operations-lines">{warnings.slice(WARNINGS_MAX).map(sentence).join("\n")}</p>
+        </details>
+      )}
+    </Notice>
+  );
+}

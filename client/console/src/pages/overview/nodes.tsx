@@ -1,0 +1,83 @@
+import type { v1 } from "flotilla-db";
+
+import { Button, Card, type Column, formatBytes, formatCount, formatDuration, plural, Table } from "../../ui";
+import { NodeName, NodeState } from "../ring/nodes";
+
+const COLUMNS: Column<v1.NodeSummary>[] = [
+  { id: "node", header: "Node", cell: ({ node }) => node && <NodeName id={node.id} /> },
+  { id: "state", header: "State", cell: NodeState },
+  {
+    id: "address",
+    header: "Address",
+    wide: true,
+    cell: ({ node }) => <span class="muted">{[node?.address, node?.zone].filter(Boolean).join(" · ")}</span>,
+  },
+  { id: "replicas", header: "Replicas", numeric: true, cell: ({ replicas }) => formatCount(replicas) },
+  {
+    id: "leaders",
+    header: "Leaders",
+    numeric: true,
+    cell: ({ status }) => formatCount(status?.leaders ?? 0),
+  },
+  {
+    id: "lag",
+    header: "Lag",
+    numeric: true,
+    cell: ({ status, lag_entries }) => (status?.responds ? plural(lag_entries, "entry", "entries") : "–"),
+  },
+];
+
+const RESOURCE_COLUMNS = [
+  resourceColumn("CPU cores", ({ cpu_used, cpus }) => [Number(cpu_used).toFixed(2), `of ${cpus}`]),
+  resourceColumn("Memory", ({ memory_bytes, memory_limit_bytes: limit }) => [
+    formatBytes(memory_bytes),
+    limit ? `of ${formatBytes(limit)}` : "",
+  ]),
+  resourceColumn("Disk", (node) => [
+    formatBytes(node.disk_bytes),
+    `· ${formatBytes(node.disk_free_bytes)} free`,
+  ]),
+  resourceColumn("Uptime", (node) => [formatDuration(Number(node.uptime_seconds) * 1000)]),
+];
+
+function resourceColumn(
+  header: string,
+  describe: (resources: v1.NodeResources) => [value: string, note?: string],
+): Column<v1.NodeSummary> {
+  return {
+    id: header,
+    header,
+    numeric: true,
+    cell({ resources }) {
+      const [value, note] = resources ? describe(resources) : ["–"];
+      return (
+        <>
+          {value} <span class="muted">{note}</span>
+        </>
+      );
+    },
+  };
+}
+
+export function Nodes({ summary }: { summary: v1.SummaryResponse }) {
+  const columns = summary.is_limited ? COLUMNS : [...COLUMNS, ...RESOURCE_COLUMNS];
+  return (
+    <Card
+      flush
+      title="Nodes"
+      actions={
+        <Button small href="#/ring">
+          Open the ring
+        </Button>
+      }
+    >
+      <Table
+        label="Nodes"
+        rows={summary.nodes}
+        rowKey={({ node }) => node?.id ?? 0}
+        columns={columns}
+        pageSize={20}
+      />
+    </Card>
+  );
+}

@@ -1,0 +1,39 @@
+import type { v1 } from "flotilla-db";
+
+import { Badge, categoryColor, Swatch } from "../../ui";
+
+/** Depends only on the id, so a node keeps its colour when others leave. The id 0 means no node. */
+export function nodeColor(id: v1.Int64): string {
+  return id ? categoryColor(Number(id) - 1) : "var(--border-strong)";
+}
+
+export function NodeName({ id }: { id: v1.Int64 }) {
+  return (
+    <span class="ring-inline">
+      <Swatch color={nodeColor(id)} />
+      {`Node ${id}`}
+    </span>
+  );
+}
+
+export function NodeState({ node, status, replicas }: v1.NodeSummary) {
+  if (!status?.responds) {
+    return (
+      <Badge tone="danger" dot>
+        Down
+      </Badge>
+    );
+  }
+  if (node?.state === "draining") {
+    return (
+      <Badge tone="warning" dot>
+        {replicas > 0 ? "Draining" : "Drained"}
+      </Badge>
+    );
+  }
+  return (
+    <Badge tone="success" dot>
+      {node?.role === "replica" ? "Read replica" : "Active"}
+    </Badge>
+  );
+}

@@ -1,0 +1,163 @@
+// The controls of a search. Enter submits a text, and a choice submits itself.
+
+import type { v1 } from "flotilla-db";
+import { Shuffle } from "lucide-preact";
+import type { ComponentChildren } from "preact";
+
+import { client, useAction } from "../../app";
+import { ErrorNotice, Field, IconButton, Input, Select } from "../../ui";
+import { FilterInput } from "../collections/filter/filter-input";
+import {
+  InputError,
+  keyText,
+  LIMITS,
+  type Query,
+  type Settings,
+  textFields,
+  vectorExample,
+  vectorNames,
+} from "./request";
+
+export interface FormPart<T> {
+  spec: v1.CollectionSpec;
+  applied: T;
+  draft: T;
+  error?: Error;
+  edit(changes: Partial<T>): void;
+  submit(changes: Partial<T>): void;
+}
+
+/** Pairs of a value and a label. */
+type Choices = [string, string][];
+
+const PARTS: Choices = [
+  ["", "Words and vector"],
+  ["words", "Only words"],
+  ["vector", "Only vector"],
+];
+const OPERATORS: Choices = [
+  ["", "Any word"],
+  ["all", "All words"],
+];
+const TYPOS: Choices = [
+  ["", "Exact spelling"],
+  ["auto", "Tolerate typos"],
+];
+const RECALLS: Choices = [
+  ["", "Default"],
+  ["0.8", "80% recall"],
+  ["0.9", "90% recall"],
+  ["0.99", "99% recall"],
+  ["exact", "Exact"],
+];
+const FUSIONS: Choices = [
+  ["10", "10% words"],
+  ["30", "30% words"],
+  ["", "Equal weights"],
+  ["70", "70% words"],
+  ["90", "90% words"],
+  ["rrf", "By rank (RRF)"],
+];
+
+function controlsOf<T extends Record<string, string>>({ draft, error, edit, submit }: FormPart<T>) {
+  const errorOf = (name: keyof T) => error instanceof InputError && error.input === name && error.message;
+  return {
+    text: (name: keyof T, label: string, placeholder: string) => (
+      <Field label={label} error={errorOf(name)}>
+        <Input
+          value={draft[name]}
+          placeholder={placeholder}
+          onValue={(value) => edit({ [name]: value } as Partial<T>)}
+        />
+      </Field>
+    ),
+    choice: (name: keyof T, label: string, choices: Choices) => (
+      <Field label={label} error={errorOf(name)}>
+        <Select<string>
+          value={draft[name]!}
+          options={choices.map(([value, label]) => ({ value, label }))}
+          onValue={(value) => submit({ [name]: value } as Partial<T>)}
+        />
+      </Field>
+    ),
+    onSubmit(event: Event) {
+      event.preventDefault();
+      submit({});
+    },
+  };
+}
+
+export function QueryFields(props: FormPart<Query> & { using: string; children: ComponentChildren }) {
+  const { spec, applied, draft, error, edit, submit } = props;
+  const { text, onSubmit } = controlsOf(props);
+  const vector = spec.vectors[props.using] ? props.using : vectorNames(spec)[0];
+  const pickExample = useAction(async () => {
+    const { hits } = await client()
+      .collection(spec.name)
+      .search({ sample_seed: Date.now(), filter: { has_vector: { name: vector } }, limit: 1, fields: [] });
+    if (!hits[0]) {
+      throw new Error(`No record has the vector "${vector}".`);
+    }
+    submit({ like: keyText(hits[0].record.key) });
+  });
+  return (
+    <form class="search-form" role="search" onSubmit={onSubmit}>
+      {textFields(spec).length > 0 &&
+        text("words", "Words", 'words, "a phrase", +required, -excluded, prefix*')}
+      {vector && (
+        <div class="search-examples">
+          <div class="search-like">
+            {text("like", "Similar to records", "Keys, separated by commas")}
+            <IconButton
+              small
+              icon={Shuffle}
+              label="Use a random record"
+              busy={pickExample.isRunning}
+              onClick={() => pickExample.run()}
+            />
+          </div>
+          {text("unlike", "Unlike records", "Keys, separated by commas")}
+          {text("vector", "Query vector", vectorExample(spec.vectors[vector]!))}
+        </div>
+      )}
+      <div class="search-actions">
+        <FilterInput
+          spec={spec}
+          value={applied.filter}
+          error={error}
+          onInput={(filter) => edit({ filter })}
+          onApply={(filter) => submit({ filter })}
+        />
+        <Select
+          aria-label="Number of hits"
+          value={draft.limit || "10"}
+          options={LIMITS.map((value) => ({ value, label: `${value} hits` }))}
+          onValue={(limit) => submit({ limit })}
+        />
+        {props.children}
+      </div>
+      <ErrorNotice error={pickExample.error} />
+    </form>
+  );
+}
+
+/** Shows only the settings that affect the query. */
+export function SettingsFields(props: FormPart<Settings> & { query: Query }) {
+  const { spec, query } = props;
+  const { only, using } = props.draft;
+  const { text, choice, onSubmit } = controlsOf(props);
+  const hasWords = query.words !== "" && only !== "vector";
+  const hasVector = query.like + query.vector !== "" && only !== "words";
+  const vectors: Choices = vectorNames(spec).map((name, index) => [index === 0 ? "" : name, name]);
+  return (
+    <form class="search-settings" onSubmit={onSubmit}>
+      {((hasWords && hasVector) || only !== "") && choice("only", "Search by", PARTS)}
+      {hasWords && hasVector && choice("fusion", "Fusion", FUSIONS)}
+      {(vectors.length > 1 || using !== "") && choice("using", "Vector name", vectors)}
+      {hasVector && choice("recall", "Accuracy", RECALLS)}
+      {hasWords && text("fields", "Fields and weights", `All, or ${textFields(spec)[0] ?? "title"}^2, …`)}
+      {hasWords && choice("operator", "Match", OPERATORS)}
+      {hasWords && choice("typos", "Spelling", TYPOS)}
+    </form>
+  );
+}

@@ -1,0 +1,47 @@
+// Prepares the parts of a search response for display.
+
+import type { v1 } from "flotilla-db";
+
+/** Unlike `<em>`, these Unicode noncharacters do not occur in ordinary text. */
+export const MARKS = { before: "\ufdd0", after: "\ufdd1" };
+
+/** The parts at odd positions are the words found. */
+export function splitPassage(passage: string): string[] {
+  return passage.split(/\ufdd0([^\ufdd0\ufdd1]*)\ufdd1/);
+}
+
+/** The rank of each hit by its key, from 1. */
+export type Ranks = Map<v1.Key, number>;
+
+export function ranksOf(hits: { record: { key: v1.Key } }[]): Ranks {
+  return new Map(hits.map((hit, index) => [hit.record.key, index + 1]));
+}
+
+export function compareRanks(a: Ranks, b: Ranks): { total: number; shared: number; moved: number } {
+  const shared = [...a].filter(([key]) => b.has(key));
+  const moved = shared.filter(([key, rank]) => b.get(key) !== rank);
+  return { total: Math.max(a.size, b.size), shared: shared.length, moved: moved.length };
+}
+
+export interface StageTree extends v1.StagePlan {
+  inputs: StageTree[];
+}
+
+/** Returns the last stage. In `stages`, each stage precedes its inputs. */
+export function stageTree(stages: v1.StagePlan[]): StageTree | undefined {
+  const latestByDepth: StageTree[] = [];
+  for (const stage of stages) {
+    const tree = { ...stage, inputs: [] };
+    latestByDepth[stage.depth - 1]?.inputs.push(tree);
+    latestByDepth[stage.depth] = tree;
+  }
+  return latestByDepth[0];
+}
+
+/** The length of each score's bar, 0 to 1. Negative scores, such as distances, have no natural zero. */
+export function scoreShares(scores: number[]): number[] {
+  const best = Math.max(...scores);
+  const worst = Math.min(...scores);
+  const zero = worst >= 0 ? 0 : worst - (best - worst) / 4;
+  return scores.map((score) => (score === best ? 1 : (score - zero) / (best - zero) || 0));
+}

@@ -1,0 +1,210 @@
+// The result for one set of settings: its hits, its execution, or its request as code.
+
+import type { Hit, Payload, SearchResult, v1 } from "flotilla-db";
+import { ArrowDown, ArrowUp, Search, SearchX } from "lucide-preact";
+import type { ComponentChildren } from "preact";
+import { useMemo, useState } from "preact/hooks";
+
+import { type Load, serverUrl, useCaller, useParam } from "../../app";
+import {
+  Badge,
+  Card,
+  CodeBlock,
+  EmptyState,
+  ErrorNotice,
+  Loading,
+  Notice,
+  plural,
+  Prose,
+  Segmented,
+  sentence,
+  truncate,
+} from "../../ui";
+import { isFilterError } from "../collections/filter/text";
+import { addPaths, previewText, valueAt } from "../collections/values";
+import { Bar, Explain, formatMicros } from "./explain";
+import { InputError, textFields } from "./request";
+import { type Ranks, scoreShares, splitPassage } from "./response";
+import { type SnippetLanguage, SNIPPETS } from "./snippets";
+
+const TEXTS_MAX = 3;
+const FIELDS_MAX = 6;
+
+export interface Outcome {
+  request: v1.SearchRequest;
+  result: SearchResult<Payload>;
+}
+
+interface HitContext {
+  spec: v1.CollectionSpec;
+  /** The other side of a comparison. */
+  other?: { name: string; ranks: Ranks };
+  onOpen(key: string): void;
+}
+
+interface ResultsProps extends HitContext {
+  title: string;
+  load: Load<Outcome | undefined>;
+  /** The settings. */
+  children: ComponentChildren;
+}
+
+export function Results({ title, load, children, ...context }: ResultsProps) {
+  const [view, setView] = useParam("view", "Hits");
+  const { data, isLoading } = load;
+  const summary = data && summaryOf(data.result);
+  return (
+    <Card
+      flush
+      title={title}
+      description={<span role="status">{isLoading ? "Searching…" : summary}</span>}
+      actions={
+        data && (
+          <Segmented label="View" value={view} onValue={setView} options={["Hits", "Explain", "Code"]} />
+        )
+      }
+    >
+      {children}
+      <div class="search-result stack" aria-busy={isLoading}>
+        {data?.result.coverage?.warnings.map((warning) => (
+          <Notice tone="warning">
+            <Prose text={sentence(warning)} />
+          </Notice>
+        ))}
+        {!data && <NoResult {...load} />}
+        {data && view === "Hits" && <Hits hits={data.result.hits} {...context} />}
+        {data && view === "Explain" && <Explain result={data.result} />}
+        {data && view === "Code" && <Code request={data.request} />}
+      </div>
+    </Card>
+  );
+}
+
+function summaryOf({ hits, stages, plans }: Outcome["result"]): string {
+  const summary = `${plural(hits.length, "hit")} in ${formatMicros(stages[0]?.micros ?? 0)}`;
+  return plans.some((plan) => plan.cached) ? `${summary}, cached` : summary;
+}
+
+function NoResult({ error, isLoading, reload }: Load<unknown>) {
+  if (error instanceof InputError || isFilterError(error)) {
+    return (
+      <EmptyState icon={SearchX} title="The search is not valid">
+        Correct the marked input.
+      </EmptyState>
+    );
+  }
+  if (error) {
+    return <ErrorNotice error={error} onRetry={reload} />;
+  }
+  return isLoading ? (
+    <Loading />
+  ) : (
+    <EmptyState icon={Search} title="Enter a query">
+      Fill in one input above, or combine several.
+    </EmptyState>
+  );
+}
+
+function Hits({ hits, spec, other, onOpen }: HitContext & { hits: Hit<Payload>[] }) {
+  const shares = scoreShares(hits.map((hit) => hit.score));
+  // Large payloads must not slow down typing in the form.
+  const excerpts = useMemo(() => hits.map((hit) => <Excerpt hit={hit} spec={spec} />), [hits, spec]);
+  if (hits.length === 0) {
+    return (
+      <EmptyState icon={SearchX} title="No record matches">
+        Try another query or a wider filter.
+      </EmptyState>
+    );
+  }
+  return (
+    <ol class="search-hits" aria-label="Hits">
+      {hits.map(({ record: { key }, score }, index) => (
+        <li key={String(key)}>
+          <div class="search-hit-header">
+            <span class="search-rank">{index + 1}</span>
+            <button type="button" class="mono truncate" onClick={() => onOpen(String(key))}>
+              {String(key)}
+            </button>
+            {other && <RankChange rank={index + 1} otherRank={other.ranks.get(key)} otherName={other.name} />}
+            <span class="search-score" title={`Score ${score}`}>
+              <span class="sr-only">Score </span>
+              {score.toPrecision(4)}
+              <Bar share={shares[index]!} />
+            </span>
+          </div>
+          {excerpts[index]}
+        </li>
+      ))}
+    </ol>
+  );
+}
+
+function RankChange({ rank, otherRank, otherName }: { rank: number; otherRank?: number; otherName: string }) {
+  if (otherRank === undefined) {
+    return <Badge tone="warning">Not in {otherName}</Badge>;
+  }
+  if (otherRank === rank) {
+    return <Badge>Same rank</Badge>;
+  }
+  return (
+    <Badge tone="info">
+      {rank < otherRank ? <ArrowUp /> : <ArrowDown />}Rank {otherRank} in {otherName}
+    </Badge>
+  );
+}
+
+/** The passages and texts of a hit, followed by its first other fields. */
+function Excerpt({ hit, spec }: { hit: Hit<Payload>; spec: v1.CollectionSpec }) {
+  const { payload } = hit.record;
+  const exists = (path: string) => valueAt(payload, path) != null;
+  const textPaths = [...new Set([...hit.highlight_fields, ...textFields(spec).filter(exists)])].slice(
+    0,
+    TEXTS_MAX,
+  );
+  const texts = textPaths.map((path) => ({
+    path,
+    text: hit.highlights[hit.highlight_fields.indexOf(path)] ?? previewText(valueAt(payload, path), 220),
+  }));
+  // The shortest text is usually a title.
+  texts.sort((a, b) => a.text.length - b.text.length);
+  const others = addPaths(Object.keys(spec.fields), [payload]).filter(
+    (path) => !textPaths.includes(path) && exists(path),
+  );
+  return (
+    <>
+      {texts.map(({ path, text }) => (
+        <p class="search-passage" title={path}>
+          {splitPassage(text).map((part, index) => (index % 2 ? <mark>{part}</mark> : part))}
+        </p>
+      ))}
+      <p class="search-fields small">
+        {others.slice(0, FIELDS_MAX).map((path) => (
+          <span>
+            <span class="muted">{truncate(path, 40)}</span> {previewText(valueAt(payload, path), 60)}
+          </span>
+        ))}
+        {others.length > FIELDS_MAX && (
+          <span class="muted">{plural(others.length - FIELDS_MAX, "more field")}</span>
+        )}
+      </p>
+    </>
+  );
+}
+
+function Code({ request }: { request: v1.SearchRequest }) {
+  const [language, setLanguage] = useState<SnippetLanguage>("curl");
+  const requiresKey = useCaller().has_authentication;
+  return (
+    <>
+      <div class="row">
+        <Segmented label="Language" value={language} onValue={setLanguage} options={Object.keys(SNIPPETS)} />
+      </div>
+      <CodeBlock label="Request" text={SNIPPETS[language](request, { url: serverUrl, requiresKey })} />
+      {requiresKey && (
+        <p class="small muted">
+          The code does not contain your key. It reads the environment variable <code>FLOTILLA_API_KEY</code>.
+        </p>
+      )}
+    </>
+  );
+}

@@ -1,0 +1,163 @@
+// The search of a collection. The URL contains the submitted form, so a link repeats the search.
+
+import "./search.css";
+
+import type { v1 } from "flotilla-db";
+import { Columns2, Search } from "lucide-preact";
+import { useLayoutEffect, useState } from "preact/hooks";
+
+import { client, collectionHref, setParams, useLoad, useParam } from "../../app";
+import { Button, Card, EmptyState, Notice, plural } from "../../ui";
+import type { CollectionProps } from "../collections/collection-page";
+import { RecordDrawer } from "../collections/records/record-drawer";
+import { type FormPart, QueryFields, SettingsFields } from "./form";
+import {
+  buildRequest,
+  DEFAULT_SETTINGS,
+  EMPTY_QUERY,
+  type Query,
+  type Settings,
+  textFields,
+  vectorNames,
+} from "./request";
+import { compareRanks, MARKS, type Ranks, ranksOf } from "./response";
+import { type Outcome, Results } from "./results";
+
+type Texts = Record<string, string>;
+
+function withPrefix(prefix: string, texts: Texts): Texts {
+  return Object.fromEntries(Object.entries(texts).map(([name, text]) => [prefix + name, text]));
+}
+
+/** The parameters of the URL with the names of `defaults`, and a draft that follows their changes. */
+function useDraft<T extends Texts>(defaults: T, prefix = "") {
+  const applied = Object.fromEntries(
+    Object.keys(defaults).map((name) => [name, useParam(prefix + name)[0]]),
+  ) as T;
+  const [draft, setDraft] = useState(applied);
+  useLayoutEffect(() => setDraft(applied), Object.values(applied));
+  return { prefix, applied, draft, setDraft };
+}
+
+function useSearch(name: string, spec: v1.CollectionSpec, query: Query, settings: Settings, enabled = true) {
+  async function search(signal: AbortSignal): Promise<Outcome | undefined> {
+    const request = buildRequest(name, spec, query, settings);
+    if (!request) {
+      return undefined;
+    }
+    const highlight = request.highlight && { ...MARKS, length: 220 };
+    const result = await client()
+      .collection(name)
+      .search({ ...request, highlight, explain: true, signal });
+    return { request, result };
+  }
+  const load = useLoad(search, [JSON.stringify([name, query, settings])], { enabled, keepData: true });
+  // Earlier hits must not appear as the result of a search that failed.
+  return load.error || !enabled ? { ...load, data: undefined } : load;
+}
+
+export function SearchTab({ name, info }: CollectionProps) {
+  const spec = info.collection!.spec!;
+  const query = useDraft(EMPTY_QUERY);
+  const settingsA = useDraft(DEFAULT_SETTINGS);
+  const settingsB = useDraft(DEFAULT_SETTINGS, "b.");
+  const isComparing = useParam("compare")[0] !== "";
+  const [record, setRecord] = useParam("record");
+  const a = useSearch(name, spec, query.applied, settingsA.applied);
+  const b = useSearch(name, spec, query.applied, settingsB.applied, isComparing);
+  const ranks = a.data && b.data && { a: ranksOf(a.data.result.hits), b: ranksOf(b.data.result.hits) };
+
+  function reload() {
+    a.reload();
+    b.reload();
+  }
+
+  function submit(changes: Texts) {
+    setParams({ ...query.draft, ...settingsA.draft, ...withPrefix("b.", settingsB.draft), ...changes });
+    reload();
+  }
+
+  function formPart<T extends Texts>(part: ReturnType<typeof useDraft<T>>, error?: Error): FormPart<T> {
+    const edit = (changes: Partial<T>) => part.setDraft((draft) => ({ ...draft, ...changes }));
+    return {
+      ...part,
+      spec,
+      error,
+      edit,
+      submit(changes) {
+        edit(changes);
+        submit(withPrefix(part.prefix, changes as Texts));
+      },
+    };
+  }
+
+  function toggleComparison() {
+    const settings = isComparing ? DEFAULT_SETTINGS : settingsA.draft;
+    submit({ compare: isComparing ? "" : "1", ...withPrefix("b.", settings) });
+  }
+
+  if (textFields(spec).length + vectorNames(spec).length === 0) {
+    return (
+      <Card>
+        <EmptyState
+          icon={Search}
+          title="This collection has no text fields and no vectors"
+          actions={<Button href={collectionHref(name)}>Filter the records</Button>}
+        >
+          A search needs one of them. <code>flotilla collections update</code> adds both.
+        </EmptyState>
+      </Card>
+    );
+  }
+  return (
+    <>
+      <Card>
+        <QueryFields {...formPart(query, a.error ?? b.error)} using={settingsA.draft.using}>
+          <Button icon={Columns2} onClick={toggleComparison}>
+            {isComparing ? "End comparison" : "Compare"}
+          </Button>
+          <Button type="submit" variant="primary" icon={Search}>
+            Search
+          </Button>
+        </QueryFields>
+      </Card>
+      {ranks && <Overlap {...ranks} />}
+      <div class="search-sides">
+        <Results
+          title={isComparing ? "Settings A" : "Results"}
+          spec={spec}
+          load={a}
+          other={ranks && { name: "B", ranks: ranks.b }}
+          onOpen={setRecord}
+        >
+          <SettingsFields {...formPart(settingsA, a.error)} query={query.applied} />
+        </Results>
+        {isComparing && (
+          <Results
+            title="Settings B"
+            spec={spec}
+            load={b}
+            other={ranks && { name: "A", ranks: ranks.a }}
+            onOpen={setRecord}
+          >
+            <SettingsFields {...formPart(settingsB, b.error)} query={query.applied} />
+          </Results>
+        )}
+      </div>
+      {record && (
+        <RecordDrawer spec={spec} recordKey={record} onClose={() => setRecord("")} onChange={reload} />
+      )}
+    </>
+  );
+}
+
+function Overlap({ a, b }: { a: Ranks; b: Ranks }) {
+  const { total, shared, moved } = compareRanks(a, b);
+  return (
+    <Notice tone="info">
+      {shared === total && moved === 0
+        ? "Both settings return the same hits in the same order."
+        : `Both lists share ${shared} of ${plural(total, "hit")}${moved > 0 ? `, ${moved} of them at different ranks` : ""}.`}
+    </Notice>
+  );
+}

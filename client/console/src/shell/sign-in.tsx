@@ -1,0 +1,97 @@
+import { FlotillaError } from "flotilla-db";
+import { useEffect, useRef, useState } from "preact/hooks";
+
+import { useAction } from "../app";
+import { connection, hasKey, isSignInOpen, probeError, signIn } from "../app/session";
+import { useStore } from "../app/store";
+import { Button, describeError, Dialog, Field, Input, Loading, Notice } from "../ui";
+import { Brand } from "./sidebar";
+
+/** The page until the server has accepted the caller. */
+export function StartPage() {
+  const needsKey = useStore(connection) === "rejected";
+  const error = useStore(probeError);
+  useEffect(() => void (document.title = needsKey ? "Sign in · Flotilla" : "Flotilla"), [needsKey]);
+  return (
+    <main class="start-page stack">
+      <Brand />
+      {needsKey ? (
+        <div class="card stack">
+          <div>
+            <h1>Sign in</h1>
+            <p class="muted">
+              {hasKey()
+                ? "Your key has expired or was revoked."
+                : "The console runs with the rights of your key."}
+            </p>
+          </div>
+          <KeyForm />
+          <p class="small muted">
+            An operator creates keys with <code>flotilla keys create</code>.
+          </p>
+        </div>
+      ) : error ? (
+        <Notice tone="danger" title="The console cannot connect to the server.">
+          {describeError(error)} The console keeps trying.
+        </Notice>
+      ) : (
+        <Loading label="Connecting" />
+      )}
+    </main>
+  );
+}
+
+/** The user can close it to copy unsaved edits. */
+export function SignInDialog() {
+  return (
+    <Dialog title="Sign in again" onClose={() => isSignInOpen.set(false)}>
+      <p>Your key has expired or was revoked. Unsaved edits remain: enter a valid key to continue.</p>
+      <KeyForm />
+    </Dialog>
+  );
+}
+
+function KeyForm() {
+  const [key, setKey] = useState("");
+  const action = useAction(signIn);
+  const input = useRef<HTMLInputElement>(null);
+  useEffect(() => input.current?.focus(), []);
+
+  function submit(event: Event) {
+    event.preventDefault();
+    void action.run(key.trim());
+  }
+
+  return (
+    <form class="stack" onSubmit={submit}>
+      {!isSecureContext && (
+        <Notice tone="warning">This connection has no TLS, so others on the network can read the key.</Notice>
+      )}
+      <Field
+        label="API key"
+        hint="Or a JSON Web Token. Only this browser tab stores it."
+        error={action.error && describeRejection(action.error)}
+      >
+        <Input
+          ref={input}
+          type="password"
+          autocomplete="current-password"
+          required
+          value={key}
+          onValue={setKey}
+        />
+      </Field>
+      <Button type="submit" variant="primary" busy={action.isRunning}>
+        Sign in
+      </Button>
+    </form>
+  );
+}
+
+function describeRejection(error: Error): string {
+  if (error instanceof FlotillaError && error.field === "apiKey") {
+    return "A key consists of ASCII characters without spaces.";
+  }
+  const isDenied = error instanceof FlotillaError && error.kind === "denied";
+  return isDenied ? `The server rejected the key. ${describeError(error)}` : describeError(error);
+}

@@ -1,0 +1,64 @@
+// Modal windows. The native element confines the focus and makes the page behind it inert.
+
+import { X } from "lucide-preact";
+import type { ComponentChildren } from "preact";
+import { useId, useLayoutEffect, useRef } from "preact/hooks";
+
+import { IconButton } from "./button";
+import { classes } from "./classes";
+import { ConnectionNotice } from "./feedback";
+
+interface DialogProps {
+  title: ComponentChildren;
+  /** Requests the closing. The dialog stays open until the caller unmounts it. */
+  onClose(): void;
+  footer?: ComponentChildren;
+  wide?: boolean;
+  class?: string;
+  children: ComponentChildren;
+}
+
+export function Dialog({ title, onClose, footer, wide, children, ...rest }: DialogProps) {
+  const ref = useRef<HTMLDialogElement>(null);
+  const id = useId();
+  useLayoutEffect(() => {
+    const dialog = ref.current!;
+    dialog.showModal();
+    // Returns the focus to the control that opened the dialog.
+    return () => dialog.close();
+  }, []);
+
+  function onCancel(event: Event) {
+    if (event.target === ref.current) {
+      event.preventDefault();
+      onClose();
+    }
+  }
+
+  return (
+    <dialog
+      ref={ref}
+      class={classes("dialog", wide && "dialog-wide", rest.class)}
+      aria-labelledby={id}
+      onCancel={onCancel}
+      // Browsers close a dialog at the second Escape, even if it contains unsaved edits.
+      onClose={() => ref.current?.isConnected && ref.current.showModal()}
+    >
+      <div class="dialog-header">
+        <h2 id={id} class="grow truncate">
+          {title}
+        </h2>
+        <IconButton icon={X} label="Close" onClick={() => onClose()} />
+      </div>
+      <div class="dialog-body stack" tabIndex={0}>
+        <ConnectionNotice />
+        {children}
+      </div>
+      {footer && <div class="dialog-footer row">{footer}</div>}
+    </dialog>
+  );
+}
+
+export function Drawer(props: DialogProps) {
+  return <Dialog {...props} class={classes("drawer", props.class)} />;
+}

@@ -1,0 +1,149 @@
+// States: badges, progress, notices, and the views of a load that is running, empty or failed.
+
+import { FlotillaError } from "flotilla-db";
+import { CircleAlert, CircleCheck, Info, Lock, type LucideIcon, TriangleAlert } from "lucide-preact";
+import type { ComponentChildren } from "preact";
+
+import type { Load } from "../app/load";
+import { connection, isSignInOpen, serverUrl } from "../app/session";
+import { useStore } from "../app/store";
+import { Button } from "./button";
+import { classes } from "./classes";
+import { sentence, truncate } from "./format";
+import { Prose } from "./layout";
+
+export type Tone = "neutral" | "info" | "success" | "warning" | "danger";
+
+const ICONS = {
+  neutral: Info,
+  info: Info,
+  success: CircleCheck,
+  warning: TriangleAlert,
+  danger: CircleAlert,
+};
+
+export function Badge(props: { tone?: Tone; dot?: boolean; children: ComponentChildren }) {
+  const { tone = "neutral", dot, children } = props;
+  return <span class={classes("badge", `tone-${tone}`, dot && "badge-dot")}>{children}</span>;
+}
+
+/** `value` is 0 to 1, or undefined if the total is unknown. */
+export function Progress({ label, value, tone = "info" }: { label: string; value?: number; tone?: Tone }) {
+  const percent = value === undefined ? undefined : Math.round(Math.min(Math.max(value || 0, 0), 1) * 100);
+  return (
+    <div class={`progress tone-${tone}`} role="progressbar" aria-label={label} aria-valuenow={percent}>
+      <div style={{ width: `${percent ?? 30}%` }} />
+    </div>
+  );
+}
+
+interface MessageProps {
+  title?: ComponentChildren;
+  actions?: ComponentChildren;
+  children?: ComponentChildren;
+}
+
+export function Notice({ tone = "info", title, actions, children }: MessageProps & { tone?: Tone }) {
+  const Icon = ICONS[tone];
+  return (
+    <div class={`notice tone-${tone}`} role={tone === "danger" ? "alert" : "status"}>
+      <Icon />
+      <div class="notice-text">
+        {title && <strong>{title}</strong>}
+        {children && <div>{children}</div>}
+      </div>
+      {actions && <div class="row">{actions}</div>}
+    </div>
+  );
+}
+
+export function describeError(error: unknown): string {
+  // The client's message for a failed fetch mentions CORS, which does not apply to the server's own page.
+  if (error instanceof FlotillaError && error.code === "unavailable" && error.cause) {
+    return "The request failed, because the server did not respond.";
+  }
+  return sentence(truncate(error instanceof Error ? error.message : String(error), 1_000));
+}
+
+export function ErrorNotice({ error, onRetry }: { error: unknown; onRetry?(): void }) {
+  if (!error) {
+    return null;
+  }
+  const retry = onRetry && (
+    <Button small onClick={() => onRetry()}>
+      Retry
+    </Button>
+  );
+  return (
+    <Notice tone="danger" actions={retry}>
+      <Prose text={describeError(error)} />
+    </Notice>
+  );
+}
+
+/** Appears above the page, and in each dialog, because a dialog covers the page. */
+export function ConnectionNotice() {
+  const state = useStore(connection);
+  const isSigningIn = useStore(isSignInOpen);
+  if (state === "lost") {
+    return (
+      <Notice tone="danger" title="The connection to the server is lost.">
+        The console keeps trying to reach {serverUrl}. The data shown may be outdated. Unsaved edits remain.
+      </Notice>
+    );
+  }
+  if (state === "rejected" && !isSigningIn) {
+    const signIn = (
+      <Button small onClick={() => isSignInOpen.set(true)}>
+        Sign in
+      </Button>
+    );
+    return (
+      <Notice tone="danger" title="Your key has expired or was revoked." actions={signIn}>
+        The data shown may be outdated. Unsaved edits remain.
+      </Notice>
+    );
+  }
+  return null;
+}
+
+export function EmptyState({ icon: Icon, title, actions, children }: MessageProps & { icon?: LucideIcon }) {
+  return (
+    <div class="empty-state">
+      {Icon && <Icon />}
+      <strong>{title}</strong>
+      {children && <div class="muted">{children}</div>}
+      {actions && <div class="row">{actions}</div>}
+    </div>
+  );
+}
+
+export function Loading({ label = "Loading" }: { label?: string }) {
+  return (
+    <div class="loading" role="status">
+      <span class="sr-only">{label}</span>
+      <div />
+      <div />
+      <div />
+    </div>
+  );
+}
+
+/** Renders `children` once the data has arrived, and keeps them mounted after a later error. */
+export function Loaded<T>({ load, children }: { load: Load<T>; children(data: T): ComponentChildren }) {
+  const { data, error } = load;
+  const isConnected = useStore(connection) === "connected";
+  if (data === undefined && error instanceof FlotillaError && error.code === "permission_denied") {
+    return (
+      <EmptyState icon={Lock} title="Your key does not permit this view">
+        <Prose text={describeError(error)} />
+      </EmptyState>
+    );
+  }
+  return (
+    <>
+      <ErrorNotice error={isConnected && error} onRetry={load.reload} />
+      {data === undefined ? load.isLoading && <Loading /> : children(data)}
+    </>
+  );
+}

@@ -1,0 +1,138 @@
+import { ArrowDown, ArrowUp, ChevronLeft, ChevronRight, ChevronsUpDown } from "lucide-preact";
+import type { ComponentChildren } from "preact";
+import { useState } from "preact/hooks";
+
+import { IconButton } from "./button";
+import { classes } from "./classes";
+import { formatCount } from "./format";
+
+export interface Column<T> {
+  id: string;
+  header: ComponentChildren;
+  cell(row: T): ComponentChildren;
+  numeric?: boolean;
+  sortable?: boolean;
+  /** Hidden on narrow screens. */
+  wide?: boolean;
+}
+
+export interface Sort {
+  id: string;
+  descending: boolean;
+}
+
+interface SortProps {
+  /** Only marks the column: the caller sorts the rows. */
+  sort?: Sort;
+  onSort?(sort: Sort): void;
+}
+
+interface TableProps<T> extends SortProps {
+  label: string;
+  rows: readonly T[];
+  rowKey(row: T, index: number): string | number | bigint;
+  columns: readonly Column<T>[];
+  /** A shortcut for the mouse. For the keyboard, a cell must contain a link or a button. */
+  onRowClick?(row: T): void;
+  isSelected?(row: T): boolean;
+  pageSize?: number;
+  empty?: ComponentChildren;
+}
+
+export function Table<T>(props: TableProps<T>) {
+  const { label, rows, columns, onRowClick, pageSize = 100, empty = "No entries." } = props;
+  const [chosenPage, setPage] = useState(0);
+  if (rows.length === 0) {
+    return <div class={classes(typeof empty === "string" && "table-empty")}>{empty}</div>;
+  }
+  const lastPage = Math.ceil(rows.length / pageSize) - 1;
+  const page = Math.min(chosenPage, lastPage);
+  const start = page * pageSize;
+  const visible = rows.slice(start, start + pageSize);
+  return (
+    <div>
+      <div class="table-scroll" tabIndex={0} role="group" aria-label={`${label}, scrollable`}>
+        <table class="table" aria-label={label}>
+          <thead>
+            <tr>
+              {columns.map((column) => (
+                <HeaderCell key={column.id} column={column} sort={props.sort} onSort={props.onSort} />
+              ))}
+            </tr>
+          </thead>
+          <tbody>
+            {visible.map((row, index) => (
+              <tr
+                key={props.rowKey(row, start + index)}
+                class={classes(onRowClick && "is-clickable", props.isSelected?.(row) && "is-selected")}
+                onClick={onRowClick && ((event) => isRowClick(event) && onRowClick(row))}
+              >
+                {columns.map((column) => (
+                  <td key={column.id} class={cellClass(column)}>
+                    {column.cell(row)}
+                  </td>
+                ))}
+              </tr>
+            ))}
+          </tbody>
+        </table>
+      </div>
+      {lastPage > 0 && (
+        <Pager
+          onPrevious={page > 0 ? () => setPage(page - 1) : undefined}
+          onNext={page < lastPage ? () => setPage(page + 1) : undefined}
+        >
+          {formatCount(start + 1)}–{formatCount(start + visible.length)} of {formatCount(rows.length)}
+        </Pager>
+      )}
+    </div>
+  );
+}
+
+/** The footer of a table. A button without a handler is inactive, but keeps the keyboard focus. */
+export function Pager(props: { onPrevious?(): void; onNext?(): void; children: ComponentChildren }) {
+  const { onPrevious, onNext } = props;
+  return (
+    <div class="row pager">
+      <span class="grow small muted">{props.children}</span>
+      <IconButton
+        small
+        icon={ChevronLeft}
+        label="Previous page"
+        aria-disabled={!onPrevious}
+        onClick={onPrevious}
+      />
+      <IconButton small icon={ChevronRight} label="Next page" aria-disabled={!onNext} onClick={onNext} />
+    </div>
+  );
+}
+
+function HeaderCell<T>({ column, sort, onSort }: SortProps & { column: Column<T> }) {
+  const isSorted = sort?.id === column.id;
+  const Arrow = sort?.descending ? ArrowDown : ArrowUp;
+  const direction = sort?.descending ? "descending" : "ascending";
+  return (
+    <th scope="col" class={cellClass(column)} aria-sort={isSorted ? direction : undefined}>
+      {column.sortable && onSort ? (
+        <button
+          type="button"
+          onClick={() => onSort({ id: column.id, descending: isSorted && !sort.descending })}
+        >
+          {column.header}
+          {isSorted ? <Arrow /> : <ChevronsUpDown />}
+        </button>
+      ) : (
+        column.header
+      )}
+    </th>
+  );
+}
+
+function cellClass<T>(column: Column<T>): string {
+  return classes(column.numeric && "numeric", column.wide && "wide-only");
+}
+
+/** Excludes clicks on a control, and the end of a text selection. */
+function isRowClick(event: Event): boolean {
+  return !(event.target as Element).closest("a, button, input, label, select") && !getSelection()?.toString();
+}
