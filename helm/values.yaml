@@ -50,6 +50,7 @@ security:
 backup:
   # Repository: s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH. "" disables backups.
   to: ""
+  # 0: only on request, in the console or the API.
   intervalSeconds: 3600
   # Also store all changes every 4 s, for `flotilla restore --at`.
   continuous: false

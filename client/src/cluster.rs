@@ -46,10 +46,31 @@ impl Client {
             .await
     }
 
+    /// Returns problems with their remedies, nodes, moves, backups, traffic and slow queries. Needs no quorum.
+    pub async fn summary(&self) -> Result<v1::SummaryResponse> {
+        self.call_with_retries(v1::SummaryRequest {}, ReadPreference::Master, rpc!(Client::cluster, summary))
+            .await
+    }
+
+    /// Returns the replicas of all partitions of a collection, or those of one partition with their segments.
+    pub async fn partitions(&self, message: v1::PartitionsRequest) -> Result<v1::PartitionsResponse> {
+        self.call_with_retries(message, ReadPreference::Master, rpc!(Client::cluster, partitions)).await
+    }
+
     /// Requests a number of shard nodes; nodes with higher ordinals are drained. `None` cancels an earlier request.
     pub async fn scale(&self, to: Option<u32>) -> Result<v1::StatusResponse> {
         let response = self.call_once(v1::ScaleRequest { to }, rpc!(Client::cluster, scale)).await?;
         Ok(response.status.unwrap_or_default())
+    }
+
+    /// Returns the name, the rights and the expiry of this client's credentials.
+    pub async fn identify(&self) -> Result<v1::IdentifyResponse> {
+        self.call_with_retries(
+            v1::IdentifyRequest {},
+            ReadPreference::Master,
+            rpc!(Client::cluster, identify),
+        )
+        .await
     }
 
     /// Returns the usage and limits of tenants: by default the caller's tenant, or all tenants for an operator.

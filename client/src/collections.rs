@@ -28,6 +28,17 @@ pub struct Collection {
     pub warnings: Vec<String>,
 }
 
+/// The result of [`Client::find_collections`].
+#[derive(Clone, Debug, PartialEq)]
+pub struct CollectionPage {
+    /// Ordered by name.
+    pub collections: Vec<Collection>,
+    /// Number of matching collections on all pages.
+    pub total: u32,
+    /// By the name of the collection. Empty unless requested, and from servers of version 0.1.0.
+    pub sizes: BTreeMap<String, v1::CollectionSize>,
+}
+
 impl Collection {
     fn from_wire(collection: Option<v1::Collection>) -> Result<Collection> {
         let collection = collection.ok_or_else(|| Error::invalid_response("the collection is missing"))?;
@@ -56,15 +67,20 @@ impl Client {
 
     /// Returns all collections, ordered by name.
     pub async fn list_collections(&self) -> Result<Vec<Collection>> {
-        let message = v1::ListCollectionsRequest {};
-        let response =
+        Ok(self.find_collections(v1::ListCollectionsRequest::default()).await?.collections)
+    }
+
+    /// Returns a page of the collections with a text in their names, optionally with their sizes.
+    pub async fn find_collections(&self, message: v1::ListCollectionsRequest) -> Result<CollectionPage> {
+        let v1::ListCollectionsResponse { collections, total, sizes, .. } =
             self.call_with_retries(message, ReadPreference::Master, rpc!(Client::collections, list)).await?;
-        response.collections.into_iter().map(|c| Collection::from_wire(Some(c))).collect()
+        let collections = collections.into_iter().map(|c| Collection::from_wire(Some(c)));
+        Ok(CollectionPage { collections: collections.collect::<Result<_>>()?, total, sizes })
     }
 
     /// Returns the name of the collection of each alias.
     pub async fn list_aliases(&self) -> Result<BTreeMap<String, String>> {
-        let message = v1::ListCollectionsRequest {};
+        let message = v1::ListCollectionsRequest::default();
         let call = self.call_with_retries(message, ReadPreference::Master, rpc!(Client::collections, list));
         Ok(call.await?.aliases)
     }

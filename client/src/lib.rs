@@ -62,7 +62,7 @@ mod write;
 
 pub use aggregate::{Aggregate, AggregateResult, Aggregation, AggregationResult, Bucket, Unit};
 pub use client::{Client, Options, OwnedServer};
-pub use collections::Collection;
+pub use collections::{Collection, CollectionPage};
 pub use credentials::Credentials;
 pub use error::{Error, ErrorKind};
 pub use filter::Filter;

@@ -31,8 +31,8 @@ impl RecommendQuery {
     }
 
     /// Adds a vector as positive example.
-    pub fn positive_vector(mut self, values: Vec<f32>) -> RecommendQuery {
-        self.wire.positive.push(example(v1::example::Kind::Vector(vector_to_wire(Vector::Dense(values)))));
+    pub fn positive_vector(mut self, vector: impl Into<Vector>) -> RecommendQuery {
+        self.wire.positive.push(example(v1::example::Kind::Vector(vector_to_wire(vector.into()))));
         self
     }
 
@@ -43,8 +43,8 @@ impl RecommendQuery {
     }
 
     /// Adds a vector as negative example.
-    pub fn negative_vector(mut self, values: Vec<f32>) -> RecommendQuery {
-        self.wire.negative.push(example(v1::example::Kind::Vector(vector_to_wire(Vector::Dense(values)))));
+    pub fn negative_vector(mut self, vector: impl Into<Vector>) -> RecommendQuery {
+        self.wire.negative.push(example(v1::example::Kind::Vector(vector_to_wire(vector.into()))));
         self
     }
 

@@ -10,6 +10,9 @@
 {{/* Continues the list `env` of a container. */}}
 {{- define "flotilla.backupEnv" -}}
 {{- if .to }}
+{{- if and .continuous (eq (int .intervalSeconds) 0) }}
+{{- fail "backup.continuous: requires a backup.intervalSeconds of at least 1, got 0" }}
+{{- end }}
 - {name: FLOTILLA_BACKUP_TO, value: {{ quote .to }}}
 - {name: FLOTILLA_BACKUP_CONTINUOUS, value: {{ .continuous | default false | quote }}}
 {{- range $name, $number := pick . "intervalSeconds" "bytesPerSecond" "keepLast" "keepDaily" "keepWeekly" "keepMarkerHours" }}

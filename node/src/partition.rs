@@ -11,6 +11,7 @@
 
 mod admit;
 mod aggregate;
+pub mod backup_runner;
 pub mod cuts;
 pub mod divergence;
 mod elections;
@@ -40,7 +41,7 @@ pub mod stopped;
 #[cfg(test)]
 mod test_node;
 mod unknown_fields;
-mod usage;
+pub mod usage;
 mod views;
 mod write;
 

@@ -69,6 +69,7 @@ use self::meta_controller::MetaController;
 pub use self::options::{ClusterOptions, Options};
 use self::pressure::PressureController;
 use self::rollback::{RollbackRecovery, StoredMarks};
+use crate::partition::backup_runner::BackupRunner;
 use crate::partition::divergence::{DivergenceChecker, OnDivergent};
 use crate::partition::hibernation::run_hibernation;
 use crate::partition::query_cache::QueryCache;
@@ -79,8 +80,8 @@ use crate::resources::ResourceLimits;
 use crate::resources::reserve_file::ReserveFile;
 pub use crate::service::CollectionDefaults;
 use crate::service::{
-    BackupService, MetaService, MovePlanner, PeerService, RaftService, ShardService, WriteStreamService,
-    relay,
+    BackupService, MetaService, MovePlanner, NodeReporter, PeerService, RaftService, ShardService,
+    WriteStreamService, relay,
 };
 use crate::worker;
 
@@ -92,6 +93,7 @@ pub struct Node {
     registry: Arc<Registry>,
     peers: Arc<Peers>,
     mover: Arc<MovePlanner>,
+    reporter: Arc<NodeReporter>,
     divergence_checker: Arc<DivergenceChecker>,
     tasks: Mutex<Vec<task::JoinHandle<()>>>,
     defaults: CollectionDefaults,
@@ -255,6 +257,7 @@ impl Node {
         let timings =
             LatencyHistograms::new("flotilla_partition_duration_seconds", help, &["partition", "class"]).ok();
         Ok(Node {
+            reporter: Arc::new(NodeReporter::new(registry.clone(), lanes.clone(), folder.path())),
             folder,
             lanes,
             meta,
@@ -314,6 +317,7 @@ impl Node {
             self.meta.clone(),
             self.peers.clone(),
             self.mover.clone(),
+            self.reporter.clone(),
             self.defaults,
         );
         let meta = MetaServer::new(meta);
@@ -385,6 +389,12 @@ impl Node {
     /// Whether this node leads the meta group.
     pub fn leads_cluster(&self) -> bool {
         self.meta.group().is_leader()
+    }
+
+    /// Passes the calls for the backup repository to `runner` while it exists. Ignores a second runner.
+    pub fn set_backup_runner(&self, runner: &Arc<impl BackupRunner + 'static>) {
+        let runner = Arc::downgrade(runner);
+        self.registry.backup_runner.get_or_init(|| runner);
     }
 
     /// Number of hibernating replicas on this node.

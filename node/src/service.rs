@@ -16,6 +16,7 @@ mod raft_groups;
 mod read_request;
 pub mod relay;
 mod replace;
+mod report;
 mod scaling;
 mod search_result;
 mod shard;
@@ -37,6 +38,7 @@ pub use self::meta::{CollectionDefaults, MetaService};
 pub use self::moves::MovePlanner;
 pub use self::peer::PeerService;
 pub use self::raft::RaftService;
+pub use self::report::NodeReporter;
 pub use self::shard::ShardService;
 pub use self::write_stream::WriteStreamService;
 

@@ -17,6 +17,7 @@ pub mod fuzz;
 pub mod legacy_text;
 pub mod passed;
 pub mod server_files;
+pub mod traffic;
 mod vector_message;
 
 /// The modules as the generator names them, because the generated code refers to them by relative paths. `tests/generated.rs`

@@ -4,5 +4,8 @@ pub(crate) mod backups;
 pub(crate) mod cluster;
 pub(crate) mod collections;
 pub(crate) mod compaction;
+pub(crate) mod identity;
+pub(crate) mod partitions;
 pub(crate) mod status;
+pub(crate) mod summary;
 pub(crate) mod usage;

@@ -172,6 +172,8 @@ cases:
       # The runners return the first message of this endless stream.
       - {call: cluster/watch, returns: {nodes: [{id: $node}]}}
       - {call: cluster/nodes, returns: {nodes: [{responds: true}]}}
+      - {call: cluster/summary, returns: {totals: {collections: 1}}}
+      - {call: cluster/partitions, with: {collection: $vms}, returns: {partitions: [{leader: $node}]}}
     moves:
       - {call: cluster/control, with: {control: pause}}
       - call: cluster/plan
@@ -197,6 +199,11 @@ cases:
       - {call: backups/read, with: {content: *content, bytes: 5}, returns: 5}
       - {call: backups/keep, with: {node: $node, cut: $cut, release: true}}
       - {call: backups/describe, with: *content, fails: {kind: retry}}
+    jobs need a repository:
+      - {call: backups/list, returns: {total: 0}}
+      - {call: backups/jobs, returns: {jobs: []}}
+      - {call: backups/create, fails: &no_repository {kind: fix_request, field: backup.to}}
+      - {call: backups/restore, with: {backup: latest}, fails: *no_repository}
     restore:
       - {call: backups/cut, returns: {collections: [{schema: {slots: $slots}}]}}
       - call: backups/stage
@@ -236,6 +243,7 @@ cases:
     tenant limits:
       - connect: {api_key: tenant}
       - *create
+      - {call: cluster/identify, returns: {has_authentication: true, tenant: shop}}
       - {call: cluster/usage, returns: {tenants: [{tenant: shop, collections: 1}]}}
       - call: collections/create
         with: {spec: {name: second, partitions: 1}}
@@ -284,6 +292,8 @@ cases:
       - {call: collections/list, returns: [new, $vms]}
       - &once {call: collections/delete, with: {name: new}, faults: [code: unavailable], fails: {kind: retry}}
       - {<<: *once, call: collections/update, with: {name: new, add_fields: {ram: integer}}}
+      - {<<: *once, call: backups/create, with: {}}
+      - {<<: *once, call: backups/restore, with: {backup: latest}}
       - {<<: *once, call: collections/update_aliases, with: {changes: [{alias: current, collection: new}]}}
       - {<<: *once, call: collections/compact}
       - {<<: *once, call: cluster/apply, with: {plan: *goal}}

@@ -47,7 +47,7 @@ async fn data_snapshot(client: &Api) -> Vec<String> {
     request.exact = true;
     request.with_payload = true;
     vec![
-        format!("{:?}", client.list(v1::ListCollectionsRequest {}).await.unwrap()),
+        format!("{:?}", client.list(v1::ListCollectionsRequest::default()).await.unwrap()),
         format!("{:?}", client.scan_all(COLLECTION, None).await.unwrap()),
         format!("{:?}", client.search(request).await.unwrap().hits),
         format!("{:?}", client.placement().await.unwrap()),

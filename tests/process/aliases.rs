@@ -44,7 +44,8 @@ fn send_interrupted(rest: &Rest, request: &str, body: Value, interrupt: impl FnO
     let body = body.to_string();
     let mut stream = BufReader::new(TcpStream::connect(rest.0).unwrap());
     stream.get_ref().set_read_timeout(Some(TIMEOUT)).unwrap();
-    let headers = "Host: test\r\nConnection: close\r\nContent-Type: application/json\r\nExpect: 100-continue";
+    let headers =
+        "Host: localhost\r\nConnection: close\r\nContent-Type: application/json\r\nExpect: 100-continue";
     write!(stream.get_mut(), "{request} HTTP/1.1\r\n{headers}\r\nContent-Length: {}\r\n\r\n", body.len())
         .unwrap();
     let mut response = String::new();

@@ -17,3 +17,10 @@ fn backup_walkthrough_works_as_written() {
         assert!(output.contains(text), "{text:?} is missing in:\n{output}");
     }
 }
+
+#[test]
+#[ignore = "slow"]
+fn backup_jobs_page_works_as_written() {
+    let output = run_shell_blocks(include_str!("../../docs/src/backup-jobs.md"));
+    assert!(output.contains(r#""kind":"restore","state":"succeeded""#), "{output}");
+}

@@ -38,7 +38,7 @@ fn wait_until_idle(server: &Server, name: &str) {
 fn send_and_leave(server: &Server, path: &str, body: &str) {
     let before = cpu_ticks(server);
     let mut stream = TcpStream::connect(server.address()).unwrap();
-    let head = format!("Host: test\r\nContent-Type: application/json\r\nContent-Length: {}", body.len());
+    let head = format!("Host: localhost\r\nContent-Type: application/json\r\nContent-Length: {}", body.len());
     write!(stream, "POST {path} HTTP/1.1\r\n{head}\r\n\r\n{body}").unwrap();
     eventually_blocking("the server computes", TIMEOUT, || (cpu_ticks(server) > before + 40).then_some(()))
         .unwrap();

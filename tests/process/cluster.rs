@@ -32,6 +32,7 @@ mod schema;
 mod snapshot;
 mod split;
 mod storm;
+mod summary;
 mod sync;
 
 use std::sync::Arc;

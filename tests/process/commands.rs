@@ -69,6 +69,8 @@ fn demo_shows_all_steps() {
     ] {
         assert!(lower.contains(text), "the demo does not show {text:?}:\n{output}");
     }
+    let last_line = output.lines().find(|line| line.ends_with(" demo --keep --port 15002")).unwrap();
+    assert!(last_line.contains(crate::binary().to_str().unwrap()), "{last_line}");
 }
 
 fn vector(row: usize) -> Vec<f32> {

@@ -98,7 +98,7 @@ impl InvalidCase {
 
 /// Returns all data that invalid requests must not change.
 async fn data_snapshot(client: &Api) -> Vec<String> {
-    let mut all = vec![format!("{:?}", client.list(v1::ListCollectionsRequest {}).await.unwrap())];
+    let mut all = vec![format!("{:?}", client.list(v1::ListCollectionsRequest::default()).await.unwrap())];
     for collection in [OPEN, STRICT] {
         all.push(format!("{:?}", client.scan_all(collection, None).await.unwrap()));
         all.push(client.count_matching(collection, Some(api::exists("n"))).await.unwrap().to_string());

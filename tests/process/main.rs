@@ -61,6 +61,7 @@ mod returned_values;
 mod search;
 mod security;
 mod startup;
+mod summary;
 mod target_recall;
 mod text_search;
 mod traces;

@@ -79,7 +79,7 @@ async fn query_results(client: &Api) -> Vec<(String, String)> {
             all.extend(hits.map(|(i, hit)| (format!("search {n} for {query}, hit {i}"), format!("{hit:?}"))));
         }
     }
-    let list = client.list(v1::ListCollectionsRequest {}).await.unwrap();
+    let list = client.list(v1::ListCollectionsRequest::default()).await.unwrap();
     all.push(("collections".to_owned(), format!("{list:?}")));
     all
 }

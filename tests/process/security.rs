@@ -3,7 +3,9 @@
 //! The binary itself creates and revokes API keys. Certificates come from authorities that the tests create. The tests also
 //! search the output of all processes for secrets.
 
+mod backup_jobs;
 mod backups;
+mod browsers;
 mod certificates;
 mod cluster;
 mod connections;
@@ -11,6 +13,7 @@ mod keys;
 mod metrics;
 mod reload;
 mod rest;
+mod summary;
 mod tenants;
 
 use std::net::SocketAddr;

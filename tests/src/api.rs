@@ -122,6 +122,10 @@ impl Api {
         status: ClusterClient.status(StatusRequest) -> StatusResponse;
         /// Polls all nodes, and returns their state.
         nodes: ClusterClient.nodes(NodesRequest) -> NodesResponse;
+        /// Returns notices, nodes, traffic and slow queries.
+        summary: ClusterClient.summary(SummaryRequest) -> SummaryResponse;
+        /// Returns the replicas of a collection, or the segments of a partition.
+        partitions: ClusterClient.partitions(PartitionsRequest) -> PartitionsResponse;
         /// Returns the status for the limits and metrics of an operator.
         operate: ClusterClient.operate(OperateRequest) -> StatusResponse;
         /// Requests a smaller number of shard nodes.

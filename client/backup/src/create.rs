@@ -22,6 +22,17 @@ pub struct CreateOptions {
     pub sends_all: bool,
 }
 
+impl CreateOptions {
+    pub(crate) fn cut_request(&self) -> v1::CutRequest {
+        v1::CutRequest {
+            collections: self.collections.clone(),
+            with_server_files: true,
+            allows_omissions: self.collections.is_empty(),
+            omitted_before: Vec::new(),
+        }
+    }
+}
+
 /// Creates a backup. It contains every write that was acknowledged before the call. Starts again if a node restarts.
 ///
 /// A backup of all collections also succeeds if some are not available: check [`BackupSummary::omitted`].
@@ -37,13 +48,7 @@ pub async fn create(
 ) -> anyhow::Result<BackupSummary> {
     let mut attempts = 0;
     loop {
-        let request = v1::CutRequest {
-            collections: options.collections.clone(),
-            with_server_files: true,
-            allows_omissions: options.collections.is_empty(),
-            omitted_before: Vec::new(),
-        };
-        let cut = HeldCut::take(server, request).await?;
+        let cut = HeldCut::take(server, options.cut_request()).await?;
         let result = write_backup(&cut, repository, options, progress).await;
         cut.release().await;
         attempts += 1;
@@ -66,13 +71,7 @@ pub(crate) async fn write_backup(
     lock.hold(async {
         let mut manifest =
             Manifest { is_partial: !options.collections.is_empty(), ..cut.describe(None).await? };
-        let listed = if options.sends_all { Vec::new() } else { repository.objects.list("data").await? };
-        let sizes: BTreeMap<String, u64> =
-            listed.into_iter().map(|object| (object.name, object.bytes)).collect();
-        let mut missing = uploads(cut, repository, &manifest, None);
-        missing.retain(|(_, chunk)| {
-            sizes.get(&chunk.name) != Some(&repository.envelope.stored_len(chunk.bytes))
-        });
+        let missing = missing_uploads(cut, repository, &manifest, options).await?;
         manifest.sent_bytes = upload(cut, repository, missing, Some(progress)).await?;
         manifest.carry_over_from_backups(repository).await?;
         manifest.duration_ms = cut.taken_at.elapsed().as_millis() as u64;
@@ -82,6 +81,20 @@ pub(crate) async fn write_backup(
         Ok(summary)
     })
     .await
+}
+
+/// Returns the objects of a backup that the repository needs.
+pub(crate) async fn missing_uploads(
+    cut: &HeldCut,
+    repository: &Repository,
+    manifest: &Manifest,
+    options: &CreateOptions,
+) -> anyhow::Result<Vec<(v1::DescribeCutRequest, Chunk)>> {
+    let listed = if options.sends_all { Vec::new() } else { repository.objects.list("data").await? };
+    let sizes: BTreeMap<String, u64> = listed.into_iter().map(|object| (object.name, object.bytes)).collect();
+    let mut missing = uploads(cut, repository, manifest, None);
+    missing.retain(|(_, chunk)| sizes.get(&chunk.name) != Some(&repository.envelope.stored_len(chunk.bytes)));
+    Ok(missing)
 }
 
 /// Returns each object of a manifest, with the request for its partition.

@@ -14,6 +14,7 @@
 mod connection;
 mod create;
 mod envelope;
+mod jobs;
 mod location;
 mod lock;
 mod manifest;
@@ -33,6 +34,7 @@ mod verify;
 pub use connection::Connection;
 pub use create::{CreateOptions, create};
 pub use envelope::EncryptionKey;
+pub use jobs::BackupJobs;
 pub use location::check_location;
 pub use manifest::{BackupSummary, Manifest, collection_totals};
 pub use marker_chain::MarkerChain;

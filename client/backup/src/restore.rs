@@ -70,6 +70,16 @@ pub struct Restored {
     pub warnings: Vec<String>,
 }
 
+/// Another collection or an alias has the name of a collection to restore.
+#[derive(Debug)]
+pub(crate) struct NameInUse(pub String);
+
+impl std::fmt::Display for NameInUse {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "`{}` already exists: restore it under another name with --as, or delete it first", self.0)
+    }
+}
+
 /// Restores the collections of `point`. Call it again with the same arguments to continue after an interruption.
 ///
 /// # Errors
@@ -84,18 +94,12 @@ pub async fn restore(
 ) -> anyhow::Result<Vec<Restored>> {
     let base = repository.read_manifest(&format!("backups/{}", point.backup)).await?;
     let last = point.manifest(repository).await?;
-    let sources = select(&last, options)?;
     let run = RestoreRun { server, repository, point, base: &base, options, progress };
     let mut results = BTreeMap::new();
     let mut attempts = 0;
     loop {
-        let (map, _) = server.short.describe().await?;
-        let nodes = server.short.nodes().await?.nodes;
-        let responding: BTreeSet<u64> =
-            nodes.iter().filter(|node| node.responds).map(|node| node.node).collect();
         let mut targets = Vec::new();
-        for source in &sources {
-            let (target, restored) = plan(source, &last.cut, options, &map, &responding)?;
+        for (target, restored) in plan_all(server, &last, options).await? {
             if !restored.has_existed {
                 targets.push(target);
             }
@@ -109,6 +113,19 @@ pub async fn restore(
             result => return result.map(|()| results.into_values().collect()),
         }
     }
+}
+
+/// Plans the restore of each selected collection. Changes nothing.
+pub(crate) async fn plan_all(
+    server: &Connection,
+    manifest: &Manifest,
+    options: &RestoreOptions,
+) -> anyhow::Result<Vec<(RestoreTarget, Restored)>> {
+    let sources = select(manifest, options)?;
+    let (map, _) = server.short.describe().await?;
+    let nodes = server.short.nodes().await?.nodes;
+    let responding: BTreeSet<u64> = nodes.iter().filter(|node| node.responds).map(|node| node.node).collect();
+    sources.into_iter().map(|source| plan(source, &manifest.cut, options, &map, &responding)).collect()
 }
 
 fn select<'a>(
@@ -189,11 +206,7 @@ fn plan(
     let key_rule = source.id.parse().map_or(KeyRule::AnyNotation, KeyRule::of);
     let id = key_rule.collection_id(uuid::Uuid::from_u128(xxh3_128(identity.as_bytes())));
     let existing = map.resolve(&spec.name).map(|index| map.collections[index].id);
-    ensure!(
-        existing.is_none_or(|other| other == id),
-        "`{}` already exists: restore it under another name with --as, or delete it first",
-        spec.name
-    );
+    ensure!(existing.is_none_or(|other| other == id), NameInUse(spec.name));
     let available: Vec<u64> = shard_nodes.into_iter().filter(|node| responding.contains(node)).collect();
     ensure!(!available.is_empty(), "no shard node responds");
     let first = (id.as_u128() % available.len() as u128) as usize;

@@ -51,7 +51,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(10);
 pub struct Schedule {
     /// URL of the repository.
     pub to: String,
-    /// Time between two backups.
+    /// Time between two backups. Zero disables the automatic backups.
     pub interval: Duration,
     /// Whether to write markers between the backups.
     pub is_continuous: bool,
@@ -105,6 +105,9 @@ impl Schedule {
 
     /// Runs until the future is dropped. Logs and counts failures, and retries after 10 s.
     pub async fn run(&self, host: &dyn ScheduleHost, metrics: &ScheduleMetrics) {
+        if self.interval.is_zero() {
+            return std::future::pending().await;
+        }
         loop {
             wait_for_leadership(host, true).await;
             metrics.set_leading(true);
@@ -184,19 +187,9 @@ impl Leader<'_> {
         }
     }
 
-    /// Fails if the newest backup belongs to another cluster. Otherwise an empty replacement of a lost cluster would become the newest
-    /// state, and its retention would delete the backups that it needs.
     async fn read_own_timeline(&self) -> anyhow::Result<Timeline> {
         let timeline = self.metrics.read_timeline(&self.repository).await?;
-        if let Some(newest) = newest_complete(&timeline).or(timeline.backups.last()) {
-            anyhow::ensure!(
-                HeldCut::take(&self.server, whole_server(&newest.omitted)).await?.cut.cluster
-                    == newest.cluster,
-                "{} contains the backups of another cluster. Restore them, and then run `flotilla backup create` once to continue \
-                 with this cluster; or set another backup.to",
-                self.repository.url()
-            );
-        }
+        check_same_cluster(&self.server, &self.repository, &timeline).await?;
         Ok(timeline)
     }
 
@@ -385,6 +378,24 @@ impl Leader<'_> {
             }
         }
     }
+}
+
+/// Fails if the newest backup belongs to another cluster. Otherwise an empty replacement of a lost cluster would become the newest
+/// state, and its retention would delete the backups that it needs.
+pub(crate) async fn check_same_cluster(
+    server: &Connection,
+    repository: &Repository,
+    timeline: &Timeline,
+) -> anyhow::Result<()> {
+    if let Some(newest) = newest_complete(timeline).or(timeline.backups.last()) {
+        anyhow::ensure!(
+            HeldCut::take(server, whole_server(&newest.omitted)).await?.cut.cluster == newest.cluster,
+            "{} contains the backups of another cluster. Restore them, and then run `flotilla backup create` once to continue \
+             with this cluster; or set another backup.to",
+            repository.url()
+        );
+    }
+    Ok(())
 }
 
 /// The times of a chain never decrease, so one wrong clock affects all later markers.

@@ -2,6 +2,7 @@
 
 mod arguments;
 mod compact;
+mod list;
 mod text_settings;
 mod vector_format;
 mod vector_status;
@@ -19,8 +20,9 @@ use serde_json::json;
 
 use self::arguments::{parse_delimiter, parse_ef_search, parse_target_recall, parse_vector};
 use self::compact::CompactArgs;
+use self::list::list;
 use self::text_settings::TextSettingsArgs;
-use self::vector_format::{distance_name, format_dims, format_vector, quantization_name};
+use self::vector_format::{distance_name, format_vector, quantization_name};
 use crate::collection_name::CollectionName;
 use crate::field_arg::{self, parse_declaration};
 use crate::import::{DatatypeArg, DistanceArg, SERVER_DEFAULT_PARTITIONS, index_kind};
@@ -50,7 +52,7 @@ pub struct CollectionsArgs {
 
 #[derive(Subcommand, Debug)]
 enum CollectionsCommand {
-    /// Lists all collections
+    /// Lists all collections with their numbers of records and their sizes
     #[command(
         after_help = "Examples:\n  flotilla collections list\n  flotilla collections list --to http://db:15002"
     )]
@@ -301,30 +303,6 @@ impl UpdateArgs {
 /// Prints that a collection was created, updated or deleted.
 fn print_change(output: OutputFormat, change: &str, name: &str) -> anyhow::Result<()> {
     output::print(output, &format!("{change} collection `{name}`"), &json!({change: name}))
-}
-
-async fn list(client: &Client, output: OutputFormat) -> anyhow::Result<()> {
-    let collections = client.list_collections().await?;
-    if output == OutputFormat::Json {
-        let documents: Vec<_> = collections.iter().map(|c| spec_json(&c.spec, c.replicas)).collect();
-        return Ok(writeln!(std::io::stdout().lock(), "{}", json!(documents))?);
-    }
-    let left = Align::Left;
-    let mut table = Table::new(&[
-        ("collection", left, 40),
-        ("partitions", Align::Right, 10),
-        ("replicas", Align::Right, 8),
-        ("vectors", left, 60),
-        ("fields", Align::Right, 8),
-    ]);
-    for Collection { spec, replicas, .. } in collections {
-        let vectors: Vec<String> =
-            spec.vectors.iter().map(|(name, v)| format!("{name}:{}", format_dims(v))).collect();
-        let partitions = spec.partitions.to_string();
-        let fields = spec.fields.len().to_string();
-        table.row([spec.name, partitions, replicas.to_string(), vectors.join(" "), fields]);
-    }
-    Ok(std::io::stdout().lock().write_all(table.render().as_bytes())?)
 }
 
 async fn describe(client: &Client, name: &str, output: OutputFormat) -> anyhow::Result<()> {

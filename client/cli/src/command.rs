@@ -4,12 +4,14 @@ use clap::Subcommand;
 
 use crate::{
     aggregate, aliases, analyze, collections, ctl, delete, export, grow, import, keys, patch, plan, query,
-    scan, search, tenants, verify,
+    scan, search, status, tenants, verify,
 };
 
 /// A user command.
 #[derive(Subcommand, Debug)]
 pub enum Command {
+    /// Shows problems with their remedies, nodes, memory and disk by purpose, requests and slow queries
+    Status(status::StatusArgs),
     /// Shows and changes a cluster: nodes, partitions and replica moves
     Ctl(ctl::CtlArgs),
     /// Imports records and vectors from files into a collection
@@ -52,6 +54,7 @@ impl Command {
     /// Runs the command to its end. Must not be called from async code, because most commands start a Tokio runtime.
     pub fn run(self) -> anyhow::Result<()> {
         match self {
+            Command::Status(args) => args.run(),
             Command::Ctl(args) => args.run(),
             Command::Import(args) => args.run(),
             Command::Export(args) => args.run(),

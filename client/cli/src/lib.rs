@@ -32,6 +32,7 @@ pub mod read_args;
 pub mod record_selector;
 pub mod scan;
 pub mod search;
+pub mod status;
 pub mod table;
 pub mod target;
 pub mod tenants;

@@ -9,6 +9,7 @@ use flotilla_proto::v1::{Coverage, PartitionPlan, TextPlan};
 use serde_json::json;
 
 use crate::cells::{cell, value_at};
+use crate::datetime;
 use crate::table::{Align, Table};
 
 /// Maximum number of payload columns next to key and score.
@@ -57,6 +58,24 @@ pub fn is_redirected() -> bool {
 /// Formats a number with its noun in the singular or plural.
 pub fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// Formats a number with commas between groups of three digits.
+pub fn thousands(count: u64) -> String {
+    indicatif::HumanCount(count).to_string()
+}
+
+/// Formats milliseconds since 1970 in UTC.
+pub fn time_text(time_ms: u64) -> String {
+    i64::try_from(time_ms).ok().and_then(|ms| datetime::rfc3339(ms.checked_mul(1_000)?)).unwrap_or_default()
+}
+
+/// Formats a size with a decimal unit.
+pub fn size_text(bytes: u64) -> String {
+    let unit = [(1e12, "TB"), (1e9, "GB"), (1e6, "MB"), (1e3, "kB")]
+        .into_iter()
+        .find(|(size, _)| bytes as f64 >= *size);
+    unit.map_or_else(|| format!("{bytes} B"), |(size, unit)| format!("{:.1} {unit}", bytes as f64 / size))
 }
 
 /// Formats records and their optional scores as a table. If `fields` is empty, shows the first few payload fields. Missing

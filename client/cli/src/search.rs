@@ -127,8 +127,8 @@ pub struct SearchArgs {
 ))]
 struct SearchQueryArgs {
     /// Query vector: a JSON list of numbers, a list of such lists (multi-vector), or {"indices": [...], "values": [...]}
-    /// (sparse)
-    #[arg(long, value_name = "JSON", allow_hyphen_values = true, conflicts_with_all = ["vector_file", "key", "positive"])]
+    /// (sparse). With --positive, it is one more positive example
+    #[arg(long, value_name = "JSON", allow_hyphen_values = true, conflicts_with_all = ["vector_file", "key"])]
     vector: Option<String>,
     /// File that contains the query vector as a row: .npy, .fvecs, .fbin or .hdf5 (FILE.hdf5:test selects the dataset `test`)
     #[arg(long, value_name = "FILE", requires = "row", conflicts_with_all = ["key", "positive"])]
@@ -367,7 +367,10 @@ impl SearchQueryArgs {
         }
         let positive = self.positive.iter().map(|word| Key::from(word.as_str()));
         let negative = self.negative.iter().map(|word| Key::from(word.as_str()));
-        let query = positive.fold(RecommendQuery::new(), RecommendQuery::positive);
+        let mut query = positive.fold(RecommendQuery::new(), RecommendQuery::positive);
+        if self.vector.is_some() {
+            query = query.positive_vector(self.vector(client, collection, name).await?);
+        }
         Ok(Search::recommend(negative.fold(query, RecommendQuery::negative)))
     }
 

@@ -15,13 +15,13 @@ use flotilla_backup::{
     BackupSummary, CreateOptions, Deleted, DeletionMode, Omissions, Repository, Retention, Timeline,
     collection_totals,
 };
-use flotilla_cli::output::{self, counted};
+use flotilla_cli::output::{self, counted, size_text, time_text};
 use flotilla_cli::table::{Align, Table};
 use flotilla_cli::{datetime, target};
 use flotilla_proto::v1::OmittedCollection;
 use serde_json::json;
 
-use self::arguments::{DestinationArgs, RepositoryArgs, size_text, time_text, with_progress};
+use self::arguments::{DestinationArgs, RepositoryArgs, with_progress};
 
 /// Arguments of `flotilla backup`.
 #[derive(Args, Debug)]

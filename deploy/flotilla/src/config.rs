@@ -313,6 +313,9 @@ fn setting_from_text(key: &Key, text: &str) -> Result<Setting, String> {
         ValueKind::Address if text == "localhost" => Ok(Setting::Text(Ipv4Addr::LOCALHOST.to_string())),
         ValueKind::Path | ValueKind::Text if !text.is_empty() => Ok(Setting::Text(text.to_owned())),
         ValueKind::Shards => member::shards(text).map(Setting::Shards),
+        ValueKind::Hosts if text.split(',').map(str::trim).all(is_host_pattern) => {
+            Ok(Setting::Text(text.to_owned()))
+        }
         ValueKind::Origins if text.split(',').map(str::trim).all(is_origin) => {
             Ok(Setting::Text(text.to_owned()))
         }
@@ -326,6 +329,14 @@ fn is_origin(text: &str) -> bool {
     [scheme, host].iter().all(|part| {
         !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || "-._:[]".contains(c))
     })
+}
+
+fn is_host_pattern(text: &str) -> bool {
+    let mut labels = text.strip_prefix("*.").unwrap_or(text).split('.');
+    text == "*"
+        || labels.all(|label| {
+            !label.is_empty() && label.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
+        })
 }
 
 fn invalid_value(key: &Key, text: &str) -> String {

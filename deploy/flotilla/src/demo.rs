@@ -41,7 +41,7 @@ const INDEX_STALL_TIMEOUT: Duration = Duration::from_secs(300);
 #[command(after_help = "Examples:
   flotilla demo                       50,000 machines in a temporary folder, which is removed at the end
   flotilla demo --rows 2000           a shorter demo
-  flotilla demo --keep --port 15002   keeps the folder and serves it until Ctrl-C")]
+  flotilla demo --keep --port 15002   keeps the folder and serves it, with the console, until Ctrl-C")]
 pub struct DemoArgs {
     /// Keep the folder, and serve it until Ctrl-C
     #[arg(long)]
@@ -85,7 +85,7 @@ impl DemoArgs {
             return serve_on(running, &kept_folder).await;
         }
         running.stop().await.context("stopping")?;
-        print_text(NEXT_STEPS)
+        print_text(&format!("{NEXT_STEPS}\n  {} demo --keep --port 15002", program()))
     }
 
     async fn start(&self, folder: &Path) -> anyhow::Result<Embedded> {
@@ -139,8 +139,19 @@ Continue with your own data folder:
   flotilla up --data ./data
   flotilla import --collection docs --records docs.jsonl --vectors docs.npy --key id --create
   flotilla search --collection docs --vector-file docs.npy --row 0 --with-payload
-or keep and serve this inventory:
-  flotilla demo --keep --port 15002";
+
+To explore this inventory in the console, at http://127.0.0.1:15002/dashboard/, run:";
+
+/// Returns the command that has started this program. After `cargo run`, `flotilla` is not in the `PATH`.
+fn program() -> String {
+    let path = std::env::args_os().next().unwrap_or_else(|| "flotilla".into());
+    let path = path.to_string_lossy();
+    if path.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c)) {
+        path.into_owned()
+    } else {
+        format!("'{}'", path.replace('\'', r"'\''"))
+    }
+}
 
 /// The collection of the demo: a vector of the description, and the fields for filters.
 pub fn collection(name: &str) -> CollectionSpec {
@@ -206,7 +217,8 @@ async fn serve_on(running: Embedded, folder: &Path) -> anyhow::Result<()> {
     let address = running.address().map_or(String::new(), |address| format!("http://{address}"));
     print_text(&format!(
         "\nflotilla ready on {address}, data in {}
-Try, in another terminal:
+Open the console in a browser: {address}/dashboard/
+Or try, in another terminal:
   flotilla search --to {address} --collection {COLLECTION} --key vm-000042 --filter 'cpu >= 8' --with-payload
   flotilla count --to {address} --collection {COLLECTION} --filter 'power_state = \"on\"'
 Ctrl-C stops it; `flotilla up --data {}` serves the folder again.",

@@ -73,7 +73,7 @@ impl Options {
         options.server = config.server_options();
         configure(&mut options.node, config);
         options.router.limits = config.limits();
-        options.router.bounds = config.server.bounds();
+        options.router.bounds = config.port_limits();
         options.router.hub = config.hub.settings();
         options.router.slow_query = config.log.slow_query();
         options.router.server_files = config.server_files.clone();
@@ -259,7 +259,7 @@ impl Embedded {
         let router = self.router.clone();
         move |config| {
             if let Some(router) = router.upgrade() {
-                router.set_limits(config.limits(), config.server.bounds());
+                router.set_limits(config.limits(), config.port_limits());
                 router.set_slow_query(config.log.slow_query());
             }
         }

@@ -37,6 +37,7 @@
 mod backup;
 pub mod cli;
 pub mod config;
+mod console;
 pub mod demo;
 pub mod embedded;
 mod lifecycle;

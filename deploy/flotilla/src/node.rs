@@ -307,7 +307,7 @@ async fn serve(
     });
     let (data_tls, peer_tls) = security.member_tls.clone().unzip();
     let scheme = security::scheme(data_tls.as_ref());
-    let ports = Ports::new(config.server.bounds())?;
+    let ports = Ports::new(config.port_limits())?;
     ports.budget().set_process_limit(config.memory_limit());
     let data_port = ports.port(PortKind::ROUTERS).with_tls(data_tls);
     let peer_port = ports.port(PortKind::PEERS).with_tls(peer_tls);
@@ -334,7 +334,7 @@ async fn serve(
         .map(|schedule| backup::schedule::start(schedule, node.clone(), router, port.metrics_page()))
         .transpose()?;
     let config_watcher = tokio::spawn(
-        watched.follow(reloads, security.reload_trigger(), move |config| ports.set(config.server.bounds())),
+        watched.follow(reloads, security.reload_trigger(), move |config| ports.set(config.port_limits())),
     );
     let data_server =
         tokio::spawn(port.clone().serve(data_port, data, node.clone(), wait_until_closed(closed)));

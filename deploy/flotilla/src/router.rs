@@ -122,7 +122,7 @@ impl RouterArgs {
         let options = flotilla_router::Options {
             nodes,
             limits: config.limits(),
-            bounds: config.server.bounds(),
+            bounds: config.port_limits(),
             memory_bytes: config.memory_limit(),
             trust: security.trust.clone(),
             hub: config.hub.settings(),
@@ -148,7 +148,7 @@ impl RouterArgs {
         let configured_router = router.clone();
         let config_watcher =
             tokio::spawn(watched.follow(reloads, security.reload_trigger(), move |config| {
-                configured_router.set_limits(config.limits(), config.server.bounds());
+                configured_router.set_limits(config.limits(), config.port_limits());
                 configured_router.set_slow_query(config.log.slow_query());
             }));
         let file_sender = tokio::spawn(router.clone().share_server_files());
@@ -159,6 +159,7 @@ impl RouterArgs {
         tokio::select! {
             ready = router.ready(READY_TIMEOUT) => {
                 ready.map_err(|status| anyhow::anyhow!("{}", status.message()))?;
+                tracing::info!("the console is at {}", crate::console::url(scheme, address));
                 lifecycle::announce_ready(&format!("flotilla router ready on {scheme}://{address}"))?;
                 stop.await;
             }

@@ -105,6 +105,7 @@ async fn serve(watched: WatchedConfig, folder: PathBuf) -> anyhow::Result<()> {
     };
     let address = running.address().unwrap_or(listen);
     let config_watcher = tokio::spawn(watched.follow(reloads, reload_trigger, running.config_updater()));
+    tracing::info!("the console is at {}", crate::console::url(scheme, address));
     announce_ready(&format!("flotilla ready on {scheme}://{address}, data in {}", folder.display()))?;
     stop.await;
     tracing::info!("stopping");

@@ -8,6 +8,7 @@ use std::io::{self, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+pub use super::allocation::Allocation;
 pub use super::file_op::FileOp;
 
 /// Bytes per read in [`File::read_data`].
@@ -413,6 +414,15 @@ pub fn hard_link(from: &Path, to: &Path) -> io::Result<()> {
 pub fn link_count(path: &Path) -> io::Result<u64> {
     simulate!(path, disk => disk.link_count(path));
     Ok(real::metadata(path).map_err(|error| with_path(path, error))?.nlink())
+}
+
+/// Returns the disk space of a file, or of a folder without its content. Follows symbolic links.
+pub fn allocation(path: &Path) -> io::Result<Allocation> {
+    simulate!(path, disk => {
+        let is_dir = disk.is_dir(path)?;
+        Ok(Allocation { bytes: if is_dir { 0 } else { open(path)?.len()? }, is_dir, shared_id: None })
+    });
+    Ok(Allocation::of(&real::metadata(path).map_err(|error| with_path(path, error))?))
 }
 
 /// Makes the names in a folder durable.

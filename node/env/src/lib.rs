@@ -8,6 +8,7 @@
 //! function retries. After a failed sync the caller must treat the file as lost, because the kernel may have dropped the
 //! dirty pages.
 
+mod allocation;
 pub mod clock;
 mod fault;
 #[cfg(any(test, feature = "faults"))]

@@ -210,7 +210,7 @@ pub enum Outcome {
 
 /// Error of a change. Every replica returns the same one.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-enum ChangeError {
+pub(crate) enum ChangeError {
     NoCollection(String),
     NoAlias(String),
     NoNode(u64),

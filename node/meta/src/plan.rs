@@ -4,6 +4,7 @@
 
 pub mod balance;
 mod open_moves;
+mod scale;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,6 +15,7 @@ use flotilla_model::{Violation, ring};
 use flotilla_proto::api_error::ApiError;
 
 pub use self::open_moves::plan_behind;
+pub use self::scale::{SCALE_REASON, ScalePlan, plan_scale};
 use super::catalogue::moves::{MoveKind, PlannedMove};
 use super::catalogue::replica_placement::{self, PlacementLoad};
 

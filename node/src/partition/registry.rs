@@ -16,7 +16,7 @@ mod removal;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use flotilla_env::{clock, fs, task};
@@ -37,6 +37,7 @@ use tokio::sync::watch;
 pub use self::erasure::ErasureProgress;
 use self::folders::{ReplicaFolders, removal_name};
 use self::opening::{ClosedReplica, has_single_node};
+use super::backup_runner::BackupRunner;
 use super::cuts::Cuts;
 use super::query_cache::QueryCache;
 use super::quota::StorageQuotas;
@@ -76,6 +77,8 @@ pub struct Registry {
     change_lock: tokio::sync::Mutex<()>,
     cuts: Arc<Cuts>,
     staging: Arc<Staging>,
+    /// Weak, because the runner owns the node.
+    pub(crate) backup_runner: OnceLock<Weak<dyn BackupRunner>>,
 }
 
 impl Registry {
@@ -99,6 +102,7 @@ impl Registry {
             change_lock,
             cuts: Arc::default(),
             staging,
+            backup_runner: OnceLock::new(),
         }
     }
 
@@ -130,6 +134,11 @@ impl Registry {
     /// Returns the partitions that restores build on this node.
     pub fn staging(&self) -> &Arc<Staging> {
         &self.staging
+    }
+
+    /// Returns `None` without a backup repository, and during the shutdown.
+    pub fn backup_runner(&self) -> Option<Arc<dyn BackupRunner>> {
+        self.backup_runner.get()?.upgrade()
     }
 
     /// Returns the staged data of a restored partition, if this node must create its group from it.

@@ -4,7 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use flotilla_log::Lanes;
 use flotilla_proto::api_error::ApiError;
+use flotilla_storage::store::SegmentSummary;
+use flotilla_storage::vector_cache::VectorCache;
 
 use super::Replica;
 use crate::resources::{MemoryPurpose, MemoryUsage};
@@ -30,6 +33,15 @@ impl Drop for RunningRead {
     }
 }
 
+/// Returns the memory that belongs to no single replica: the log and the vector cache.
+pub fn shared_memory(lanes: &Lanes) -> MemoryUsage {
+    let log = lanes.stats();
+    let vectors = VectorCache::existing().map(VectorCache::stats).unwrap_or_default();
+    MemoryUsage::default()
+        .with(MemoryPurpose::Log, log.cached_bytes + log.queued_bytes)
+        .with(MemoryPurpose::Caches, vectors.bytes)
+}
+
 impl Replica {
     /// Returns the memory usage in bytes by purpose.
     pub fn usage(&self) -> MemoryUsage {
@@ -39,6 +51,11 @@ impl Replica {
             .usage()
             .with(MemoryPurpose::Scratch, reads * bytes_per_read)
             .with(MemoryPurpose::Caches, self.query_cache.bytes_of(self.id))
+    }
+
+    /// Returns the growing segments with rows, and then the sealed segments.
+    pub fn segment_summaries(&self) -> Vec<SegmentSummary> {
+        self.store.segment_summaries()
     }
 
     /// Records that a request uses the replica.

@@ -29,6 +29,7 @@ use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
 use super::{ShardService, time_left, with_timeout};
+use crate::partition::backup_runner::BackupRunner;
 use crate::partition::cuts::ExportKind;
 use crate::partition::freshness::{Consistency, ReadFreshness};
 use crate::partition::registry::Registry;
@@ -77,6 +78,11 @@ impl BackupService {
         let map = self.meta.map();
         let placement = map.collection_by_id(target.collection_id.parse().ok()?)?;
         (placement.epoch == Epoch(target.epoch)).then(|| columns_to_wire(&placement.spec.vector_slots))
+    }
+
+    fn runner(&self) -> Result<Arc<dyn BackupRunner>, ApiError> {
+        let runner = self.registry.backup_runner();
+        runner.ok_or_else(|| ApiError::Unavailable("the node stops, or has no backup.to".to_owned()))
     }
 
     fn replicas(&self) -> BTreeMap<u64, Arc<Replica>> {
@@ -145,7 +151,8 @@ impl BackupService {
             owner: owner.map(|Tenancy { tenant, class, isolation, .. }| Owner { tenant, class, isolation }),
             aliases: schema.aliases.clone(),
         };
-        self.meta.submit(Change::Restore(restored), timeout).await?;
+        // The retries end before the deadline, so that the caller receives the reason of a rejection.
+        self.meta.submit(Change::Restore(restored), timeout / 2).await?;
         let map = self.meta.read_map(timeout).await?;
         self.registry.wait_for_epoch(map.epoch, timeout).await?;
         Ok(schema.aliases.into_iter().filter(|alias| map.aliases.get(alias) != Some(&name)).collect())
@@ -353,6 +360,34 @@ impl backups_server::Backups for BackupService {
         let skipped_aliases =
             with_timeout(timeout, self.commit_restore(request.into_inner(), timeout)).await?;
         Ok(Response::new(v1::CommitRestoreResponse { skipped_aliases }))
+    }
+
+    async fn list(
+        &self,
+        request: Request<v1::ListBackupsRequest>,
+    ) -> Result<Response<v1::ListBackupsResponse>, Status> {
+        let timeout = time_left(&request);
+        with_timeout(timeout, self.runner()?.list(request.into_inner())).await.map(Response::new)
+    }
+
+    async fn start_job(
+        &self,
+        request: Request<shard::StartJobRequest>,
+    ) -> Result<Response<v1::StartBackupJobResponse>, Status> {
+        let timeout = time_left(&request);
+        with_timeout(timeout, self.runner()?.start_job(request.into_inner())).await.map(Response::new)
+    }
+
+    async fn jobs(
+        &self,
+        _: Request<v1::BackupJobsRequest>,
+    ) -> Result<Response<shard::NodeJobsResponse>, Status> {
+        let runner = self.registry.backup_runner();
+        Ok(Response::new(shard::NodeJobsResponse {
+            has_repository: runner.is_some(),
+            leads_cluster: self.meta.group().is_leader(),
+            jobs: runner.map(|runner| runner.jobs()).unwrap_or_default(),
+        }))
     }
 
     async fn store_router_files(

@@ -25,6 +25,7 @@ use tonic::{Request, Response, Status};
 
 use super::moves::MovePlanner;
 use super::replace::{change_from_wire, outcome_to_wire};
+use super::report::NodeReporter;
 use super::{compaction, node_status, scaling, time_left, with_timeout};
 use crate::partition::registry::Registry;
 
@@ -37,6 +38,7 @@ pub struct MetaService {
     meta: Arc<MetaGroup>,
     peers: Arc<Peers>,
     mover: Arc<MovePlanner>,
+    reporter: Arc<NodeReporter>,
     defaults: CollectionDefaults,
 }
 
@@ -159,9 +161,10 @@ impl MetaService {
         meta: Arc<MetaGroup>,
         peers: Arc<Peers>,
         mover: Arc<MovePlanner>,
+        reporter: Arc<NodeReporter>,
         defaults: CollectionDefaults,
     ) -> MetaService {
-        MetaService { registry, meta, peers, mover, defaults }
+        MetaService { registry, meta, peers, mover, reporter, defaults }
     }
 }
 
@@ -334,6 +337,21 @@ impl meta_server::Meta for MetaService {
                 .for_each(|mark| self.peers.guard().record(mark));
         }
         Ok(Response::new(node_status::leaderships(&self.registry, &self.meta, &self.peers)))
+    }
+
+    async fn report(
+        &self,
+        request: Request<shard::ReportRequest>,
+    ) -> Result<Response<shard::ReportResponse>, Status> {
+        Ok(Response::new(self.reporter.report(request.into_inner()).await))
+    }
+
+    async fn record_traffic(
+        &self,
+        request: Request<shard::RecordTrafficRequest>,
+    ) -> Result<Response<shard::RecordTrafficResponse>, Status> {
+        self.reporter.record_traffic(request.into_inner());
+        Ok(Response::new(shard::RecordTrafficResponse {}))
     }
 
     async fn compact(

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_meta::catalogue::moves::{Move, MoveControl, MoveKind, MoveState, PlannedMove};
+use flotilla_meta::catalogue::scaling::voting_replicas;
 use flotilla_meta::catalogue::{Change, Outcome};
 use flotilla_meta::plan::{Goal, Plan, PlanInput};
 use flotilla_meta::{MetaGroup, plan};
@@ -41,12 +42,14 @@ enum RequestedGoal {
     Replicas(Goal),
     Leave(NodeId),
     Grow(String, u32),
+    Scale(u32),
 }
 
 fn goal_from_wire(request: &v1::PlanRequest) -> RequestedGoal {
     match &request.goal {
         None | Some(WireGoal::Rebalance(_)) => RequestedGoal::Replicas(Goal::Rebalance),
         Some(WireGoal::Drain(node)) => RequestedGoal::Replicas(Goal::Drain(NodeId(*node))),
+        Some(WireGoal::Scale(target)) => RequestedGoal::Scale(*target),
         Some(WireGoal::Remove(node)) => RequestedGoal::Leave(NodeId(*node)),
         Some(WireGoal::Replace(v1::Replace { node, new_node })) => RequestedGoal::Replicas(Goal::Replace(
             NodeId(*node),
@@ -77,38 +80,56 @@ impl MovePlanner {
     pub async fn plan(&self, request: v1::PlanRequest) -> Result<v1::PlanResponse, ApiError> {
         let plan_input = self.plan_input().await?;
         let map = self.meta.map();
-        let (moves, warnings) = match goal_from_wire(&request) {
+        match goal_from_wire(&request) {
             RequestedGoal::Replicas(goal) => {
-                let (_, Plan { moves, mut warnings, open_moves, .. }) =
-                    self.plan_replicas(&goal, &plan_input)?;
-                if !open_moves.is_empty() {
-                    let count = open_moves.len();
-                    warnings
-                        .push(format!("earlier moves for the same purpose have not finished yet: {count}"));
-                }
-                (moves, warnings)
+                let (_, planned) = self.plan_replicas(&goal, &plan_input)?;
+                let is_impossible = planned.check_possible(&goal).is_err();
+                Ok(v1::PlanResponse { is_impossible, ..self.plan_to_wire(&map, planned) })
             }
-            RequestedGoal::Leave(node) => (Vec::new(), vec![self.removal_warning(&map, node)?]),
+            RequestedGoal::Leave(node) => {
+                let warnings = vec![self.removal_warning(&map, node)?];
+                let is_impossible = voting_replicas(&map, node) > 0;
+                Ok(v1::PlanResponse { epoch: map.epoch.0, warnings, is_impossible, ..Default::default() })
+            }
             RequestedGoal::Grow(name, partitions) => {
                 let placement = find_collection(&map, &name)?;
                 check_growth(placement, partitions)?;
-                (
-                    slot_moves(&with_partitions(&self.after_open_moves(placement), partitions), &plan_input),
-                    range_warnings(placement),
-                )
+                let grown = with_partitions(&self.after_open_moves(placement), partitions);
+                let moves = slot_moves(&grown, &plan_input);
+                let warnings = range_warnings(placement);
+                Ok(self.plan_to_wire(&map, Plan { moves, warnings, ..Plan::default() }))
             }
-        };
-        let names = collection_names(&map);
+            RequestedGoal::Scale(target) => {
+                let catalogue = self.meta.read_catalogue(Clone::clone);
+                let scaled = plan::plan_scale(catalogue, target, &plan_input)?;
+                let scale = Some(v1::ScalePlan {
+                    leaving: scaled.leaving.iter().map(|node| node.0).collect(),
+                    returning: scaled.returning.iter().map(|node| node.0).collect(),
+                });
+                let is_impossible = !scaled.plan.is_complete();
+                Ok(v1::PlanResponse { scale, is_impossible, ..self.plan_to_wire(&map, scaled.plan) })
+            }
+        }
+    }
+
+    fn plan_to_wire(&self, map: &PlacementMap, planned: Plan) -> v1::PlanResponse {
+        let Plan { moves, mut warnings, open_moves, .. } = planned;
+        if !open_moves.is_empty() {
+            let count = open_moves.len();
+            warnings.push(format!("earlier moves for the same purpose have not finished yet: {count}"));
+        }
+        let names = collection_names(map);
         let rate = self.rate();
         let moves: Vec<v1::Move> =
             moves.iter().map(|planned_move| planned_to_wire(planned_move, &names, rate)).collect();
-        Ok(v1::PlanResponse {
+        v1::PlanResponse {
             epoch: map.epoch.0,
             bytes: moves.iter().map(|m| m.bytes).sum(),
             seconds: moves.iter().map(|m| m.seconds).sum(),
             moves,
             warnings,
-        })
+            ..Default::default()
+        }
     }
 
     fn removal_warning(&self, map: &PlacementMap, node: NodeId) -> Result<String, ApiError> {
@@ -176,6 +197,9 @@ impl MovePlanner {
                     self.meta.change_collection(grow).await?
                 };
                 self.queue_slots(grown.id, &plan_input).await
+            }
+            RequestedGoal::Scale(_) => {
+                Err(Violation::new("plan.scale", "is only for Plan: call Scale").into())
             }
         }
     }

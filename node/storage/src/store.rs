@@ -24,6 +24,7 @@ mod reclaim;
 mod repair;
 mod rest;
 mod restore;
+mod segment_list;
 mod usage;
 
 #[cfg(test)]
@@ -45,6 +46,7 @@ pub use self::indexing::{WorkConditions, Workload};
 pub use self::reclaim::{ReclaimGoal, ReclaimOutcome, SpaceUsage};
 pub use self::repair::SegmentCheck;
 pub use self::rest::RestOutcome;
+pub use self::segment_list::SegmentSummary;
 use super::growing::GrowingSegment;
 use super::io_context::{IoContext, remove_folder};
 use super::manifest::MANIFEST;

@@ -97,9 +97,14 @@ pub struct Caller {
     pub class: TenantClass,
     /// A call needs one grant that contains both the right and the collection.
     pub grants: Vec<Grant>,
+    /// Expiry of the key or token, in seconds since 1970.
+    pub expires: Option<u64>,
 }
 
 impl Caller {
+    /// The name of each caller of a server that requires no credentials.
+    pub const ANONYMOUS: &str = "anybody";
+
     /// Creates a caller with `rights` on all collections and the cluster.
     pub fn with_all_collections(name: impl Into<String>, rights: Rights) -> Caller {
         Caller {
@@ -107,6 +112,7 @@ impl Caller {
             tenant: None,
             class: TenantClass::Default,
             grants: vec![Grant { rights, collections: Collections::All }],
+            expires: None,
         }
     }
 

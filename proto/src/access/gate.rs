@@ -87,7 +87,10 @@ impl AuthorizedCall {
     /// Whether the audit log contains the call even if it is allowed. A backup and a restore each have one such call.
     pub fn is_audited(&self) -> bool {
         self.right == Right::Admin
-            || matches!(self.method, "flotilla.v1.Backups/Cut" | "flotilla.v1.Backups/Commit")
+            || matches!(
+                self.method.strip_prefix("flotilla.v1.Backups/"),
+                Some("Cut" | "Commit" | "Create" | "Restore")
+            )
     }
 
     /// Records the outcome of an administrative call. Ignores other calls.

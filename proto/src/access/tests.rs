@@ -144,6 +144,7 @@ fn caller_with_role(role: Role, patterns: &[&str]) -> Caller {
         tenant: None,
         class: Default::default(),
         grants: vec![Grant { rights: role.rights(), collections }],
+        expires: None,
     }
 }
 

@@ -912,6 +912,60 @@ pub struct Follower {
     #[prost(uint64, tag = "2")]
     pub replicas_behind: u64,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportRequest {
+    /// report the replicas of these partitions
+    #[prost(uint64, repeated, tag = "1")]
+    pub partitions: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, tag = "2")]
+    pub with_segments: bool,
+    /// also report resources, backups and traffic
+    #[prost(bool, tag = "3")]
+    pub with_node: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportResponse {
+    /// id of the node that answers
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// by partition; without lag, and only leaders have a role
+    #[prost(btree_map = "uint64, message", tag = "2")]
+    pub replicas: ::prost::alloc::collections::BTreeMap<
+        u64,
+        super::super::v1::ReplicaDetail,
+    >,
+    #[prost(message, optional, tag = "3")]
+    pub resources: ::core::option::Option<super::super::v1::NodeResources>,
+    #[prost(message, optional, tag = "4")]
+    pub backup: ::core::option::Option<super::super::v1::BackupSummary>,
+    #[prost(message, repeated, tag = "5")]
+    pub traffic: ::prost::alloc::vec::Vec<super::super::v1::TrafficSample>,
+    #[prost(message, repeated, tag = "6")]
+    pub slow_queries: ::prost::alloc::vec::Vec<super::super::v1::SlowQuery>,
+}
+/// The requests that one router has finished in one step.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecordTrafficRequest {
+    /// end of the step, in milliseconds since 1970
+    #[prost(uint64, tag = "1")]
+    pub time_ms: u64,
+    #[prost(message, optional, tag = "2")]
+    pub reads: ::core::option::Option<RequestCounts>,
+    #[prost(message, optional, tag = "3")]
+    pub writes: ::core::option::Option<RequestCounts>,
+    #[prost(message, repeated, tag = "4")]
+    pub slow_queries: ::prost::alloc::vec::Vec<super::super::v1::SlowQuery>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordTrafficResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RequestCounts {
+    /// element i: requests of 2^(i/4) to 2^((i+1)/4) microseconds
+    #[prost(uint64, repeated, tag = "1")]
+    pub by_latency: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, tag = "2")]
+    pub errors: u64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CompactRequest {
     /// id of the node that the caller addresses
@@ -1009,6 +1063,33 @@ pub struct RouterFilesRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RouterFilesResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StartJobRequest {
+    /// BackupJob.caller
+    #[prost(string, tag = "1")]
+    pub caller: ::prost::alloc::string::String,
+    #[prost(oneof = "start_job_request::Work", tags = "2, 3")]
+    pub work: ::core::option::Option<start_job_request::Work>,
+}
+/// Nested message and enum types in `StartJobRequest`.
+pub mod start_job_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Work {
+        #[prost(message, tag = "2")]
+        Create(super::super::super::v1::CreateBackupRequest),
+        #[prost(message, tag = "3")]
+        Restore(super::super::super::v1::RestoreBackupRequest),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeJobsResponse {
+    #[prost(bool, tag = "1")]
+    pub has_repository: bool,
+    #[prost(bool, tag = "2")]
+    pub leads_cluster: bool,
+    #[prost(message, repeated, tag = "3")]
+    pub jobs: ::prost::alloc::vec::Vec<super::super::v1::BackupJob>,
+}
 /// Generated client implementations.
 pub mod shard_client {
     #![allow(
@@ -2828,6 +2909,53 @@ pub mod meta_client {
                 .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "Node"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the replicas and the resources of this node. Needs no quorum and wakes no partition.
+        pub async fn report(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportRequest>,
+        ) -> std::result::Result<tonic::Response<super::ReportResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.shard.v1.Meta/Report",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "Report"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Adds the requests of a router to the history in the memory of this node.
+        pub async fn record_traffic(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecordTrafficRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecordTrafficResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.shard.v1.Meta/RecordTraffic",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "RecordTraffic"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Removes deleted data from the files of this node: see flotilla.v1.Collections.Compact.
         pub async fn compact(
             &mut self,
@@ -3010,6 +3138,19 @@ pub mod meta_server {
             &self,
             request: tonic::Request<super::NodeRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeResponse>, tonic::Status>;
+        /// Returns the replicas and the resources of this node. Needs no quorum and wakes no partition.
+        async fn report(
+            &self,
+            request: tonic::Request<super::ReportRequest>,
+        ) -> std::result::Result<tonic::Response<super::ReportResponse>, tonic::Status>;
+        /// Adds the requests of a router to the history in the memory of this node.
+        async fn record_traffic(
+            &self,
+            request: tonic::Request<super::RecordTrafficRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecordTrafficResponse>,
+            tonic::Status,
+        >;
         /// Removes deleted data from the files of this node: see flotilla.v1.Collections.Compact.
         async fn compact(
             &self,
@@ -3762,6 +3903,94 @@ pub mod meta_server {
                     };
                     Box::pin(fut)
                 }
+                "/flotilla.shard.v1.Meta/Report" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportSvc<T: Meta>(pub Arc<T>);
+                    impl<T: Meta> tonic::server::UnaryService<super::ReportRequest>
+                    for ReportSvc<T> {
+                        type Response = super::ReportResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReportRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Meta>::report(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.shard.v1.Meta/RecordTraffic" => {
+                    #[allow(non_camel_case_types)]
+                    struct RecordTrafficSvc<T: Meta>(pub Arc<T>);
+                    impl<
+                        T: Meta,
+                    > tonic::server::UnaryService<super::RecordTrafficRequest>
+                    for RecordTrafficSvc<T> {
+                        type Response = super::RecordTrafficResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RecordTrafficRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Meta>::record_traffic(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RecordTrafficSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/flotilla.shard.v1.Meta/Compact" => {
                     #[allow(non_camel_case_types)]
                     struct CompactSvc<T: Meta>(pub Arc<T>);
@@ -4280,6 +4509,78 @@ pub mod backups_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        pub async fn list(
+            &mut self,
+            request: impl tonic::IntoRequest<super::super::super::v1::ListBackupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::super::super::v1::ListBackupsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.shard.v1.Backups/List",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.shard.v1.Backups", "List"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn start_job(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StartJobRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::super::super::v1::StartBackupJobResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.shard.v1.Backups/StartJob",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.shard.v1.Backups", "StartJob"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn jobs(
+            &mut self,
+            request: impl tonic::IntoRequest<super::super::super::v1::BackupJobsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NodeJobsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.shard.v1.Backups/Jobs",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.shard.v1.Backups", "Jobs"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -4356,6 +4657,27 @@ pub mod backups_server {
             request: tonic::Request<super::RouterFilesRequest>,
         ) -> std::result::Result<
             tonic::Response<super::RouterFilesResponse>,
+            tonic::Status,
+        >;
+        async fn list(
+            &self,
+            request: tonic::Request<super::super::super::v1::ListBackupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::super::super::v1::ListBackupsResponse>,
+            tonic::Status,
+        >;
+        async fn start_job(
+            &self,
+            request: tonic::Request<super::StartJobRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::super::super::v1::StartBackupJobResponse>,
+            tonic::Status,
+        >;
+        async fn jobs(
+            &self,
+            request: tonic::Request<super::super::super::v1::BackupJobsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NodeJobsResponse>,
             tonic::Status,
         >;
     }
@@ -4877,6 +5199,145 @@ pub mod backups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = StoreRouterFilesSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.shard.v1.Backups/List" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListSvc<T: Backups>(pub Arc<T>);
+                    impl<
+                        T: Backups,
+                    > tonic::server::UnaryService<
+                        super::super::super::v1::ListBackupsRequest,
+                    > for ListSvc<T> {
+                        type Response = super::super::super::v1::ListBackupsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                super::super::super::v1::ListBackupsRequest,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::list(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.shard.v1.Backups/StartJob" => {
+                    #[allow(non_camel_case_types)]
+                    struct StartJobSvc<T: Backups>(pub Arc<T>);
+                    impl<T: Backups> tonic::server::UnaryService<super::StartJobRequest>
+                    for StartJobSvc<T> {
+                        type Response = super::super::super::v1::StartBackupJobResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::StartJobRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::start_job(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = StartJobSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.shard.v1.Backups/Jobs" => {
+                    #[allow(non_camel_case_types)]
+                    struct JobsSvc<T: Backups>(pub Arc<T>);
+                    impl<
+                        T: Backups,
+                    > tonic::server::UnaryService<
+                        super::super::super::v1::BackupJobsRequest,
+                    > for JobsSvc<T> {
+                        type Response = super::NodeJobsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                super::super::super::v1::BackupJobsRequest,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::jobs(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = JobsSvc(inner);
                         let codec = crate::codec::SizedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -746,8 +746,21 @@ pub struct GetCollectionResponse {
     #[prost(message, optional, tag = "2")]
     pub status: ::core::option::Option<CollectionStatus>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListCollectionsRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListCollectionsRequest {
+    /// only names with this text, ignoring case; at most 255 bytes
+    #[prost(string, tag = "1")]
+    pub name_contains: ::prost::alloc::string::String,
+    /// number of matching collections to skip
+    #[prost(uint32, tag = "2")]
+    pub offset: u32,
+    /// maximum number of collections to return; 0: all
+    #[prost(uint32, tag = "3")]
+    pub limit: u32,
+    /// also return `sizes`; wakes no partition
+    #[prost(bool, tag = "4")]
+    pub with_sizes: bool,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListCollectionsResponse {
     #[prost(message, repeated, tag = "1")]
@@ -758,6 +771,33 @@ pub struct ListCollectionsResponse {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// number of matching collections, before offset and limit
+    #[prost(uint32, tag = "3")]
+    pub total: u32,
+    /// with with_sizes: by the name of the collection
+    #[prost(btree_map = "string, message", tag = "4")]
+    pub sizes: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        CollectionSize,
+    >,
+}
+/// One replica of each partition counts: the most recent one that answers.
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct CollectionSize {
+    #[prost(uint64, tag = "1")]
+    pub records: u64,
+    /// size of the live records, in files and in memory
+    #[prost(uint64, tag = "2")]
+    pub stored_bytes: u64,
+    /// size of the segment files
+    #[prost(uint64, tag = "3")]
+    pub disk_bytes: u64,
+    /// 0 to 1; 1: the indexes are complete
+    #[prost(double, tag = "4")]
+    pub index_progress: f64,
+    /// partitions without an answer, which the other figures lack
+    #[prost(uint64, tag = "5")]
+    pub partitions_missing: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateCollectionRequest {
@@ -1555,7 +1595,7 @@ pub mod collections_client {
                 .insert(GrpcMethod::new("flotilla.v1.Collections", "Get"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns all collections that the caller may read, by name.
+        /// Returns the collections that the caller may read, sorted by name, and their aliases.
         pub async fn list(
             &mut self,
             request: impl tonic::IntoRequest<super::ListCollectionsRequest>,
@@ -1740,7 +1780,7 @@ pub mod collections_server {
             tonic::Response<super::GetCollectionResponse>,
             tonic::Status,
         >;
-        /// Returns all collections that the caller may read, by name.
+        /// Returns the collections that the caller may read, sorted by name, and their aliases.
         async fn list(
             &self,
             request: tonic::Request<super::ListCollectionsRequest>,
@@ -5766,7 +5806,7 @@ pub struct Move {
 /// The goal of a plan. Without a goal: rebalance.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PlanRequest {
-    #[prost(oneof = "plan_request::Goal", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "plan_request::Goal", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub goal: ::core::option::Option<plan_request::Goal>,
 }
 /// Nested message and enum types in `PlanRequest`.
@@ -5787,6 +5827,9 @@ pub mod plan_request {
         MoveReplica(super::MoveReplica),
         #[prost(message, tag = "6")]
         AddPartitions(super::AddPartitions),
+        /// keep this number of shard nodes; only for Plan: Scale starts it
+        #[prost(uint32, tag = "7")]
+        Scale(u32),
     }
 }
 /// Spreads replicas evenly over the active nodes, by weight and zone.
@@ -5837,6 +5880,21 @@ pub struct PlanResponse {
     /// moves that are impossible or risky
     #[prost(string, repeated, tag = "5")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// the cluster cannot reach the goal now; `warnings` contains the reasons
+    #[prost(bool, tag = "6")]
+    pub is_impossible: bool,
+    /// only for the goal `scale`
+    #[prost(message, optional, tag = "7")]
+    pub scale: ::core::option::Option<ScalePlan>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScalePlan {
+    /// nodes that the request drains
+    #[prost(uint64, repeated, tag = "1")]
+    pub leaving: ::prost::alloc::vec::Vec<u64>,
+    /// nodes that an earlier request drains, and that become active again
+    #[prost(uint64, repeated, tag = "2")]
+    pub returning: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ApplyRequest {
@@ -6139,6 +6197,342 @@ pub struct TenantUsage {
     #[prost(message, optional, tag = "8")]
     pub limits: ::core::option::Option<TenantLimits>,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IdentifyRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct IdentifyResponse {
+    /// false: the server requires no credentials, and each caller has all rights
+    #[prost(bool, tag = "1")]
+    pub has_authentication: bool,
+    /// the name in the audit log
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// empty: the caller has no tenant
+    #[prost(string, tag = "3")]
+    pub tenant: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "4")]
+    pub grants: ::prost::alloc::vec::Vec<CallerGrant>,
+    /// expiry of the key or token, in milliseconds since 1970; 0: none
+    #[prost(uint64, tag = "5")]
+    pub expires_ms: u64,
+}
+/// Rights on a set of collections.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CallerGrant {
+    /// monitor, read, backup, write or admin
+    #[prost(string, tag = "1")]
+    pub role: ::prost::alloc::string::String,
+    /// the names of all roles that this role includes
+    #[prost(string, repeated, tag = "2")]
+    pub rights: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "3")]
+    pub has_all_collections: bool,
+    /// names, and prefixes that end in `*`
+    #[prost(string, repeated, tag = "4")]
+    pub collections: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SummaryRequest {}
+/// The state of the cluster. Its size does not depend on the number of collections.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SummaryResponse {
+    /// the most severe first, at most 50; empty: nothing needs attention
+    #[prost(message, repeated, tag = "1")]
+    pub notices: ::prost::alloc::vec::Vec<Notice>,
+    #[prost(message, optional, tag = "2")]
+    pub totals: ::core::option::Option<ClusterTotals>,
+    #[prost(message, repeated, tag = "3")]
+    pub nodes: ::prost::alloc::vec::Vec<NodeSummary>,
+    /// running, then queued, then recently finished moves; at most 20
+    #[prost(message, repeated, tag = "4")]
+    pub moves: ::prost::alloc::vec::Vec<Move>,
+    #[prost(bool, tag = "5")]
+    pub moves_paused: bool,
+    /// absent: no node that answers makes automatic backups
+    #[prost(message, optional, tag = "6")]
+    pub backup: ::core::option::Option<BackupSummary>,
+    /// all routers together: the last 5 minutes in steps of 2 s, oldest first
+    #[prost(message, repeated, tag = "7")]
+    pub traffic: ::prost::alloc::vec::Vec<TrafficSample>,
+    /// of all routers, newest first; at most 50
+    #[prost(message, repeated, tag = "8")]
+    pub slow_queries: ::prost::alloc::vec::Vec<SlowQuery>,
+    /// threshold of this router in milliseconds; 0: it records no slow queries
+    #[prost(uint64, tag = "9")]
+    pub slow_query_ms: u64,
+    /// The caller may read only some collections. Counts then refer to these, and the response omits traffic,
+    /// backup and the resources of nodes.
+    #[prost(bool, tag = "10")]
+    pub is_limited: bool,
+    /// version of the router
+    #[prost(string, tag = "11")]
+    pub version: ::prost::alloc::string::String,
+    /// epoch of the placement map
+    #[prost(uint64, tag = "12")]
+    pub epoch: u64,
+    /// clock of the router, in milliseconds since 1970
+    #[prost(uint64, tag = "13")]
+    pub time_ms: u64,
+}
+/// A condition that needs attention. One notice covers all partitions with the same condition.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Notice {
+    #[prost(enumeration = "Severity", tag = "1")]
+    pub severity: i32,
+    /// stable name of the condition, for example node_silent
+    #[prost(string, tag = "2")]
+    pub code: ::prost::alloc::string::String,
+    /// one sentence; names and commands are in backticks
+    #[prost(string, tag = "3")]
+    pub text: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub remedy: ::prost::alloc::string::String,
+    /// an affected node; 0: none
+    #[prost(uint64, tag = "5")]
+    pub node: u64,
+    /// an affected collection; empty: none
+    #[prost(string, tag = "6")]
+    pub collection: ::prost::alloc::string::String,
+    /// an affected partition; 0: none
+    #[prost(uint64, tag = "7")]
+    pub partition: u64,
+}
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct ClusterTotals {
+    #[prost(uint64, tag = "1")]
+    pub collections: u64,
+    #[prost(uint64, tag = "2")]
+    pub partitions: u64,
+    #[prost(uint64, tag = "3")]
+    pub partitions_without_leader: u64,
+    /// all collections together
+    #[prost(message, optional, tag = "4")]
+    pub size: ::core::option::Option<CollectionSize>,
+    #[prost(uint64, tag = "5")]
+    pub moves_running: u64,
+    #[prost(uint64, tag = "6")]
+    pub moves_queued: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeSummary {
+    #[prost(message, optional, tag = "1")]
+    pub node: ::core::option::Option<Node>,
+    #[prost(message, optional, tag = "2")]
+    pub status: ::core::option::Option<NodeStatus>,
+    /// voting replicas and learners
+    #[prost(uint64, tag = "3")]
+    pub replicas: u64,
+    /// the largest ReplicaDetail.lag_entries on the node
+    #[prost(uint64, tag = "4")]
+    pub lag_entries: u64,
+    /// absent: the node does not answer, or has an older version
+    #[prost(message, optional, tag = "5")]
+    pub resources: ::core::option::Option<NodeResources>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeResources {
+    #[prost(string, tag = "1")]
+    pub version: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub uptime_seconds: u64,
+    /// number of busy processors
+    #[prost(double, tag = "3")]
+    pub cpu_used: f64,
+    /// number of available processors
+    #[prost(double, tag = "4")]
+    pub cpus: f64,
+    /// memory of the process, without mapped files
+    #[prost(uint64, tag = "5")]
+    pub memory_bytes: u64,
+    /// 0: unknown
+    #[prost(uint64, tag = "6")]
+    pub memory_limit_bytes: u64,
+    /// adds up to memory_bytes
+    #[prost(message, repeated, tag = "7")]
+    pub memory: ::prost::alloc::vec::Vec<UsageShare>,
+    /// disk space of the data folder, as `du` counts it
+    #[prost(uint64, tag = "8")]
+    pub disk_bytes: u64,
+    #[prost(uint64, tag = "9")]
+    pub disk_free_bytes: u64,
+    /// the node rejects writes if less space is free
+    #[prost(uint64, tag = "10")]
+    pub disk_reserve_bytes: u64,
+    /// adds up to disk_bytes; empty: the first measurement is still running
+    #[prost(message, repeated, tag = "11")]
+    pub disk: ::prost::alloc::vec::Vec<UsageShare>,
+    /// the node rejects writes for lack of memory
+    #[prost(bool, tag = "12")]
+    pub is_memory_full: bool,
+    /// the node rejects writes for lack of disk space
+    #[prost(bool, tag = "13")]
+    pub is_disk_full: bool,
+}
+/// The memory or the disk space of one purpose. All nodes list the same purposes in the same order.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UsageShare {
+    /// short name in lower case, for example "write-ahead log"
+    #[prost(string, tag = "1")]
+    pub purpose: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    /// a sentence on the contents, and on when they shrink
+    #[prost(string, tag = "3")]
+    pub description: ::prost::alloc::string::String,
+}
+/// The state of the automatic backups.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupSummary {
+    #[prost(uint64, tag = "1")]
+    pub interval_seconds: u64,
+    /// time of the newest backup, in milliseconds since 1970; 0: none
+    #[prost(uint64, tag = "2")]
+    pub last_success_ms: u64,
+    /// an attempt has failed in the last minute
+    #[prost(bool, tag = "3")]
+    pub has_failed: bool,
+}
+/// Reads and writes of records. Calls that describe or manage the cluster and its collections do not count.
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct TrafficSample {
+    /// end of the step, in milliseconds since 1970
+    #[prost(uint64, tag = "1")]
+    pub time_ms: u64,
+    /// including searches
+    #[prost(message, optional, tag = "2")]
+    pub reads: ::core::option::Option<RequestRate>,
+    #[prost(message, optional, tag = "3")]
+    pub writes: ::core::option::Option<RequestRate>,
+}
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct RequestRate {
+    /// including errors
+    #[prost(double, tag = "1")]
+    pub per_second: f64,
+    #[prost(double, tag = "2")]
+    pub errors_per_second: f64,
+    /// median latency at the router, within 10 %; absent: no requests
+    #[prost(double, optional, tag = "3")]
+    pub p50_ms: ::core::option::Option<f64>,
+    #[prost(double, optional, tag = "4")]
+    pub p99_ms: ::core::option::Option<f64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SlowQuery {
+    /// end of the request, in milliseconds since 1970
+    #[prost(uint64, tag = "1")]
+    pub time_ms: u64,
+    /// for example search
+    #[prost(string, tag = "2")]
+    pub operation: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub collection: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub duration_ms: u64,
+    /// gRPC status code, for example Ok or DeadlineExceeded
+    #[prost(string, tag = "5")]
+    pub code: ::prost::alloc::string::String,
+    /// the first 500 characters; only for admins of the collection
+    #[prost(string, tag = "6")]
+    pub filter: ::prost::alloc::string::String,
+    /// the methods of a search, separated by commas
+    #[prost(string, tag = "7")]
+    pub plan: ::prost::alloc::string::String,
+}
+/// Set one of the fields.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionsRequest {
+    /// all partitions of this collection, without segments
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    /// this partition, with the segments of each replica
+    #[prost(uint64, tag = "2")]
+    pub partition: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PartitionsResponse {
+    /// of the whole collection
+    #[prost(message, optional, tag = "1")]
+    pub placement: ::core::option::Option<CollectionPlacement>,
+    #[prost(message, repeated, tag = "2")]
+    pub partitions: ::prost::alloc::vec::Vec<PartitionDetail>,
+    /// all nodes of the cluster
+    #[prost(message, repeated, tag = "3")]
+    pub nodes: ::prost::alloc::vec::Vec<Node>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PartitionDetail {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// id of the node; 0: none
+    #[prost(uint64, tag = "2")]
+    pub leader: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub replicas: ::prost::alloc::vec::Vec<ReplicaDetail>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReplicaDetail {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(enumeration = "ReplicaRole", tag = "2")]
+    pub role: i32,
+    #[prost(enumeration = "ReplicaState", tag = "3")]
+    pub state: i32,
+    /// why the replica is quarantined or unavailable
+    #[prost(string, tag = "4")]
+    pub error: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub term: u64,
+    /// last entry of the Raft log
+    #[prost(uint64, tag = "6")]
+    pub log_index: u64,
+    #[prost(uint64, tag = "7")]
+    pub applied_index: u64,
+    /// entries that another replica has applied, and this one has not
+    #[prost(uint64, tag = "8")]
+    pub lag_entries: u64,
+    #[prost(uint64, tag = "9")]
+    pub records: u64,
+    #[prost(uint64, tag = "10")]
+    pub disk_bytes: u64,
+    #[prost(uint64, tag = "11")]
+    pub memory_bytes: u64,
+    /// size of the live records, in files and in memory
+    #[prost(uint64, tag = "12")]
+    pub stored_bytes: u64,
+    /// 0 to 1
+    #[prost(double, tag = "13")]
+    pub index_progress: f64,
+    /// the measured recall of a vector is below its target
+    #[prost(bool, tag = "14")]
+    pub is_recall_low: bool,
+    /// growing segments first; at most 1,000
+    #[prost(message, repeated, tag = "15")]
+    pub segments: ::prost::alloc::vec::Vec<SegmentDetail>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SegmentDetail {
+    /// 0: a growing segment
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(bool, tag = "2")]
+    pub is_sealed: bool,
+    /// including deleted ones
+    #[prost(uint64, tag = "3")]
+    pub rows: u64,
+    /// deleted or replaced rows that no merge has removed yet
+    #[prost(uint64, tag = "4")]
+    pub deleted: u64,
+    /// in files if sealed, otherwise in memory
+    #[prost(uint64, tag = "5")]
+    pub bytes: u64,
+    /// graph, clusters or lsh, by vector name; searches scan other vectors
+    #[prost(btree_map = "string, string", tag = "6")]
+    pub indexes: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum NodeRole {
@@ -6310,6 +6704,112 @@ impl MoveControl {
             "MOVE_CONTROL_PAUSE" => Some(Self::Pause),
             "MOVE_CONTROL_RESUME" => Some(Self::Resume),
             "MOVE_CONTROL_ABORT" => Some(Self::Abort),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Severity {
+    Unspecified = 0,
+    /// needs no action now
+    Info = 1,
+    /// requests work, but safety or quality is reduced
+    Warning = 2,
+    /// requests fail, or data is damaged
+    Critical = 3,
+}
+impl Severity {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "SEVERITY_UNSPECIFIED",
+            Self::Info => "SEVERITY_INFO",
+            Self::Warning => "SEVERITY_WARNING",
+            Self::Critical => "SEVERITY_CRITICAL",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SEVERITY_UNSPECIFIED" => Some(Self::Unspecified),
+            "SEVERITY_INFO" => Some(Self::Info),
+            "SEVERITY_WARNING" => Some(Self::Warning),
+            "SEVERITY_CRITICAL" => Some(Self::Critical),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ReplicaRole {
+    Unspecified = 0,
+    Leader = 1,
+    Follower = 2,
+    /// does not vote; also the new replica of a running move
+    Learner = 3,
+}
+impl ReplicaRole {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "REPLICA_ROLE_UNSPECIFIED",
+            Self::Leader => "REPLICA_ROLE_LEADER",
+            Self::Follower => "REPLICA_ROLE_FOLLOWER",
+            Self::Learner => "REPLICA_ROLE_LEARNER",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "REPLICA_ROLE_UNSPECIFIED" => Some(Self::Unspecified),
+            "REPLICA_ROLE_LEADER" => Some(Self::Leader),
+            "REPLICA_ROLE_FOLLOWER" => Some(Self::Follower),
+            "REPLICA_ROLE_LEARNER" => Some(Self::Learner),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ReplicaState {
+    Unspecified = 0,
+    Active = 1,
+    /// hibernates until the next request
+    Idle = 2,
+    /// damaged; has no figures
+    Quarantined = 3,
+    /// its node does not report it; has no figures
+    Unavailable = 4,
+}
+impl ReplicaState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "REPLICA_STATE_UNSPECIFIED",
+            Self::Active => "REPLICA_STATE_ACTIVE",
+            Self::Idle => "REPLICA_STATE_IDLE",
+            Self::Quarantined => "REPLICA_STATE_QUARANTINED",
+            Self::Unavailable => "REPLICA_STATE_UNAVAILABLE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "REPLICA_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "REPLICA_STATE_ACTIVE" => Some(Self::Active),
+            "REPLICA_STATE_IDLE" => Some(Self::Idle),
+            "REPLICA_STATE_QUARANTINED" => Some(Self::Quarantined),
+            "REPLICA_STATE_UNAVAILABLE" => Some(Self::Unavailable),
             _ => None,
         }
     }
@@ -6586,6 +7086,57 @@ pub mod cluster_client {
             req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Cluster", "Nodes"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns problems with their remedies, nodes, moves, backups, traffic and slow queries. Needs no quorum.
+        /// The router caches the figures of replicas for 1 s per 1,000 replicas.
+        pub async fn summary(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SummaryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SummaryResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.v1.Cluster/Summary",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.v1.Cluster", "Summary"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the placement of one collection and the state of its replicas. Needs no quorum and wakes no partition.
+        pub async fn partitions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PartitionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PartitionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.v1.Cluster/Partitions",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.v1.Cluster", "Partitions"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Reduces the number of shard nodes: drains the nodes with the highest ordinals until they are released or the request is
         /// cancelled. Plans failed and aborted moves again. Returns INVALID_ARGUMENT if fewer nodes than replicas would remain.
         pub async fn scale(
@@ -6676,6 +7227,31 @@ pub mod cluster_client {
             req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Cluster", "Usage"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the caller's name and rights. Each role may call it, and it needs no node.
+        pub async fn identify(
+            &mut self,
+            request: impl tonic::IntoRequest<super::IdentifyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::IdentifyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.v1.Cluster/Identify",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.v1.Cluster", "Identify"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -6741,6 +7317,20 @@ pub mod cluster_server {
             &self,
             request: tonic::Request<super::NodesRequest>,
         ) -> std::result::Result<tonic::Response<super::NodesResponse>, tonic::Status>;
+        /// Returns problems with their remedies, nodes, moves, backups, traffic and slow queries. Needs no quorum.
+        /// The router caches the figures of replicas for 1 s per 1,000 replicas.
+        async fn summary(
+            &self,
+            request: tonic::Request<super::SummaryRequest>,
+        ) -> std::result::Result<tonic::Response<super::SummaryResponse>, tonic::Status>;
+        /// Returns the placement of one collection and the state of its replicas. Needs no quorum and wakes no partition.
+        async fn partitions(
+            &self,
+            request: tonic::Request<super::PartitionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PartitionsResponse>,
+            tonic::Status,
+        >;
         /// Reduces the number of shard nodes: drains the nodes with the highest ordinals until they are released or the request is
         /// cancelled. Plans failed and aborted moves again. Returns INVALID_ARGUMENT if fewer nodes than replicas would remain.
         async fn scale(
@@ -6768,6 +7358,14 @@ pub mod cluster_server {
             &self,
             request: tonic::Request<super::UsageRequest>,
         ) -> std::result::Result<tonic::Response<super::UsageResponse>, tonic::Status>;
+        /// Returns the caller's name and rights. Each role may call it, and it needs no node.
+        async fn identify(
+            &self,
+            request: tonic::Request<super::IdentifyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::IdentifyResponse>,
+            tonic::Status,
+        >;
     }
     /// Describes and manages the cluster. Returns the same errors as the service Records. Plan, Apply, Control, Scale and Operate
     /// require the role admin on all collections.
@@ -7194,6 +7792,94 @@ pub mod cluster_server {
                     };
                     Box::pin(fut)
                 }
+                "/flotilla.v1.Cluster/Summary" => {
+                    #[allow(non_camel_case_types)]
+                    struct SummarySvc<T: Cluster>(pub Arc<T>);
+                    impl<T: Cluster> tonic::server::UnaryService<super::SummaryRequest>
+                    for SummarySvc<T> {
+                        type Response = super::SummaryResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SummaryRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cluster>::summary(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SummarySvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.v1.Cluster/Partitions" => {
+                    #[allow(non_camel_case_types)]
+                    struct PartitionsSvc<T: Cluster>(pub Arc<T>);
+                    impl<
+                        T: Cluster,
+                    > tonic::server::UnaryService<super::PartitionsRequest>
+                    for PartitionsSvc<T> {
+                        type Response = super::PartitionsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PartitionsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cluster>::partitions(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PartitionsSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/flotilla.v1.Cluster/Scale" => {
                     #[allow(non_camel_case_types)]
                     struct ScaleSvc<T: Cluster>(pub Arc<T>);
@@ -7354,6 +8040,49 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UsageSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.v1.Cluster/Identify" => {
+                    #[allow(non_camel_case_types)]
+                    struct IdentifySvc<T: Cluster>(pub Arc<T>);
+                    impl<T: Cluster> tonic::server::UnaryService<super::IdentifyRequest>
+                    for IdentifySvc<T> {
+                        type Response = super::IdentifyResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::IdentifyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cluster>::identify(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = IdentifySvc(inner);
                         let codec = crate::codec::SizedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -7757,6 +8486,261 @@ pub struct CommitRestoreResponse {
     #[prost(string, repeated, tag = "1")]
     pub skipped_aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListBackupsRequest {
+    /// at most 1,000; 0: 100
+    #[prost(uint32, tag = "1")]
+    pub limit: u32,
+    /// only backups that are older than the one with this id
+    #[prost(string, tag = "2")]
+    pub before: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListBackupsResponse {
+    /// absent: `backup.to` is not set
+    #[prost(message, optional, tag = "1")]
+    pub repository: ::core::option::Option<BackupRepository>,
+    /// newest first
+    #[prost(message, repeated, tag = "2")]
+    pub backups: ::prost::alloc::vec::Vec<StoredBackup>,
+    /// number of backups in the repository
+    #[prost(uint32, tag = "3")]
+    pub total: u32,
+}
+/// The repository that an operator has configured.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupRepository {
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub is_encrypted: bool,
+    /// time between automatic backups; 0: there are none
+    #[prost(uint64, tag = "3")]
+    pub interval_seconds: u64,
+    #[prost(bool, tag = "4")]
+    pub is_continuous: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoredBackup {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// in milliseconds since 1970
+    #[prost(uint64, tag = "2")]
+    pub time_ms: u64,
+    /// the first 100 names
+    #[prost(string, repeated, tag = "3")]
+    pub collections: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint32, tag = "4")]
+    pub collection_count: u32,
+    #[prost(uint64, tag = "5")]
+    pub records: u64,
+    /// includes the data that it shares with other backups
+    #[prost(uint64, tag = "6")]
+    pub bytes: u64,
+    /// its creator has selected the collections
+    #[prost(bool, tag = "7")]
+    pub is_partial: bool,
+    /// number of collections that were not available
+    #[prost(uint32, tag = "8")]
+    pub omitted_count: u32,
+    /// set if the backup is damaged; it then has only an id
+    #[prost(string, tag = "9")]
+    pub error: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateBackupRequest {
+    /// names or aliases; empty: all collections
+    #[prost(string, repeated, tag = "1")]
+    pub collections: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// only return the plan
+    #[prost(bool, tag = "2")]
+    pub dry_run: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreBackupRequest {
+    /// StoredBackup.id
+    #[prost(string, tag = "1")]
+    pub backup: ::prost::alloc::string::String,
+    /// names or aliases; empty: all collections
+    #[prost(string, repeated, tag = "2")]
+    pub collections: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// a new name for a single collection, which then has no aliases
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    /// only return the plan
+    #[prost(bool, tag = "4")]
+    pub dry_run: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StartBackupJobResponse {
+    /// only with `dry_run`
+    #[prost(message, optional, tag = "1")]
+    pub plan: ::core::option::Option<BackupPlan>,
+    /// only without `dry_run`
+    #[prost(message, optional, tag = "2")]
+    pub job: ::core::option::Option<BackupJob>,
+}
+/// The data that a backup or a restore would copy.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupPlan {
+    /// the first 1,000
+    #[prost(message, repeated, tag = "1")]
+    pub collections: ::prost::alloc::vec::Vec<PlannedCollection>,
+    #[prost(uint32, tag = "2")]
+    pub collection_count: u32,
+    #[prost(uint64, tag = "3")]
+    pub records: u64,
+    #[prost(uint64, tag = "4")]
+    pub bytes: u64,
+    /// the part of `bytes` that the destination does not have yet
+    #[prost(uint64, tag = "5")]
+    pub transfer_bytes: u64,
+    /// the first 20
+    #[prost(string, repeated, tag = "6")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlannedCollection {
+    /// the name at the destination
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub records: u64,
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+    #[prost(uint32, tag = "4")]
+    pub partitions: u32,
+}
+/// A backup or a restore that a node runs for a caller.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupJob {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(enumeration = "backup_job::Kind", tag = "2")]
+    pub kind: i32,
+    #[prost(enumeration = "backup_job::State", tag = "3")]
+    pub state: i32,
+    #[prost(uint64, tag = "4")]
+    pub node: u64,
+    /// name of the key or token; empty without authentication
+    #[prost(string, tag = "5")]
+    pub caller: ::prost::alloc::string::String,
+    /// StoredBackup.id; a new backup has it when the job has succeeded
+    #[prost(string, tag = "6")]
+    pub backup: ::prost::alloc::string::String,
+    /// the first 100 selected collections, or the new name; empty: all
+    #[prost(string, repeated, tag = "7")]
+    pub collections: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// in milliseconds since 1970
+    #[prost(uint64, tag = "8")]
+    pub started_ms: u64,
+    /// 0 while the job runs
+    #[prost(uint64, tag = "9")]
+    pub finished_ms: u64,
+    #[prost(uint64, tag = "10")]
+    pub done_bytes: u64,
+    /// 0 until it is known
+    #[prost(uint64, tag = "11")]
+    pub total_bytes: u64,
+    /// set when the job has succeeded
+    #[prost(uint64, tag = "12")]
+    pub records: u64,
+    /// the reason for FAILED
+    #[prost(string, tag = "13")]
+    pub error: ::prost::alloc::string::String,
+    /// the first 20
+    #[prost(string, repeated, tag = "14")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Nested message and enum types in `BackupJob`.
+pub mod backup_job {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Kind {
+        Backup = 0,
+        Restore = 1,
+    }
+    impl Kind {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Backup => "BACKUP",
+                Self::Restore => "RESTORE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "BACKUP" => Some(Self::Backup),
+                "RESTORE" => Some(Self::Restore),
+                _ => None,
+            }
+        }
+    }
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum State {
+        Running = 0,
+        Succeeded = 1,
+        Failed = 2,
+    }
+    impl State {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Running => "RUNNING",
+                Self::Succeeded => "SUCCEEDED",
+                Self::Failed => "FAILED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "RUNNING" => Some(Self::Running),
+                "SUCCEEDED" => Some(Self::Succeeded),
+                "FAILED" => Some(Self::Failed),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupJobsRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupJobsResponse {
+    /// newest first; the last 20 of each node
+    #[prost(message, repeated, tag = "1")]
+    pub jobs: ::prost::alloc::vec::Vec<BackupJob>,
+    /// nodes that did not respond, so that their jobs are missing
+    #[prost(uint64, repeated, tag = "2")]
+    pub silent_nodes: ::prost::alloc::vec::Vec<u64>,
+}
 /// Generated client implementations.
 pub mod backups_client {
     #![allow(
@@ -7848,6 +8832,103 @@ pub mod backups_client {
         pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
+        }
+        /// Returns the configured repository and its backups. Each call reads the repository.
+        pub async fn list(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListBackupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListBackupsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/flotilla.v1.Backups/List");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Backups", "List"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Plans or starts a backup into the configured repository. The job continues without the caller. Errors:
+        /// INVALID_ARGUMENT without a usable repository, NOT_FOUND for an unknown collection, ALREADY_EXISTS while
+        /// another job runs.
+        pub async fn create(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StartBackupJobResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.v1.Backups/Create",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.v1.Backups", "Create"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Plans or starts a restore from the configured repository. Never changes an existing collection. Errors:
+        /// as for Create, and INVALID_ARGUMENT if a name is in use or the backup lacks a collection.
+        pub async fn restore(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestoreBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StartBackupJobResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.v1.Backups/Restore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.v1.Backups", "Restore"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the running and the recent jobs of all nodes.
+        pub async fn jobs(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BackupJobsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::BackupJobsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/flotilla.v1.Backups/Jobs");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Backups", "Jobs"));
+            self.inner.unary(req, path, codec).await
         }
         /// Takes a consistent cut over all partitions of the collections. Writes wait for a moment if they prevent it. Errors: NOT_FOUND
         /// for an unknown collection, UNAVAILABLE if a partition has no leader and the cut cannot omit its collection.
@@ -8002,6 +9083,41 @@ pub mod backups_server {
     /// Generated trait containing gRPC methods that should be implemented for use with BackupsServer.
     #[async_trait]
     pub trait Backups: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the configured repository and its backups. Each call reads the repository.
+        async fn list(
+            &self,
+            request: tonic::Request<super::ListBackupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListBackupsResponse>,
+            tonic::Status,
+        >;
+        /// Plans or starts a backup into the configured repository. The job continues without the caller. Errors:
+        /// INVALID_ARGUMENT without a usable repository, NOT_FOUND for an unknown collection, ALREADY_EXISTS while
+        /// another job runs.
+        async fn create(
+            &self,
+            request: tonic::Request<super::CreateBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StartBackupJobResponse>,
+            tonic::Status,
+        >;
+        /// Plans or starts a restore from the configured repository. Never changes an existing collection. Errors:
+        /// as for Create, and INVALID_ARGUMENT if a name is in use or the backup lacks a collection.
+        async fn restore(
+            &self,
+            request: tonic::Request<super::RestoreBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StartBackupJobResponse>,
+            tonic::Status,
+        >;
+        /// Returns the running and the recent jobs of all nodes.
+        async fn jobs(
+            &self,
+            request: tonic::Request<super::BackupJobsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::BackupJobsResponse>,
+            tonic::Status,
+        >;
         /// Takes a consistent cut over all partitions of the collections. Writes wait for a moment if they prevent it. Errors: NOT_FOUND
         /// for an unknown collection, UNAVAILABLE if a partition has no leader and the cut cannot omit its collection.
         async fn cut(
@@ -8120,6 +9236,186 @@ pub mod backups_server {
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
             match req.uri().path() {
+                "/flotilla.v1.Backups/List" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListSvc<T: Backups>(pub Arc<T>);
+                    impl<
+                        T: Backups,
+                    > tonic::server::UnaryService<super::ListBackupsRequest>
+                    for ListSvc<T> {
+                        type Response = super::ListBackupsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListBackupsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::list(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.v1.Backups/Create" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateSvc<T: Backups>(pub Arc<T>);
+                    impl<
+                        T: Backups,
+                    > tonic::server::UnaryService<super::CreateBackupRequest>
+                    for CreateSvc<T> {
+                        type Response = super::StartBackupJobResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateBackupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::create(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.v1.Backups/Restore" => {
+                    #[allow(non_camel_case_types)]
+                    struct RestoreSvc<T: Backups>(pub Arc<T>);
+                    impl<
+                        T: Backups,
+                    > tonic::server::UnaryService<super::RestoreBackupRequest>
+                    for RestoreSvc<T> {
+                        type Response = super::StartBackupJobResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RestoreBackupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::restore(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RestoreSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.v1.Backups/Jobs" => {
+                    #[allow(non_camel_case_types)]
+                    struct JobsSvc<T: Backups>(pub Arc<T>);
+                    impl<
+                        T: Backups,
+                    > tonic::server::UnaryService<super::BackupJobsRequest>
+                    for JobsSvc<T> {
+                        type Response = super::BackupJobsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BackupJobsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::jobs(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = JobsSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/flotilla.v1.Backups/Cut" => {
                     #[allow(non_camel_case_types)]
                     struct CutSvc<T: Backups>(pub Arc<T>);

@@ -31,7 +31,7 @@ enum AliasAction {
 /// Lists the aliases of the collection in the path, or of all collections.
 pub(crate) async fn list(call: RestCall) -> Result<Answer, Failure> {
     let only = if call.path.is_empty() { None } else { Some(call.collection().await?.name) };
-    let mut aliases = call.backend.list_collections(v1::ListCollectionsRequest {}).await?.aliases;
+    let mut aliases = call.backend.list_collections(v1::ListCollectionsRequest::default()).await?.aliases;
     aliases.retain(|_, collection| only.as_ref().is_none_or(|only| only == collection));
     let shown = aliases.iter().map(|(alias, collection)| json!({"alias_name": shown_collection(alias), "collection_name": shown_collection(collection)}));
     Answer::json(&json!({"aliases": shown.collect::<Vec<Value>>()}))

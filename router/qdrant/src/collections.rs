@@ -91,7 +91,7 @@ struct HnswConfig {
 }
 
 pub(crate) async fn list(call: RestCall) -> Result<Answer, Failure> {
-    let collections = call.backend.list_collections(v1::ListCollectionsRequest {}).await?.collections;
+    let collections = call.backend.list_collections(v1::ListCollectionsRequest::default()).await?.collections;
     let names = collections.iter().filter_map(|collection| Some(&collection.spec.as_ref()?.name));
     let names: Vec<Value> = names.map(|name| json!({"name": shown_collection(name)})).collect();
     Answer::json(&json!({"collections": names}))

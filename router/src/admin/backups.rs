@@ -7,6 +7,7 @@
 //! If the caller allows it, the cut omits the collections with an unavailable partition, and lists them.
 
 mod idle;
+pub(crate) mod jobs;
 mod router_files;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +24,7 @@ use tonic::{Request, Response, Status};
 
 use crate::Router;
 use crate::nodes::coverage::PartitionResponse;
-use crate::nodes::deadline::Deadline;
+use crate::nodes::deadline::{Deadline, now_ms};
 use crate::nodes::fanout::{
     CallError, PartitionCall, ReplicaSelector, ResendPolicy, run_all, run_all_or_fail,
 };
@@ -244,11 +245,6 @@ fn unavailable_collections<T>(
         });
     }
     unavailable.into_values().collect()
-}
-
-fn now_ms() -> u64 {
-    let since_1970 = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn pin<'a>(

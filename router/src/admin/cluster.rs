@@ -1,6 +1,7 @@
 //! Cluster operations for administrators: rebalancing plans, moves and scaling. The meta group makes the
 //! decisions; this module only forwards the requests.
 
+use flotilla_model::Violation;
 use flotilla_model::ids::Epoch;
 use flotilla_model::limits::NODES_MAX;
 use flotilla_model::schema::check_max;
@@ -19,7 +20,18 @@ pub(crate) async fn plan(
     request: v1::PlanRequest,
     deadline: Deadline,
 ) -> Result<v1::PlanResponse, Status> {
-    router.fanout.meta(deadline, ResendPolicy::Always, request, rpc!(plan)).await
+    let expects_scale = is_scale(&request);
+    let response: v1::PlanResponse =
+        router.fanout.meta(deadline, ResendPolicy::Always, request, rpc!(plan)).await?;
+    if expects_scale && response.scale.is_none() {
+        return Err(Status::unimplemented("scale: this goal requires the upgrade of all shard nodes"));
+    }
+    Ok(response)
+}
+
+/// Older nodes ignore this goal and rebalance instead, so the router checks it.
+fn is_scale(request: &v1::PlanRequest) -> bool {
+    matches!(request.goal, Some(v1::plan_request::Goal::Scale(_)))
 }
 
 /// Queues the moves of a plan.
@@ -28,6 +40,9 @@ pub(crate) async fn apply(
     request: v1::ApplyRequest,
     deadline: Deadline,
 ) -> Result<v1::ApplyResponse, Status> {
+    if request.plan.as_ref().is_some_and(is_scale) {
+        return Err(invalid(Violation::new("plan.scale", "is only for Plan: call Scale")));
+    }
     let response: v1::ApplyResponse =
         router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(apply)).await?;
     router.placement.wait_for(Epoch(response.epoch), deadline).await?;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_model::Violation;
 use flotilla_model::fulltext::Tokenizer;
 use flotilla_model::ids::Epoch;
-use flotilla_model::limits::{ANALYZED_BYTES_MAX, EF_MAX};
+use flotilla_model::limits::{ANALYZED_BYTES_MAX, EF_MAX, NAME_BYTES_MAX};
 use flotilla_model::schema::{FieldType, TextField, TextSettings, check_max, check_name, check_path};
 use flotilla_proto::api_error::invalid;
 use flotilla_proto::convert::{
@@ -67,12 +67,36 @@ fn epoch(collection: Option<&v1::Collection>) -> Epoch {
     Epoch(collection.map_or(0, |c| c.epoch))
 }
 
-/// Returns all collections, sorted by name.
-pub(crate) async fn list(router: &Router, deadline: Deadline) -> Result<v1::ListCollectionsResponse, Status> {
+/// Returns a page of the collections that the caller may see, sorted by name.
+pub(crate) async fn list(
+    router: &Router,
+    scope: &Scope,
+    request: v1::ListCollectionsRequest,
+    deadline: Deadline,
+) -> Result<v1::ListCollectionsResponse, Status> {
+    check_max("name_contains", "bytes", NAME_BYTES_MAX, request.name_contains.len()).map_err(invalid)?;
     let map = router.placement.wait_for_map(deadline).await?;
+    let text = request.name_contains.to_ascii_lowercase();
+    let mut matches: Vec<_> = map.collections.iter().filter(|c| scope.can_see(&c.spec.name)).collect();
+    if !text.is_empty() {
+        matches.retain(|c| scope.local_name(&c.spec.name).to_ascii_lowercase().contains(&text));
+    }
+    let limit = if request.limit == 0 { matches.len() } else { request.limit as usize };
+    let page: Vec<_> = matches.iter().skip(request.offset as usize).take(limit).collect();
+    let mut sizes = BTreeMap::new();
+    if request.with_sizes {
+        let partitions: Vec<_> = page.iter().flat_map(|c| &c.partitions).collect();
+        let reports = router.reports.replicas(&map, &partitions, false, deadline).await;
+        sizes
+            .extend(page.iter().map(|c| (scope.local_name(&c.spec.name).into(), reports.collection(c).size)));
+    }
+    let names: BTreeSet<&String> = page.iter().map(|c| &c.spec.name).collect();
+    let aliases = map.aliases.iter().filter(|(_, name)| names.contains(name));
     Ok(v1::ListCollectionsResponse {
-        collections: map.collections.iter().map(|c| collection_to_wire(c)).collect(),
-        aliases: map.aliases.clone(),
+        collections: page.iter().map(|c| collection_to_wire(c)).collect(),
+        aliases: scope.visible_aliases(aliases.map(|(alias, name)| (alias.clone(), name.clone())).collect()),
+        total: matches.len() as u32,
+        sizes,
     })
 }
 

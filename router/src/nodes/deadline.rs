@@ -51,6 +51,12 @@ impl Deadline {
     }
 }
 
+/// Returns the wall clock time in milliseconds since 1970.
+pub(crate) fn now_ms() -> u64 {
+    let since_1970 = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
+}
+
 /// Creates the status of an expired deadline.
 pub fn deadline_exceeded(reason: &str) -> Status {
     ApiError::DeadlineExceeded(reason.to_owned()).into()

@@ -333,7 +333,7 @@ async fn run_all<T>(calls: Vec<BoxFuture<'_, T>>) -> Vec<T> {
 }
 
 /// Returns the voters that are down, if the others are no majority.
-fn lost_voters(voters: &[NodeId], down: &BTreeSet<NodeId>) -> Option<Vec<NodeId>> {
+pub(crate) fn lost_voters(voters: &[NodeId], down: &BTreeSet<NodeId>) -> Option<Vec<NodeId>> {
     let lost: Vec<NodeId> = voters.iter().filter(|node| down.contains(node)).copied().collect();
     (!lost.is_empty() && (voters.len() - lost.len()) * 2 <= voters.len()).then_some(lost)
 }

@@ -29,6 +29,7 @@ use flotilla_proto::shard::write_request::Command;
 use flotilla_proto::{passed, shard, v1};
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt as _};
+use tokio::time::Instant;
 use tonic::Status;
 
 use crate::Router;
@@ -203,10 +204,12 @@ where
     let mut indexes: BTreeMap<u64, v1::PartitionIndex> = BTreeMap::new();
     let mut warnings = Vec::new();
     while let Some(batch) = batches.next().await {
+        let started = Instant::now();
         let applied = match batch {
             Ok(batch) => router.run_part(|deadline| upsert(router, batch, deadline)).await,
             Err(status) => Err(status),
         };
+        router.traffic.writes.record(started.elapsed(), &applied);
         let batch_response = applied.map_err(|status| with_progress(&response, status))?;
         response.upserted += batch_response.upserted;
         response.inserted += batch_response.inserted;

@@ -25,6 +25,8 @@ use crate::nodes::placement::{PinnedPlacement, Placement};
 use crate::nodes::pool::Pool;
 use crate::nodes::random::RandomSource;
 use crate::nodes::read_options::ReadOptions;
+use crate::nodes::reports::ReportCollector;
+use crate::nodes::traffic::Traffic;
 use crate::request::admission::{Admission, Arrival, Class, Limits, Permit};
 use crate::request::expressions;
 use crate::request::request_ids::RequestIds;
@@ -143,6 +145,9 @@ pub struct Router {
     deadline_default: Duration,
     is_draining: watch::Sender<bool>,
     pub(crate) monitor: Arc<NodeMonitor>,
+    pub(crate) reports: ReportCollector,
+    pub(crate) traffic: Arc<Traffic>,
+    traffic_task: tokio::task::JoinHandle<()>,
     map_task: tokio::task::JoinHandle<()>,
     monitor_task: tokio::task::JoinHandle<()>,
 }
@@ -172,7 +177,10 @@ impl Router {
             Arc::new(Placement::new(pool.clone(), cluster.clone(), options.nodes.clone(), random.clone()));
         let monitor = Arc::new(NodeMonitor::new(pool.clone(), cluster, placement.clone()));
         let Options { limits, deadline_default, deadline_max, .. } = options;
+        let traffic = Arc::new(Traffic::default());
         Ok(Arc::new(Router {
+            reports: ReportCollector::new(pool.clone(), monitor.clone()),
+            traffic_task: tokio::spawn(traffic.clone().publish(pool.clone(), placement.clone())),
             fanout: Fanout::new(
                 pool,
                 placement.clone(),
@@ -187,7 +195,8 @@ impl Router {
             server_files: options.server_files,
             fields: FieldChecker::default(),
             logged_duplicates: parking_lot::Mutex::default(),
-            slow_queries: SlowQueries::new(options.slow_query),
+            slow_queries: SlowQueries::new(options.slow_query, traffic.clone()),
+            traffic,
             map_task: tokio::spawn(placement.clone().follow()),
             monitor_task: tokio::spawn(monitor.clone().run()),
             monitor,
@@ -427,6 +436,11 @@ impl Router {
             Ok(response)
         });
         let result = measured.await.map_err(|status| self.status_for_caller(scope, status));
+        match class {
+            Class::Read => self.traffic.reads.record(started.elapsed(), &result),
+            Class::Write => self.traffic.writes.record(started.elapsed(), &result),
+            Class::System | Class::Background => {}
+        }
         scope.audit_outcome(
             audited_collection.as_deref(),
             result.as_ref().err().map_or(Code::Ok, Status::code),
@@ -486,6 +500,7 @@ impl Router {
 
 impl Drop for Router {
     fn drop(&mut self) {
+        self.traffic_task.abort();
         self.map_task.abort();
         self.monitor_task.abort();
     }

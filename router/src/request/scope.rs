@@ -98,10 +98,11 @@ macro_rules! impl_scoped_response {
 }
 
 impl_scoped_response!(
+    BackupJobsResponse, ListBackupsResponse, StartBackupJobResponse,
     CommitRestoreResponse, ConsistentCut, KeepCutResponse, PartitionContent, ReadCutResponse, StageResponse,
     AnalyzeResponse, CompactCollectionResponse,
     ApplyResponse, ControlResponse, DeleteCollectionResponse, NodesResponse, PlanResponse, ScaleResponse,
-    StatusResponse, UpdateAliasesResponse, UpsertResponse, UsageResponse;
+    StatusResponse, SummaryResponse, UpdateAliasesResponse, UpsertResponse, UsageResponse;
     CreateCollectionResponse, GetCollectionResponse, UpdateCollectionResponse
 );
 
@@ -156,6 +157,12 @@ impl ScopedResponse for v1::PlacementMap {
 impl ScopedResponse for v1::DescribeResponse {
     fn collection_names_mut(&mut self) -> Vec<&mut String> {
         self.placement.as_mut().map_or_else(Vec::new, ScopedResponse::collection_names_mut)
+    }
+}
+
+impl ScopedResponse for v1::PartitionsResponse {
+    fn collection_names_mut(&mut self) -> Vec<&mut String> {
+        self.placement.iter_mut().filter_map(|placement| name_of(&mut placement.collection)).collect()
     }
 }
 
@@ -224,8 +231,9 @@ impl_scoped_request!(
     },
 );
 impl_scoped_request!(Cluster: ApplyRequest, ControlRequest, OperateRequest, PlanRequest, ScaleRequest);
+impl_scoped_request!(Cluster: BackupJobsRequest, CreateBackupRequest, ListBackupsRequest, RestoreBackupRequest);
 impl_scoped_request!(Cluster: CommitRestoreRequest, CutRequest, DescribeCutRequest, KeepCutRequest, ReadCutRequest, StageRequest);
-impl_scoped_request!(Visible: DescribeRequest, ListCollectionsRequest, MovesRequest, NodesRequest, StatusRequest, UpdateAliasesRequest, UsageRequest, WatchRequest);
+impl_scoped_request!(Visible: DescribeRequest, ListCollectionsRequest, MovesRequest, NodesRequest, StatusRequest, SummaryRequest, UpdateAliasesRequest, UsageRequest, WatchRequest);
 
 impl_scoped_request!(
     in v1:
@@ -323,6 +331,20 @@ impl ScopedRequest for v1::CompactCollectionRequest {
 }
 
 impl ScopedRequest for v1::AnalyzeRequest {
+    fn target(&self) -> RequestTarget<'_> {
+        if self.collection.is_empty() {
+            RequestTarget::Visible
+        } else {
+            RequestTarget::Collection(&self.collection)
+        }
+    }
+
+    fn collection_name_mut(&mut self) -> Option<&mut String> {
+        Some(&mut self.collection).filter(|name| !name.is_empty())
+    }
+}
+
+impl ScopedRequest for v1::PartitionsRequest {
     fn target(&self) -> RequestTarget<'_> {
         if self.collection.is_empty() {
             RequestTarget::Visible
@@ -461,10 +483,21 @@ impl Scope {
 
     /// Whether the caller may see a collection; `collection` is its name in the cluster.
     pub(crate) fn can_see(&self, collection: &str) -> bool {
+        self.has_right_on(Right::Read, collection)
+    }
+
+    /// Whether the caller may see every collection of the cluster.
+    pub(crate) fn can_see_all(&self) -> bool {
+        self.member.is_none()
+            && self.call.as_ref().is_none_or(|call| call.caller.has_right_on_all(Right::Read))
+    }
+
+    /// Like [`Scope::can_see`], for any right.
+    pub(crate) fn has_right_on(&self, right: Right, collection: &str) -> bool {
         let (tenant, name) = split_qualified_name(collection);
         let is_own = self.member.is_none() || tenant == self.namespace();
         let name = if self.member.is_some() { name } else { collection };
-        is_own && self.call.as_ref().is_none_or(|call| call.caller.has_right_on(Right::Read, name))
+        is_own && self.call.as_ref().is_none_or(|call| call.caller.has_right_on(right, name))
     }
 
     /// Removes the collections that the caller may not see, and converts the other names.
@@ -482,12 +515,13 @@ impl Scope {
         let visible =
             aliases.into_iter().filter(|(alias, collection)| self.can_see(alias) && self.can_see(collection));
         visible
-            .map(|(alias, collection)| (self.without_namespace(alias), self.without_namespace(collection)))
+            .map(|(alias, collection)| (self.local_name(&alias).into(), self.local_name(&collection).into()))
             .collect()
     }
 
-    fn without_namespace(&self, name: String) -> String {
-        if self.namespace().is_some() { split_qualified_name(&name).1.to_owned() } else { name }
+    /// Converts the name of a visible collection or alias to the caller's name.
+    pub(crate) fn local_name<'a>(&self, name: &'a str) -> &'a str {
+        if self.namespace().is_some() { split_qualified_name(name).1 } else { name }
     }
 
     /// The collection name for the audit log, if the call is one that the log contains.

@@ -2,6 +2,7 @@
 //!
 //! A line contains the filter, which can contain personal data. It contains no vectors, records or credentials. In each
 //! [`INTERVAL`], the first [`LINES_MAX`] slow requests are logged. A last line then contains the number of the others.
+//! The logged requests also appear in the summary of the cluster.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,6 +17,8 @@ use prost::Message as _;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
+use crate::nodes::deadline::now_ms;
+use crate::nodes::traffic::Traffic;
 use crate::request::scope::{RequestTarget, ScopedRequest, ScopedResponse};
 
 /// Maximum number of lines in an [`INTERVAL`].
@@ -30,6 +33,7 @@ pub(crate) struct SlowQueries {
     /// In milliseconds; 0 disables the log.
     threshold: AtomicU64,
     lines: Arc<Mutex<LineCounter>>,
+    traffic: Arc<Traffic>,
 }
 
 /// A running request, with the parts that its log line contains.
@@ -46,8 +50,12 @@ pub(crate) struct ObservedQuery {
 
 impl SlowQueries {
     /// Creates a log of requests that take longer than `threshold`. Zero disables it.
-    pub(crate) fn new(threshold: Duration) -> SlowQueries {
-        SlowQueries { threshold: AtomicU64::new(millis(threshold)), lines: Arc::default() }
+    pub(crate) fn new(threshold: Duration, traffic: Arc<Traffic>) -> SlowQueries {
+        SlowQueries { threshold: AtomicU64::new(millis(threshold)), lines: Arc::default(), traffic }
+    }
+
+    pub(crate) fn threshold_ms(&self) -> u64 {
+        self.threshold.load(Ordering::Relaxed)
     }
 
     /// Changes the threshold for new requests.
@@ -63,7 +71,7 @@ impl SlowQueries {
         is_read: bool,
         message: &mut impl ScopedRequest,
     ) -> Option<ObservedQuery> {
-        let threshold = Duration::from_millis(self.threshold.load(Ordering::Relaxed));
+        let threshold = Duration::from_millis(self.threshold_ms());
         if threshold.is_zero() || !(is_read || message.filter().is_some()) {
             return None;
         }
@@ -82,7 +90,7 @@ impl SlowQueries {
         result: &mut Result<T, Status>,
     ) {
         if time > query.threshold && self.admit_line() {
-            query.log(time, result);
+            self.traffic.record_slow_query(query.log(time, result));
         }
         if let (true, Ok(response)) = (query.hides_plan, result) {
             response.remove_plan();
@@ -106,14 +114,16 @@ impl SlowQueries {
 }
 
 impl ObservedQuery {
-    fn log<T: ScopedResponse>(&self, time: Duration, result: &Result<T, Status>) {
+    /// Writes the line, and returns the entry for the summary.
+    fn log<T: ScopedResponse>(&self, time: Duration, result: &Result<T, Status>) -> v1::SlowQuery {
+        let filter = self.filter.as_deref().map(filter_text);
         let code = result.as_ref().err().map_or(Code::Ok, Status::code);
         let outcome = result.as_ref().map(T::outcome).unwrap_or_default();
         let plan = PlanSummary::new(outcome.plans);
         tracing::warn!(
             operation = self.operation,
             collection = self.collection,
-            filter = self.filter.as_deref().map(filter_text),
+            filter,
             time_ms = millis(time),
             code = ?code,
             records = outcome.records,
@@ -125,6 +135,16 @@ impl ObservedQuery {
             wait_ms = plan.as_ref().map(|plan| plan.wait_ms),
             "slow query"
         );
+        v1::SlowQuery {
+            time_ms: now_ms(),
+            operation: self.operation.to_owned(),
+            // The name in a failed request can have any length.
+            collection: self.collection.chars().take(FILTER_CHARS_MAX).collect(),
+            duration_ms: millis(time),
+            code: format!("{code:?}"),
+            filter: filter.unwrap_or_default(),
+            plan: plan.map(|plan| plan.methods).unwrap_or_default(),
+        }
     }
 }
 
@@ -218,7 +238,7 @@ mod tests {
 
     #[test]
     fn only_reads_and_writes_with_filter_are_observed() {
-        let log = SlowQueries::new(Duration::ZERO);
+        let log = SlowQueries::new(Duration::ZERO, Arc::default());
         assert!(log.observe("search", true, &mut search()).is_none());
         log.set_threshold(Duration::from_millis(5));
         let observed = log.observe("search", true, &mut search()).unwrap();
@@ -233,7 +253,7 @@ mod tests {
 
     #[test]
     fn response_contains_plan_only_on_request() {
-        let log = SlowQueries::new(Duration::from_secs(1));
+        let log = SlowQueries::new(Duration::from_secs(1), Arc::default());
         for explain in [false, true] {
             let mut request = v1::SearchRequest { explain, ..search() };
             let query = log.observe("search", true, &mut request).unwrap();

@@ -1,13 +1,17 @@
 //! `flotilla.v1.Backups`.
 
+use flotilla_proto::access::AuthorizedCall;
+use flotilla_proto::shard::StartJobRequest;
+use flotilla_proto::shard::start_job_request::Work;
 use flotilla_proto::v1;
 use flotilla_proto::v1::backups_server::Backups;
 use tonic::{Request, Response, Status};
 
 use super::PublicApi;
-use crate::admin::backups;
+use crate::admin::backups::{self, jobs};
 use crate::nodes::node_client::rpc;
 use crate::request::router::Operation;
+use crate::request::scope::ScopedRequest;
 
 /// Forwards a request to the method of the same name of a node.
 macro_rules! forward {
@@ -21,8 +25,67 @@ macro_rules! forward {
     }};
 }
 
+impl PublicApi {
+    async fn start_job<M: ScopedRequest>(
+        &self,
+        mut request: Request<M>,
+        is_dry_run: bool,
+        work: fn(M) -> Work,
+    ) -> Result<Response<v1::StartBackupJobResponse>, Status> {
+        let mut caller = String::new();
+        if let Some(call) = request.extensions_mut().get_mut::<AuthorizedCall>() {
+            caller.clone_from(&call.caller.name);
+            // In the audit log, a plan must not look like a job.
+            if is_dry_run {
+                call.method = "flotilla.v1.Backups (plan)";
+            }
+        }
+        let operation =
+            if is_dry_run { Operation::background("backup_plan") } else { Operation::change("backup_start") };
+        let response = self.0.run(operation, request, |message, deadline| {
+            jobs::start(&self.0, StartJobRequest { caller, work: Some(work(message)) }, deadline)
+        });
+        response.await
+    }
+}
+
 #[tonic::async_trait]
 impl Backups for PublicApi {
+    async fn list(
+        &self,
+        request: Request<v1::ListBackupsRequest>,
+    ) -> Result<Response<v1::ListBackupsResponse>, Status> {
+        let response = self.0.run(Operation::background("backup_list"), request, |message, deadline| {
+            jobs::list(&self.0, message, deadline)
+        });
+        response.await
+    }
+
+    async fn create(
+        &self,
+        request: Request<v1::CreateBackupRequest>,
+    ) -> Result<Response<v1::StartBackupJobResponse>, Status> {
+        let is_dry_run = request.get_ref().dry_run;
+        self.start_job(request, is_dry_run, Work::Create).await
+    }
+
+    async fn restore(
+        &self,
+        request: Request<v1::RestoreBackupRequest>,
+    ) -> Result<Response<v1::StartBackupJobResponse>, Status> {
+        let is_dry_run = request.get_ref().dry_run;
+        self.start_job(request, is_dry_run, Work::Restore).await
+    }
+
+    async fn jobs(
+        &self,
+        request: Request<v1::BackupJobsRequest>,
+    ) -> Result<Response<v1::BackupJobsResponse>, Status> {
+        self.0
+            .run(Operation::system("backup_jobs"), request, |_, deadline| jobs::jobs(&self.0, deadline))
+            .await
+    }
+
     async fn cut(&self, request: Request<v1::CutRequest>) -> Result<Response<v1::ConsistentCut>, Status> {
         let response = self.0.run(Operation::system("backup_cut"), request, |message, deadline| {
             backups::cut(&self.0, message, deadline)

@@ -1,5 +1,6 @@
 //! `flotilla.v1.Cluster`.
 
+use flotilla_proto::access::AuthorizedCall;
 use flotilla_proto::convert::map_to_wire;
 use flotilla_proto::v1;
 use flotilla_proto::v1::cluster_server::Cluster;
@@ -26,6 +27,15 @@ impl Cluster for PublicApi {
             Ok(v1::DescribeResponse { placement, version: env!("CARGO_PKG_VERSION").to_owned() })
         });
         response.await
+    }
+
+    async fn identify(
+        &self,
+        request: Request<v1::IdentifyRequest>,
+    ) -> Result<Response<v1::IdentifyResponse>, Status> {
+        // Bypasses the admission, so that a user can sign in to an overloaded server.
+        let caller = request.extensions().get::<AuthorizedCall>().map(|call| &*call.caller);
+        Ok(Response::new(crate::admin::identity::identify(caller)))
     }
 
     async fn plan(&self, request: Request<v1::PlanRequest>) -> Result<Response<v1::PlanResponse>, Status> {
@@ -75,6 +85,28 @@ impl Cluster for PublicApi {
     async fn nodes(&self, request: Request<v1::NodesRequest>) -> Result<Response<v1::NodesResponse>, Status> {
         let response = self.0.run(Operation::system("nodes"), request, |_, deadline| {
             crate::admin::cluster::nodes(&self.0, deadline)
+        });
+        response.await
+    }
+
+    async fn summary(
+        &self,
+        request: Request<v1::SummaryRequest>,
+    ) -> Result<Response<v1::SummaryResponse>, Status> {
+        let scope = self.0.scope(&request)?;
+        let response = self.0.run(Operation::system("summary"), request, |_, deadline| {
+            crate::admin::summary::summary(&self.0, &scope, deadline)
+        });
+        response.await
+    }
+
+    async fn partitions(
+        &self,
+        request: Request<v1::PartitionsRequest>,
+    ) -> Result<Response<v1::PartitionsResponse>, Status> {
+        let scope = self.0.scope(&request)?;
+        let response = self.0.run(Operation::system("partitions"), request, |message, deadline| {
+            crate::admin::partitions::partitions(&self.0, &scope, message, deadline)
         });
         response.await
     }

@@ -39,11 +39,8 @@ impl Collections for PublicApi {
         request: Request<v1::ListCollectionsRequest>,
     ) -> Result<Response<v1::ListCollectionsResponse>, Status> {
         let scope = self.0.scope(&request)?;
-        let response = self.0.run(Operation::system("list_collections"), request, |_, deadline| async move {
-            let mut response = collections::list(&self.0, deadline).await?;
-            response.collections.retain(|c| c.spec.as_ref().is_some_and(|spec| scope.can_see(&spec.name)));
-            response.aliases = scope.visible_aliases(response.aliases);
-            Ok(response)
+        let response = self.0.run(Operation::system("list_collections"), request, |message, deadline| {
+            collections::list(&self.0, &scope, message, deadline)
         });
         response.await
     }

@@ -4,6 +4,7 @@ use flotilla_proto::passed::records_server::Records;
 use flotilla_proto::{passed, v1};
 use futures::StreamExt as _;
 use futures::stream::{BoxStream, Stream};
+use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::PublicApi;
@@ -84,7 +85,9 @@ impl Records for PublicApi {
             replace::replace(&self.0, scoped_messages(&self.0, &scope, messages, ScopeCheck::FirstMessage))
                 .await
         };
+        let started = Instant::now();
         let result = self.0.run_stream("replace", &metadata, work).await;
+        self.0.traffic.writes.record(started.elapsed(), &result);
         result.map_err(|status| self.0.status_for_caller(&scope, status))
     }
 

@@ -70,6 +70,8 @@ pub struct Options {
     pub http_api: Option<Arc<dyn HttpApi>>,
     /// The origins of the web pages that may call the API with JSON, or `*`. Default: none.
     pub cors_origins: Vec<String>,
+    /// Adds the files of the console to the route of the page `/`. Default: none.
+    pub add_console: Option<fn(axum::Router) -> axum::Router>,
 }
 
 impl Default for Options {
@@ -82,6 +84,7 @@ impl Default for Options {
             metrics_open: false,
             http_api: None,
             cors_origins: Vec::new(),
+            add_console: None,
         }
     }
 }
@@ -311,7 +314,11 @@ fn pages(router: &Arc<Router>, options: &Options) -> axum::Router {
             (true, false) => (StatusCode::OK, format!("ready, but {reason}\n")),
         }
     });
-    flotilla_port::pages::index(options.http_api.as_ref().map(|http_api| http_api.version()))
+    let mut index = flotilla_port::pages::index(options.http_api.as_ref().map(|http_api| http_api.version()));
+    if let Some(add_console) = options.add_console {
+        index = add_console(index);
+    }
+    index
         .route("/metrics", metrics_page)
         .route("/livez", get(|| async { "alive\n" }))
         .route("/readyz", ready_page)

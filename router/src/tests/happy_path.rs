@@ -10,7 +10,7 @@ async fn collection_lifecycle() {
     let mut harness = TestRouter::with_collection().await;
     let duplicate = v1::CreateCollectionRequest { spec: Some(spec_to_wire(&spec("vms"))) };
     assert_eq!(harness.collections.create(duplicate).await.unwrap_err().code(), Code::AlreadyExists);
-    let listed = harness.collections.list(v1::ListCollectionsRequest {}).await.unwrap().into_inner();
+    let listed = harness.collections.list(v1::ListCollectionsRequest::default()).await.unwrap().into_inner();
     assert_eq!(listed.collections.len(), 1);
 
     let fields = [("zone".to_owned(), v1::FieldType::Keyword.into())].into();

@@ -68,7 +68,8 @@ impl TestRouter {
     }
 
     async fn collection_names(&mut self, user: &str) -> Vec<String> {
-        let response = self.collections.list(request_as(user, v1::ListCollectionsRequest {})).await.unwrap();
+        let response =
+            self.collections.list(request_as(user, v1::ListCollectionsRequest::default())).await.unwrap();
         response.into_inner().collections.into_iter().map(|c| c.spec.unwrap().name).collect()
     }
 
@@ -159,11 +160,17 @@ async fn streams_are_scoped_like_calls() {
 #[tokio::test]
 async fn callers_without_tenant_need_admin_rights() {
     let mut harness = new_harness(Isolation::Collection).await;
-    let error =
-        harness.collections.list(request_as("guest", v1::ListCollectionsRequest {})).await.unwrap_err();
+    let error = harness
+        .collections
+        .list(request_as("guest", v1::ListCollectionsRequest::default()))
+        .await
+        .unwrap_err();
     assert_eq!(error.code(), Code::PermissionDenied);
-    let error =
-        harness.collections.list(request_as("No Tenant", v1::ListCollectionsRequest {})).await.unwrap_err();
+    let error = harness
+        .collections
+        .list(request_as("No Tenant", v1::ListCollectionsRequest::default()))
+        .await
+        .unwrap_err();
     assert_eq!(error.code(), Code::PermissionDenied);
     let error = harness.cluster.plan(request_as("acme", v1::PlanRequest::default())).await.unwrap_err();
     assert_eq!(error.code(), Code::PermissionDenied);
@@ -200,7 +207,8 @@ async fn rate_limit_applies_per_tenant() {
     harness.fake.set_limits(Limits { max_requests_per_minute: 60, ..TenantClass::Default.limits() });
     let mut error = None;
     for _ in 0..20 {
-        if let Err(status) = harness.collections.list(request_as("acme", v1::ListCollectionsRequest {})).await
+        if let Err(status) =
+            harness.collections.list(request_as("acme", v1::ListCollectionsRequest::default())).await
         {
             error = Some(status);
         }

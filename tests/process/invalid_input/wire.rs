@@ -70,9 +70,9 @@ async fn random_bytes_do_not_stop_the_server() {
     }
     send_bytes(&server, &[PREFACE, &oversized_frame()].concat());
     let idle: Vec<TcpStream> = (0..64).filter_map(|_| TcpStream::connect(server.address()).ok()).collect();
-    let list = client.list(v1::ListCollectionsRequest {}).await.unwrap();
+    let list = client.list(v1::ListCollectionsRequest::default()).await.unwrap();
     assert!(list.collections.is_empty());
-    server.client().await.unwrap().list(v1::ListCollectionsRequest {}).await.unwrap();
+    server.client().await.unwrap().list(v1::ListCollectionsRequest::default()).await.unwrap();
     drop(idle);
     server.terminate().unwrap();
 }

@@ -48,7 +48,7 @@ impl Caller {
     }
 
     async fn names(&self) -> Vec<String> {
-        let request = self.request(v1::ListCollectionsRequest {});
+        let request = self.request(v1::ListCollectionsRequest::default());
         let response = CollectionsClient::new(self.channel.clone()).list(request).await.unwrap().into_inner();
         response.collections.into_iter().map(|c| c.spec.unwrap().name).collect()
     }

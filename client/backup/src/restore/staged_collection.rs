@@ -24,7 +24,7 @@ const PAGE_BYTES_MIN: usize = 64 << 10;
 
 /// The collection that a restore creates.
 #[derive(Clone, Debug)]
-pub(super) struct RestoreTarget {
+pub(crate) struct RestoreTarget {
     /// The same for each attempt of a restore.
     pub id: uuid::Uuid,
     /// The collection in the backup or marker.

@@ -1,8 +1,10 @@
 //! The metrics of a schedule, and the counting of its failures.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use flotilla_env::clock;
+use flotilla_proto::v1;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Fuse};
 use parking_lot::Mutex;
@@ -13,6 +15,9 @@ use prometheus::{Gauge, IntCounter};
 use super::{RETRY_PAUSE, Schedule, age, newest_complete};
 use crate::{BackupSummary, Repository, Timeline};
 
+/// The schedule retries within this time, so an older failure has ended.
+const FAILURE_AGE_MAX: Duration = Duration::from_secs(120);
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct LeaderState {
     /// The time at which this process became the leader, in milliseconds since 1970.
@@ -21,6 +26,8 @@ pub(super) struct LeaderState {
     pub backup: Option<BackupSummary>,
     /// The time up to which all collections can be restored; 0 without one.
     pub marker_ms: u64,
+    /// The time of the last failure; 0 without one.
+    failed_ms: u64,
 }
 
 /// The metrics of a schedule. Only the leader exports the gauges.
@@ -59,6 +66,18 @@ impl ScheduleMetrics {
         Ok(ScheduleMetrics { state: Arc::default(), schedule: schedule.clone(), gauges, failures })
     }
 
+    /// Returns the state of the schedule, or `None` unless this process runs it.
+    pub fn summary(&self) -> Option<v1::BackupSummary> {
+        let state = self.state.lock();
+        let state = state.as_ref()?;
+        let last_success_ms = state.backup.as_ref().map_or(0, |backup| backup.time_ms);
+        Some(v1::BackupSummary {
+            interval_seconds: self.schedule.interval.as_secs(),
+            last_success_ms,
+            has_failed: state.failed_ms > last_success_ms && age(state.failed_ms) < FAILURE_AGE_MAX,
+        })
+    }
+
     pub(super) fn set_leading(&self, is_leader: bool) {
         *self.state.lock() =
             is_leader.then(|| LeaderState { since_ms: clock::unix_millis(), ..LeaderState::default() });
@@ -95,6 +114,7 @@ impl ScheduleMetrics {
     pub(super) fn fail(&self, error: &anyhow::Error) {
         tracing::error!("the automatic backup failed: {error:#}");
         self.failures.inc();
+        self.update(|state| state.failed_ms = clock::unix_millis());
     }
 }
 

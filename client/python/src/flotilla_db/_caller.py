@@ -26,8 +26,8 @@ _WRITES = _methods(records="upsert upsert_stream delete patch replace")
 _REQUEST_STREAMS = _methods(records="upsert_stream replace pipeline")
 _RESPONSE_STREAMS = _methods(records="scan_stream pipeline", cluster="watch verify")
 _IDEMPOTENT = ((_READS | _WRITES) - _REQUEST_STREAMS - _RESPONSE_STREAMS) | _methods(
-    backups="cut keep describe read stage commit",
-    cluster="describe plan moves status nodes operate usage",
+    backups="cut keep describe read stage commit list jobs",
+    cluster="describe plan moves status nodes summary partitions operate usage identify",
     collections="get list analyze",
 )
 TIMEOUT_S_MAX = 99_999

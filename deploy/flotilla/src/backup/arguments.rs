@@ -119,16 +119,3 @@ pub async fn with_progress<T>(label: &str, work: impl AsyncFnOnce(&TransferProgr
     display.clear();
     result
 }
-
-/// Formats milliseconds since 1970 in UTC.
-pub fn time_text(time_ms: u64) -> String {
-    i64::try_from(time_ms).ok().and_then(|ms| datetime::rfc3339(ms.checked_mul(1_000)?)).unwrap_or_default()
-}
-
-/// Formats a size with a decimal unit.
-pub fn size_text(bytes: u64) -> String {
-    let unit = [(1e12, "TB"), (1e9, "GB"), (1e6, "MB"), (1e3, "kB")]
-        .into_iter()
-        .find(|(size, _)| bytes as f64 >= *size);
-    unit.map_or_else(|| format!("{bytes} B"), |(size, unit)| format!("{:.1} {unit}", bytes as f64 / size))
-}

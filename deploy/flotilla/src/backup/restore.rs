@@ -8,7 +8,7 @@ use clap::Args;
 use flotilla_backup::{
     Connection, Omissions, Repository, RestoreOptions, RestorePoint, Restored, Timeline, wait_for_replicas,
 };
-use flotilla_cli::output::counted;
+use flotilla_cli::output::{counted, time_text};
 use flotilla_cli::progress::Progress;
 use flotilla_cli::target::{self, Target};
 use flotilla_client::Client;
@@ -18,7 +18,7 @@ use flotilla_proto::v1::ConsistentCut;
 use serde_json::json;
 
 use super::apply_files::ApplyFilesArgs;
-use super::arguments::{time_text, with_progress};
+use super::arguments::with_progress;
 use super::{SourceArgs, scratch_folder, warn_about_unusable_markers};
 use crate::lifecycle;
 

@@ -1,13 +1,16 @@
-//! Runs the automatic backups of a server that has `backup.to`. While its node leads the meta group, it uses a router of its own,
-//! which has no port.
+//! Runs the automatic backups and the backup jobs of a server that has `backup.to`. Both use a router of their
+//! own, which has no port.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_backup::{Connection, RouterKeys, Schedule, ScheduleHost, ScheduleMetrics};
+use flotilla_backup::{BackupJobs, Connection, RouterKeys, Schedule, ScheduleHost, ScheduleMetrics};
 use flotilla_client::Client;
+use flotilla_node::partition::backup_runner::BackupRunner;
 use flotilla_node::server::Node;
+use flotilla_proto::api_error::ApiError;
 use flotilla_proto::server_files::{API_KEYS_FILE, ROUTER_SETTINGS_FILE};
+use flotilla_proto::{shard, v1};
 use flotilla_router::nodes::node_channel::NodeChannel;
 use flotilla_router::{Router, server};
 use flotilla_trace::MetricsPage;
@@ -30,14 +33,42 @@ pub fn start(
 ) -> anyhow::Result<JoinHandle<()>> {
     let metrics = ScheduleMetrics::new(&schedule)?;
     page.register(Box::new(metrics.clone()))?;
-    let host = HostNode { node, router };
-    Ok(tokio::spawn(async move { schedule.run(&host, &metrics).await }))
+    let jobs = BackupJobs::open(schedule.clone(), node.data_dir());
+    let host = Arc::new(HostNode { node, router, metrics, jobs });
+    host.node.set_backup_runner(&host);
+    Ok(tokio::spawn(async move {
+        tokio::join!(Box::pin(schedule.run(&*host, &host.metrics)), Box::pin(host.jobs.run(&*host)));
+    }))
 }
 
-/// The node that runs the schedule.
+/// The node that runs the schedule and the jobs.
 struct HostNode {
     node: Arc<Node>,
     router: flotilla_router::Options,
+    metrics: ScheduleMetrics,
+    jobs: BackupJobs,
+}
+
+#[tonic::async_trait]
+impl BackupRunner for HostNode {
+    fn summary(&self) -> Option<v1::BackupSummary> {
+        self.metrics.summary()
+    }
+
+    fn jobs(&self) -> Vec<v1::BackupJob> {
+        self.jobs.jobs()
+    }
+
+    async fn list(&self, request: v1::ListBackupsRequest) -> Result<v1::ListBackupsResponse, ApiError> {
+        self.jobs.list(request).await
+    }
+
+    async fn start_job(
+        &self,
+        request: shard::StartJobRequest,
+    ) -> Result<v1::StartBackupJobResponse, ApiError> {
+        self.jobs.start(self, request).await
+    }
 }
 
 impl ScheduleHost for HostNode {

@@ -76,11 +76,12 @@ impl Parsed {
 
 /// Returns the value of `key`, or `None` for an empty value, which selects the default.
 fn setting(key: &Key, value: &Yaml) -> Result<Option<Setting>, String> {
+    let is_list = matches!(key.kind, ValueKind::Origins | ValueKind::Hosts);
     let text = match value {
         Yaml::Null => return Ok(None),
         Yaml::List(list) if key.kind == ValueKind::Shards => return shards(list).map(Some),
-        Yaml::List(list) if key.kind == ValueKind::Origins && list.is_empty() => return Ok(None),
-        Yaml::List(list) if key.kind == ValueKind::Origins => &with_commas(list)?,
+        Yaml::List(list) if is_list && list.is_empty() => return Ok(None),
+        Yaml::List(list) if is_list => &with_commas(list)?,
         Yaml::Literal(text) => text,
         Yaml::Text(text) if !matches!(key.kind, ValueKind::Number { .. }) => text,
         other => return Err(format!("expected {}, got {other}", key.kind.allowed_values())),

@@ -21,9 +21,10 @@ pub fn config(bytes: &[u8]) {
             (Some(ValueKind::Ratio), Setting::Text(text)) => {
                 text.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio))
             }
-            (Some(ValueKind::Path | ValueKind::Text | ValueKind::Origins), Setting::Text(text)) => {
-                !text.is_empty()
-            }
+            (
+                Some(ValueKind::Path | ValueKind::Text | ValueKind::Origins | ValueKind::Hosts),
+                Setting::Text(text),
+            ) => !text.is_empty(),
             (Some(ValueKind::Shards), Setting::Shards(shards)) => member::check_unique(shards).is_ok(),
             _ => false,
         };

@@ -96,6 +96,8 @@ pub enum ValueKind {
     Shards,
     /// Origins of web pages, with commas between them.
     Origins,
+    /// Host names, with commas between them.
+    Hosts,
 }
 
 impl ValueKind {
@@ -118,6 +120,7 @@ impl ValueKind {
             (_, Some("path")) => ValueKind::Path,
             (_, Some("shards")) => ValueKind::Shards,
             (_, Some("origins")) => ValueKind::Origins,
+            (_, Some("hosts")) => ValueKind::Hosts,
             _ => ValueKind::Text,
         }
     }
@@ -134,6 +137,10 @@ impl ValueKind {
             ValueKind::Text => "a text".to_owned(),
             ValueKind::Origins => {
                 "a list of origins such as http://localhost:5173, without a path, or *".to_owned()
+            }
+            ValueKind::Hosts => {
+                "a list of host names such as db.example.com or *.example.com, without a port, or *"
+                    .to_owned()
             }
             ValueKind::Shards => {
                 "a list of {id, address, weight}, or ID=HOST:PORT*WEIGHT with commas between".to_owned()

@@ -6,8 +6,10 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use flotilla_model::schema::{Hnsw, IndexKind, Lsh, Quantization};
+use flotilla_port::{BrowserPolicy, PortLimits};
 use flotilla_qdrant::QdrantApi;
 use flotilla_router::request::admission::Limits;
 use flotilla_router::{ServerFiles, server};
@@ -88,6 +90,26 @@ impl Config {
         }
     }
 
+    /// Returns the limits for the connections and requests of all ports.
+    pub fn port_limits(&self) -> PortLimits {
+        let server = &self.server;
+        let is_unprotected = !self.security.identifies_callers() && self.security.tls.cert_file.is_none();
+        PortLimits {
+            connections_max: server.max_connections,
+            connection_timeout: Duration::from_millis(server.connection_timeout_ms),
+            keep_alive: Duration::from_millis(server.keep_alive_ms),
+            stream_idle: Duration::from_millis(server.stream_idle_ms),
+            connection_age_max: Some(Duration::from_millis(server.max_connection_age_ms))
+                .filter(|age| !age.is_zero()),
+            browsers: BrowserPolicy {
+                origins: list_entries(server.cors_origins.as_deref()),
+                hosts: list_entries(server.allowed_hosts.as_deref()),
+                // Clients of a local server rarely use a name, so the strict check costs little there.
+                checks_all_clients: is_unprotected && server.bind.is_loopback(),
+            },
+        }
+    }
+
     /// Returns the memory limit of the process in bytes: `memory.max_heap_mb`, or that of the system. 0 means unknown.
     pub fn memory_limit(&self) -> u64 {
         let memory_bytes = self.memory.max_heap_mb << 20;
@@ -97,10 +119,10 @@ impl Config {
     /// Returns the settings for the ports of a router, without their security.
     pub fn server_options(&self) -> server::Options {
         let body_bytes_max = usize::try_from(self.qdrant.body_bytes_max).unwrap_or(usize::MAX);
-        let origins = self.server.cors_origins.iter().flat_map(|origins| origins.split(','));
         server::Options {
             http_api: Some(Arc::new(QdrantApi::new(flotilla_qdrant::Options { body_bytes_max }))),
-            cors_origins: origins.map(|origin| origin.trim().to_ascii_lowercase()).collect(),
+            cors_origins: list_entries(self.server.cors_origins.as_deref()),
+            add_console: Some(crate::console::add_routes),
             ..server::Options::default()
         }
     }
@@ -137,4 +159,9 @@ impl Config {
             (IndexType::Hnsw, None) => IndexKind::Hnsw(hnsw),
         }
     }
+}
+
+/// Splits a list at its commas, and converts the entries to lower case.
+fn list_entries(list: Option<&str>) -> Vec<String> {
+    list.iter().flat_map(|list| list.split(',')).map(|entry| entry.trim().to_ascii_lowercase()).collect()
 }

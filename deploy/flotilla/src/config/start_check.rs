@@ -26,6 +26,9 @@ impl Config {
         if self.backup.continuous && self.backup.to.is_none() {
             problems.add("backup.continuous: requires backup.to");
         }
+        if self.backup.continuous && self.backup.interval_seconds == 0 {
+            problems.add("backup.continuous: requires a backup.interval_seconds of at least 1, got 0");
+        }
         if let Some(schedule) = self.backup.schedule() {
             problems.record(flotilla_backup::check_location(&schedule.to).context("backup.to"));
             if matches!(role, MemberRole::Standalone | MemberRole::Shard) {

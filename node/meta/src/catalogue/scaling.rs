@@ -90,7 +90,7 @@ fn ordinals_end<'a>(nodes: impl Iterator<Item = &'a Node>) -> u32 {
 
 impl Catalogue {
     /// Requests a number of shard nodes. `None` cancels the request.
-    pub(super) fn scale(&mut self, target: Option<u32>) -> Result<Outcome, ChangeError> {
+    pub(crate) fn scale(&mut self, target: Option<u32>) -> Result<Outcome, ChangeError> {
         let leaving = match target {
             Some(target) => self.nodes_beyond(target)?,
             None => BTreeSet::new(),
@@ -185,6 +185,7 @@ mod tests {
     use super::super::Change;
     use super::super::moves::{MoveState, PlannedMove};
     use super::*;
+    use crate::plan::{PlanInput, plan_scale};
 
     /// Nodes with ids from 1 and ordinals from 0, and one partition for each list of replicas.
     fn catalogue(nodes: u64, partitions: &[&[u64]]) -> Catalogue {
@@ -213,6 +214,24 @@ mod tests {
 
     fn states(catalogue: &Catalogue) -> Vec<bool> {
         catalogue.map.nodes.iter().map(Node::accepts_replicas).collect()
+    }
+
+    #[test]
+    fn plan_moves_replicas_only_to_remaining_nodes() {
+        let mut catalogue = catalogue(5, &[&[1, 4, 5]]);
+        let input = PlanInput { alive: (1..=5).map(NodeId).collect(), ..PlanInput::default() };
+        let planned = plan_scale(catalogue.clone(), 3, &input).unwrap();
+        assert_eq!(planned.leaving, [NodeId(4), NodeId(5)]);
+        let targets = planned.plan.moves.iter().filter_map(|m| match m.kind {
+            MoveKind::Replica { add, .. } => add,
+            MoveKind::Slots { .. } => None,
+        });
+        assert_eq!(targets.collect::<BTreeSet<_>>(), BTreeSet::from([NodeId(2), NodeId(3)]));
+        let error = plan_scale(catalogue.clone(), 2, &input).unwrap_err();
+        assert!(error.to_string().contains("at least 3, got 2"), "{error}");
+
+        catalogue.scale(Some(3)).unwrap();
+        assert_eq!(plan_scale(catalogue, 4, &input).unwrap().returning, [NodeId(4)]);
     }
 
     #[test]

@@ -10,8 +10,9 @@ use prometheus::proto::MetricFamily;
 use prometheus::{Gauge, GaugeVec, IntCounterVec, IntGauge, IntGaugeVec, Opts};
 
 use crate::partition::registry::Registry;
+use crate::partition::usage::shared_memory;
+use crate::resources::MemoryUsage;
 use crate::resources::usage::PURPOSES;
-use crate::resources::{MemoryPurpose, MemoryUsage};
 
 /// Number of collections with their own series. The memory of smaller ones is added to the node's own.
 const COLLECTIONS_MAX: usize = 100;
@@ -136,11 +137,7 @@ impl ResourceMetrics {
         for replica in self.registry.serving() {
             *by_collection.entry(replica.spec().name.clone()).or_default() += replica.usage();
         }
-        let stats = self.lanes.stats();
-        let vectors = VectorCache::existing().map(VectorCache::stats).unwrap_or_default();
-        let log = stats.cached_bytes + stats.queued_bytes;
-        let mut node =
-            MemoryUsage::default().with(MemoryPurpose::Log, log).with(MemoryPurpose::Caches, vectors.bytes);
+        let mut node = shared_memory(&self.lanes);
         let mut largest: Vec<(String, MemoryUsage)> = by_collection.into_iter().collect();
         largest.sort_by_key(|(_, usage)| std::cmp::Reverse(usage.total()));
         largest.drain(COLLECTIONS_MAX.min(largest.len())..).for_each(|(_, usage)| node += usage);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use flotilla_meta::catalogue::Change;
 use flotilla_meta::catalogue::moves::{MoveKind, PlannedMove};
-use flotilla_meta::plan::{Goal, PlanInput};
+use flotilla_meta::plan::{Goal, PlanInput, SCALE_REASON};
 use flotilla_meta::replication::{BALANCE_REASON, HEAL_REASON};
 use flotilla_meta::{plan, replication};
 use flotilla_model::ids::{Epoch, NodeId, PartitionId};
@@ -12,8 +12,6 @@ use flotilla_proto::api_error::ApiError;
 
 use super::MovePlanner;
 
-/// Reason of the moves that a scale-in request creates.
-const SCALE_REASON: &str = "scale";
 /// Maximum number of moves that balancing queues at once. The next plan uses newer sizes and loads.
 const BALANCING_MOVES_MAX: usize = 64;
 

@@ -17,6 +17,7 @@ mod schema;
 mod tests;
 mod to_json;
 
+use std::io;
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -47,6 +48,15 @@ pub fn routes(calls: axum::Router, cors_origins: &[String]) -> axum::Router {
         .route("/v1/{*method}", any(serve))
         .with_state(calls);
     if cors_origins.is_empty() { routes } else { routes.route_layer(cors(cors_origins)) }
+}
+
+/// Writes a response as the line of JSON that the method at `path` returns, for example `/v1/cluster/summary`.
+///
+/// # Errors
+/// If no method has this path, or `out` fails.
+pub fn write_response(path: &str, response: &impl prost::Message, out: impl io::Write) -> io::Result<()> {
+    let rpc = SCHEMA.rpcs.get(path).ok_or_else(|| io::Error::other(unknown_path(path)))?;
+    to_json::translate(&response.encode_to_vec(), rpc.response.get(), to_json::VectorFormat::List, out)
 }
 
 fn cors(origins: &[String]) -> CorsLayer {

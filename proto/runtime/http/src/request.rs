@@ -9,6 +9,7 @@ use flotilla_model::Violation;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_port::budget::RequestAccount;
 use flotilla_port::messages::{PREFIX_BYTES, Translated};
+use flotilla_port::pages::accepts_gzip;
 use flotilla_port::receive::{BodyReceiver, Compression, DECOMPRESSION_WORK_FACTOR, ReservedBuffer};
 use flotilla_proto::api_error::invalid;
 use futures::stream;
@@ -62,13 +63,6 @@ impl CallOptions {
         }
         Ok(())
     }
-}
-
-fn accepts_gzip(header: &HeaderValue) -> bool {
-    header.to_str().unwrap_or_default().split(',').any(|entry| {
-        let (name, weight) = entry.split_once(';').unwrap_or((entry, ""));
-        name.trim().eq_ignore_ascii_case("gzip") && weight.trim().trim_start_matches("q=").parse() != Ok(0.0)
-    })
 }
 
 pub fn translate(request: Request, rpc: &'static Rpc, options: &CallOptions) -> Result<Request, Status> {

@@ -16,6 +16,8 @@
 //! **Errors.** The port limits the size of all errors ([`limit_trailers`]). It answers requests that are not gRPC calls with HTTP
 //! errors ([`pages`]). On a port with TLS, a client without TLS gets one response, which contains the reason.
 //!
+//! **Browsers.** Each request on a TCP port must pass the [`BrowserPolicy`].
+//!
 //! Calls continue the trace of their caller, or start a new one at a port for clients ([`Hop`]).
 //!
 //! The limits can change at run time ([`Ports::set`]). The number of connections and the timeouts for stalled ones apply
@@ -23,6 +25,7 @@
 
 mod accepted;
 mod body;
+mod browser_policy;
 pub mod budget;
 mod connection_state;
 pub mod decoded_size;
@@ -69,6 +72,7 @@ use tower::ServiceExt as _;
 use crate::accepted::Accepted;
 pub use crate::accepted::incoming;
 use crate::body::{InFlight, RequestBody, RequestRemainder, ResponseBody};
+pub use crate::browser_policy::BrowserPolicy;
 use crate::budget::{MemoryBudget, RequestAccount};
 use crate::connection_state::{ConnectionState, TrackedIo};
 pub use crate::limits::{PortKind, PortLimits};
@@ -145,9 +149,10 @@ impl Ports {
         })))
     }
 
-    /// Changes the limits.
+    /// Changes the limits, except for the policy for browsers, which depends on the setup of the ports.
     pub fn set(&self, limits: PortLimits) {
-        self.0.limits.store(Arc::new(limits));
+        let browsers = self.0.limits.load().browsers.clone();
+        self.0.limits.store(Arc::new(PortLimits { browsers, ..limits }));
     }
 
     /// Returns the memory budget of the requests on all ports.
@@ -465,15 +470,17 @@ async fn serve_connection<IO, F>(
         let is_json_call = uri.path().starts_with(json_error::API_PREFIX);
         let in_flight = (is_call || is_json_call).then(|| InFlight::new(&port.in_flight));
         let account = RequestAccount::new(port.shared.budget.clone(), limits.connection_timeout);
+        let (head, body) = request.into_parts();
+        // Only TCP connections have an address. Browsers cannot open the others.
+        let denial = permit.from.and_then(|_| limits.browsers.check(&head).err());
         hop.instrument_response(async move {
             let error = if lacks_tls {
                 Some(missing_tls(kind))
             } else {
                 rejection(is_overflow.then_some(connections_max), &state).filter(|_| !is_probe)
             };
-            let (head, body) = request.into_parts();
             let remainder = RequestRemainder::of(body, &head.headers);
-            let mut response = match error {
+            let mut response = match error.or(denial) {
                 Some(error) => tonic::Status::from(error).into_http(),
                 None => {
                     let mut request = Request::from_parts(head, RequestBody::new(&remainder, idle));

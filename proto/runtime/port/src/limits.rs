@@ -3,6 +3,8 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
+use crate::BrowserPolicy;
+
 /// Limits that can change while ports serve.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PortLimits {
@@ -16,6 +18,8 @@ pub struct PortLimits {
     pub stream_idle: Duration,
     /// Age at which a client must open a new connection, which can reach another router. Running calls finish. Default: no limit.
     pub connection_age_max: Option<Duration>,
+    /// Default: no foreign pages, and no further host names.
+    pub browsers: BrowserPolicy,
 }
 
 impl Default for PortLimits {
@@ -26,6 +30,7 @@ impl Default for PortLimits {
             keep_alive: Duration::from_secs(60),
             stream_idle: Duration::from_secs(600),
             connection_age_max: None,
+            browsers: BrowserPolicy::default(),
         }
     }
 }

@@ -29,6 +29,14 @@ pub fn index(version: Option<&str>) -> axum::Router {
     axum::Router::new().route("/", get(move || async move { ([(CONTENT_TYPE, "application/json")], page) }))
 }
 
+/// Whether this value of `accept-encoding` allows a response with gzip.
+pub fn accepts_gzip(header: &HeaderValue) -> bool {
+    header.to_str().unwrap_or_default().split(',').any(|entry| {
+        let (name, weight) = entry.split_once(';').unwrap_or((entry, ""));
+        name.trim().eq_ignore_ascii_case("gzip") && weight.trim().trim_start_matches("q=").parse() != Ok(0.0)
+    })
+}
+
 /// Whether this path is a page that the port always serves.
 pub(crate) fn is_probe(path: &str) -> bool {
     PROBES.contains(&path)
@@ -53,6 +61,7 @@ pub(crate) fn plain_error(error: &Status) -> Response<Body> {
     let (code, text) = match error.code() {
         Code::InvalidArgument => (StatusCode::BAD_REQUEST, error.message()),
         Code::Unauthenticated => (StatusCode::UNAUTHORIZED, error.message()),
+        Code::PermissionDenied => (StatusCode::FORBIDDEN, error.message()),
         Code::ResourceExhausted => (StatusCode::TOO_MANY_REQUESTS, error.message()),
         _ => (StatusCode::NOT_FOUND, NOT_FOUND),
     };

@@ -79,7 +79,7 @@ impl Authenticator for ClientAuthenticator {
                 format!("certificate of {}", identity.name),
                 Rights::DATA,
             ))),
-            (_, None) => Ok(Arc::new(Caller::with_all_collections("anybody", Rights::DATA))),
+            (_, None) => Ok(Arc::new(Caller::with_all_collections(Caller::ANONYMOUS, Rights::DATA))),
         }
     }
 

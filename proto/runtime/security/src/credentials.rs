@@ -295,8 +295,9 @@ impl KeyRow {
         let grants = self.grants.iter().map(GrantRow::grant).collect::<Result<_, _>>()?;
         let hash = parse_sha256(&self.sha256).ok_or("sha256: must be 64 hexadecimal digits")?;
         let name = format!("key {} ({})", self.id, self.name);
-        let caller = Arc::new(Caller { name, tenant: self.tenant.clone(), class, grants });
-        Ok(KeyEntry { hash, caller, expires: self.expires.unwrap_or(u64::MAX), is_revoked: self.revoked })
+        let caller =
+            Arc::new(Caller { name, tenant: self.tenant.clone(), class, grants, expires: self.expires });
+        Ok(KeyEntry { hash, caller, is_revoked: self.revoked })
     }
 }
 
@@ -329,7 +330,6 @@ pub struct Keys {
 struct KeyEntry {
     hash: [u8; 32],
     caller: Arc<Caller>,
-    expires: u64,
     is_revoked: bool,
 }
 
@@ -375,7 +375,9 @@ impl Keys {
         match entry.filter(|_| is_match) {
             None => Err(UNKNOWN),
             Some(entry) if entry.is_revoked => Err("the API key is revoked"),
-            Some(entry) if entry.expires <= now => Err("the API key has expired"),
+            Some(entry) if entry.caller.expires.is_some_and(|expires| expires <= now) => {
+                Err("the API key has expired")
+            }
             Some(entry) => Ok(entry.caller.clone()),
         }
     }

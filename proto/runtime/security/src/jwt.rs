@@ -80,6 +80,9 @@ struct Claims {
     class: Option<String>,
     #[serde(default)]
     jti: Option<String>,
+    /// Only for display. The library validates it, and accepts fractions.
+    #[serde(default)]
+    exp: serde_json::Value,
 }
 
 /// Validates tokens.
@@ -153,7 +156,8 @@ impl TokenValidator {
         let name = format!("token of {}", claims.sub);
         let class = tenant_class(claims.tenant.as_deref(), claims.class.as_deref());
         let class = class.map_err(|error| format!("invalid token: {error}"))?;
-        Ok(Arc::new(Caller { name, tenant: claims.tenant, class, grants: vec![grant] }))
+        let expires = claims.exp.as_f64().map(|seconds| seconds as u64);
+        Ok(Arc::new(Caller { name, tenant: claims.tenant, class, grants: vec![grant], expires }))
     }
 
     fn validation(&self, algorithm: Algorithm) -> Validation {

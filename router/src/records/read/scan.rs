@@ -105,6 +105,7 @@ impl PageStream {
         if let Some(query) = query {
             router.slow_queries.finish(query, started.elapsed(), &mut page);
         }
+        router.traffic.reads.record(started.elapsed(), &page);
         let page = page?;
         self.remaining -= (page.records.len() as u64).min(self.remaining);
         Ok(page)

@@ -30,6 +30,20 @@ impl Meta for FakeNode {
         unsupported()
     }
 
+    async fn report(
+        &self,
+        _: Request<shard::ReportRequest>,
+    ) -> Result<Response<shard::ReportResponse>, Status> {
+        unsupported()
+    }
+
+    async fn record_traffic(
+        &self,
+        _: Request<shard::RecordTrafficRequest>,
+    ) -> Result<Response<shard::RecordTrafficResponse>, Status> {
+        unsupported()
+    }
+
     async fn compact(
         &self,
         _: Request<shard::CompactRequest>,

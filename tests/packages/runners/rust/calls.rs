@@ -168,6 +168,14 @@ pub async fn cluster(client: &Client, method: &str, request: &Json) -> Result<Js
         }
         "status" => responses::status(&client.status().await?),
         "nodes" => json!({"nodes": array(&client.nodes().await?.nodes, |n| json!({"responds": n.responds}))}),
+        "summary" => {
+            json!({"totals": {"collections": client.summary().await?.totals.map(|t| t.collections)}})
+        }
+        "partitions" => {
+            let collection = text(&request["collection"]).to_owned();
+            let response = client.partitions(v1::PartitionsRequest { collection, partition: 0 }).await?;
+            json!({"partitions": array(&response.partitions, |p| json!({"leader": p.leader}))})
+        }
         "scale" => {
             let status = client.scale(request["to"].as_u64().map(|to| to as u32)).await?;
             json!({"status": responses::status(&status)})
@@ -186,6 +194,10 @@ pub async fn cluster(client: &Client, method: &str, request: &Json) -> Result<Js
             let results: Vec<_> = results.try_collect().await?;
             array(&results, |result| json!({"collection": result.collection, "divergent": result.divergent}))
         }
+        "identify" => {
+            let caller = client.identify().await?;
+            json!({"has_authentication": caller.has_authentication, "tenant": caller.tenant})
+        }
         "usage" => {
             let tenants = client.usage(request["tenant"].as_str()).await?;
             json!({"tenants": array(&tenants, |t| json!({"tenant": t.tenant, "collections": t.collections}))})
@@ -198,6 +210,17 @@ pub async fn backups(client: &Client, method: &str, request: &Json) -> Result<Js
     let node = number(&request["node"]);
     let collection_id = text(&request["collection_id"]).to_owned();
     Ok(match method {
+        "list" => json!({"total": client.list_backups(Default::default()).await?.total}),
+        "jobs" => {
+            let jobs = client.backup_jobs(v1::BackupJobsRequest {}).await?.jobs;
+            json!({"jobs": array(&jobs, |job| json!({"id": job.id}))})
+        }
+        "create" => client.create_backup(Default::default()).await.map(|_| json!({}))?,
+        "restore" => {
+            let backup = text(&request["backup"]).to_owned();
+            client.restore_backup(v1::RestoreBackupRequest { backup, ..Default::default() }).await?;
+            json!({})
+        }
         "cut" => {
             let collections = list(&request["collections"], |name| text(name).to_owned());
             responses::cut(&client.take_cut(v1::CutRequest { collections, ..Default::default() }).await?)

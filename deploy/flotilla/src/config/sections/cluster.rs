@@ -211,11 +211,11 @@ impl Autoscale {
 /// `backup.*`
 #[derive(Clone, Debug, SmartDefault, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Backup {
-    /// Repository for automatic backups, such as s3://bucket/path or ./backups. Used by up and node.
+    /// Repository for the server's backups, such as s3://bucket/path or ./backups. Used by up and node.
     pub to: Option<String>,
-    /// Time between two automatic backups.
+    /// Time between two automatic backups; 0: only on request, in the console or the API.
     #[default(3_600)]
-    #[schemars(range(min = 1, max = 31_622_400), extend("unit" = "seconds"))]
+    #[schemars(range(max = 31_622_400), extend("unit" = "seconds"))]
     pub interval_seconds: u64,
     /// Whether to also store all changes every 4 s, for restore --at.
     pub continuous: bool,

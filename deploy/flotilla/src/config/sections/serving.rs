@@ -1,7 +1,6 @@
 //! Sections for ports, requests and tenants.
 
 use std::net::{IpAddr, Ipv4Addr};
-use std::time::Duration;
 
 use flotilla_model::tenant::{self, ClassLimits, Isolation, TenantClass};
 use flotilla_router::TenantSettings;
@@ -45,6 +44,9 @@ pub struct Server {
     /// Web pages that may call the HTTP API from a browser. Without keys, each of them has full access.
     #[schemars(extend("format" = "origins"))]
     pub cors_origins: Option<String>,
+    /// Further host names of this server for HTTP without TLS. The check protects against DNS rebinding.
+    #[schemars(extend("format" = "hosts"))]
+    pub allowed_hosts: Option<String>,
     /// Limits on requests.
     pub thread_pool: ThreadPool,
 }
@@ -66,20 +68,6 @@ pub struct ThreadPool {
     #[default(1_000)]
     #[schemars(range(max = 1_000_000), extend("unit" = "requests", "live" = true))]
     pub queue_size: usize,
-}
-
-impl Server {
-    /// Returns the connection limits for a port.
-    pub fn bounds(&self) -> flotilla_port::PortLimits {
-        flotilla_port::PortLimits {
-            connections_max: self.max_connections,
-            connection_timeout: Duration::from_millis(self.connection_timeout_ms),
-            keep_alive: Duration::from_millis(self.keep_alive_ms),
-            stream_idle: Duration::from_millis(self.stream_idle_ms),
-            connection_age_max: Some(Duration::from_millis(self.max_connection_age_ms))
-                .filter(|age| !age.is_zero()),
-        }
-    }
 }
 
 /// `qdrant.*`

@@ -17,7 +17,9 @@ fn key_schema(key: &Key) -> Json {
         ValueKind::Word(words) => {
             json!({"enum": words.iter().map(|word| word.parse().unwrap_or(json!(word))).collect::<Json>()})
         }
-        ValueKind::Origins => json!({"type": ["array", "string"], "items": {"type": "string"}}),
+        ValueKind::Origins | ValueKind::Hosts => {
+            json!({"type": ["array", "string"], "items": {"type": "string"}})
+        }
         ValueKind::Path => json!({"$ref": "#/$defs/path"}),
         _ if key.name == "telemetry.otlp_endpoint" => json!({"type": "string", "pattern": "^http://"}),
         ValueKind::Address | ValueKind::Text | ValueKind::Shards => json!({"type": "string", "minLength": 1}),

@@ -1,0 +1,79 @@
+//! Describes the replicas of this node.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_proto::v1::{ReplicaDetail, ReplicaRole, ReplicaState};
+use flotilla_proto::{shard, v1};
+use flotilla_storage::store::SegmentSummary;
+
+use crate::partition::Replica;
+use crate::partition::registry::Registry;
+
+const SEGMENTS_MAX: usize = 1_000;
+
+/// Returns the requested replicas by partition. Omits those that are being opened.
+pub(super) fn describe(registry: &Registry, request: &shard::ReportRequest) -> BTreeMap<u64, ReplicaDetail> {
+    let mut details = BTreeMap::new();
+    if request.partitions.is_empty() {
+        return details;
+    }
+    let requested: BTreeSet<u64> = request.partitions.iter().copied().collect();
+    for partition in registry.unused().into_iter().filter(|partition| requested.contains(&partition.0)) {
+        let empty = ReplicaDetail {
+            role: ReplicaRole::Leader.into(),
+            state: ReplicaState::Idle.into(),
+            index_progress: 1.0,
+            ..Default::default()
+        };
+        details.insert(partition.0, empty);
+    }
+    for replica in registry.serving().iter().filter(|replica| requested.contains(&replica.id().0)) {
+        let mut detail = describe_replica(replica);
+        if request.with_segments {
+            let segments = replica.segment_summaries().into_iter().take(SEGMENTS_MAX);
+            detail.segments = segments.map(segment_to_wire).collect();
+        }
+        details.insert(replica.id().0, detail);
+    }
+    for (partition, error) in registry.quarantined() {
+        if requested.contains(&partition.0) {
+            let state = ReplicaState::Quarantined.into();
+            details.insert(partition.0, ReplicaDetail { state, error, ..Default::default() });
+        }
+    }
+    details
+}
+
+fn describe_replica(replica: &Replica) -> ReplicaDetail {
+    let status = replica.status();
+    let ((term, log_index, _), applied_index) = replica.log_positions();
+    let group = replica.group();
+    let role = if group.is_active_leader() { ReplicaRole::Leader } else { ReplicaRole::Unspecified };
+    let state = if group.is_hibernating() { ReplicaState::Idle } else { ReplicaState::Active };
+    ReplicaDetail {
+        role: role.into(),
+        state: state.into(),
+        term,
+        // The group publishes the end of its log with a delay.
+        log_index: log_index.max(applied_index),
+        applied_index,
+        records: status.records,
+        disk_bytes: status.disk_bytes,
+        memory_bytes: status.memory_bytes,
+        stored_bytes: status.stored_bytes,
+        index_progress: f64::from(status.index_progress),
+        is_recall_low: replica.recall_estimates(&status).values().any(|estimate| estimate.is_below_target()),
+        ..Default::default()
+    }
+}
+
+fn segment_to_wire(segment: SegmentSummary) -> v1::SegmentDetail {
+    v1::SegmentDetail {
+        id: segment.number.unwrap_or(0),
+        is_sealed: segment.number.is_some(),
+        rows: segment.rows.into(),
+        deleted: segment.rows.saturating_sub(segment.live).into(),
+        bytes: segment.bytes,
+        indexes: segment.indexes,
+    }
+}

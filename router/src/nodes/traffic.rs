@@ -1,0 +1,98 @@
+//! Counts the requests of this router, and sends them to the voters of the meta group.
+//!
+//! The voters add up all routers. A summary therefore shows the same traffic through every router behind a load
+//! balancer, also after the restart of a router or the loss of a node. An idle router sends nothing.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use flotilla_proto::shard::{RecordTrafficRequest, RequestCounts};
+use flotilla_proto::traffic::{BUCKETS, SLOW_QUERIES_MAX, STEP_MS, bucket_of};
+use flotilla_proto::v1;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use tonic::Status;
+
+use crate::nodes::deadline::{Deadline, now_ms};
+use crate::nodes::placement::Placement;
+use crate::nodes::pool::{Pool, is_simulated};
+
+/// The voters receive a step within this time after its end.
+pub(crate) const DELIVERY_MS: u64 = 1_000;
+
+/// The finished requests of one class in the current step.
+#[derive(Debug)]
+pub(crate) struct RequestCounter {
+    by_latency: [AtomicU64; BUCKETS],
+    errors: AtomicU64,
+}
+
+impl Default for RequestCounter {
+    fn default() -> RequestCounter {
+        RequestCounter { by_latency: [const { AtomicU64::new(0) }; BUCKETS], errors: AtomicU64::new(0) }
+    }
+}
+
+impl RequestCounter {
+    pub(crate) fn record<T>(&self, latency: Duration, result: &Result<T, Status>) {
+        self.by_latency[bucket_of(latency)].fetch_add(1, Ordering::Relaxed);
+        if result.is_err() {
+            self.errors.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Resets the counter. Returns `None` if it was empty.
+    fn take(&self) -> Option<RequestCounts> {
+        let counts = RequestCounts {
+            errors: self.errors.swap(0, Ordering::Relaxed),
+            by_latency: self.by_latency.iter().map(|count| count.swap(0, Ordering::Relaxed)).collect(),
+        };
+        (counts.total() > 0 || counts.errors > 0).then_some(counts)
+    }
+}
+
+/// The requests that this router has not sent yet.
+#[derive(Debug, Default)]
+pub(crate) struct Traffic {
+    pub reads: RequestCounter,
+    pub writes: RequestCounter,
+    slow_queries: Mutex<Vec<v1::SlowQuery>>,
+}
+
+impl Traffic {
+    pub(crate) fn record_slow_query(&self, query: v1::SlowQuery) {
+        let mut queries = self.slow_queries.lock();
+        if queries.len() < SLOW_QUERIES_MAX {
+            queries.push(query);
+        }
+    }
+
+    /// Sends each step at its end. The router aborts this task when it is dropped.
+    pub(crate) async fn publish(self: Arc<Self>, pool: Arc<Pool>, placement: Arc<Placement>) {
+        // The wall clock would make a simulation unrepeatable.
+        while !is_simulated() {
+            let started_ms = now_ms();
+            let time_ms = (started_ms / STEP_MS + 1) * STEP_MS;
+            tokio::time::sleep(Duration::from_millis(time_ms - started_ms)).await;
+            let Some((step, map)) = self.take(time_ms).zip(placement.map()) else { continue };
+            let voters = map.meta.iter().filter_map(|id| map.node(*id));
+            let calls = voters.filter(|node| !pool.is_foreign(&node.address)).map(|node| async {
+                let deadline = Deadline::after(Duration::from_millis(DELIVERY_MS));
+                deadline.enforce(pool.meta(&node.address)?.record_traffic(step.clone())).await
+            });
+            // A retry could count a step twice. The summary fills gaps from the other voters.
+            join_all(calls).await;
+        }
+    }
+
+    fn take(&self, time_ms: u64) -> Option<RecordTrafficRequest> {
+        let reads = self.reads.take();
+        let writes = self.writes.take();
+        if reads.is_none() && writes.is_none() {
+            return None;
+        }
+        let slow_queries = std::mem::take(&mut *self.slow_queries.lock());
+        Some(RecordTrafficRequest { time_ms, reads, writes, slow_queries })
+    }
+}
