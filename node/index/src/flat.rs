@@ -143,9 +143,12 @@ impl VectorQuery<'_> {
                 }
             }
         }
-        for row in &batch[..batch_len] {
-            let distance = kernel.one(vector, rows.row(*row));
-            top.push(Neighbor { row: base_row.saturating_add(*row), distance });
+        if let Some(&last) = batch[..batch_len].last() {
+            // The kernel for one row rounds differently, so a score would depend on the position of its row.
+            batch[batch_len..].fill(last);
+            for (row, distance) in batch[..batch_len].iter().zip(kernel.four(vector, &rows.four(batch))) {
+                top.push(Neighbor { row: base_row.saturating_add(*row), distance });
+            }
         }
         count
     }
