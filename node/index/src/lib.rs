@@ -13,6 +13,7 @@
 //! * [`calibration`] measures the effort that an index needs for a given recall.
 //! * [`duplicates`] groups equal rows, so that many copies of a vector do not hide other rows from an approximate search.
 //! * [`lsh`] is approximate: hash buckets, which are small and fast to build but less exact at the same speed.
+//! * [`device`] is the interface through which a GPU computes scans and the matrix products of builds.
 //! * [`VectorIndex`] is the common interface, and `index::conformance` is the conformance suite of its implementations.
 //!
 //! Invariants:
@@ -33,6 +34,7 @@ pub mod bitset;
 pub mod calibration;
 pub mod clusters;
 pub mod codes;
+pub mod device;
 pub mod distance;
 pub mod duplicates;
 pub mod error;
@@ -70,6 +72,7 @@ pub use calibration::Calibration;
 pub use clusters::Clusters;
 pub use codes::Codes;
 pub use codes::packed::PackedCodes;
+pub use device::{BlockQuery, Device, DeviceSlot, DeviceStats, DeviceWork, Processor, VectorBlock};
 pub use distance::{Distance, Kernel, PackedMetric};
 pub use duplicates::Duplicates;
 pub use error::IndexError;

@@ -60,9 +60,9 @@ pub(super) fn to_ordered(x: f32) -> u32 {
     if bits >> 31 == 1 { !bits } else { bits | 1 << 31 }
 }
 
-/// The inverse of [`to_ordered`]; returns NaN for the highest value.
+/// Returns the float for an integer with the same order, and NaN for the highest value.
 #[inline]
-pub(super) fn from_ordered(key: u32) -> f32 {
+pub fn from_ordered(key: u32) -> f32 {
     f32::from_bits(if key >> 31 == 1 { key & !(1 << 31) } else { !key })
 }
 

@@ -1,12 +1,16 @@
-//! Progress and cancellation of an index build.
+//! Progress, cancellation and device of an index build.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use crate::{Device, Processor};
 
 /// Progress of a build, shared with the threads that monitor or cancel it.
 #[derive(Debug, Default)]
 pub struct Progress {
     done: AtomicU64,
     cancelled: AtomicBool,
+    device: Option<Arc<dyn Device>>,
 }
 
 /// Error: the build was cancelled.
@@ -18,6 +22,15 @@ impl Progress {
     /// Creates a progress of zero rows that is not cancelled.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Like [`Progress::new`], for builds that compute their matrix products on `device`.
+    pub fn on_device(device: Arc<dyn Device>) -> Self {
+        Self { device: Some(device), ..Self::default() }
+    }
+
+    pub(super) fn device(&self) -> &dyn Device {
+        self.device.as_deref().unwrap_or(&Processor)
     }
 
     /// Rows indexed so far.

@@ -20,7 +20,7 @@ use crate::codes::{link_sketches, sketch};
 use crate::distance::code_kernels::SLOTS;
 use crate::duplicates::DuplicateFinder;
 use crate::hnsw::HnswBuildParams;
-use crate::{Calibration, Cancelled, Distance, Progress, Rows, duplicates, parallel};
+use crate::{Calibration, Cancelled, Device, Distance, Progress, Rows, duplicates, parallel};
 
 /// Number of values that one task of a thread encodes.
 const TASK_VALUES: usize = 1 << 21;
@@ -112,7 +112,7 @@ impl RowEncoder<'_> {
             rows.will_read(start + wave_rows..start + 2 * wave_rows);
             let batches = parallel::map(wave, threads, progress, |range| {
                 let mut points = buffers.lock().pop().unwrap_or_default();
-                let batch = self.encode(range.clone(), row_codes.as_deref(), &mut points);
+                let batch = self.encode(range.clone(), row_codes.as_deref(), &mut points, progress.device());
                 buffers.lock().push(points);
                 Ok(batch)
             })?;
@@ -140,6 +140,7 @@ impl RowEncoder<'_> {
         range: Range<usize>,
         row_codes: Option<&SketchWriter>,
         points: &mut Vec<f32>,
+        device: &dyn Device,
     ) -> EncodedBatch {
         let RowEncoder { rows, space, tree } = self;
         let width = space.width();
@@ -165,7 +166,7 @@ impl RowEncoder<'_> {
                 centroid_sum: 0.0,
             });
         }
-        let lists = tree.assign(&bytes, 0..range.len() as u32);
+        let lists = tree.assign(device, &bytes, 0..range.len() as u32);
         let mut sketches = vec![0; range.len() * sketch::len(width)];
         let outputs = encoded.iter_mut().zip(sketches.chunks_exact_mut(sketch::len(width)));
         for ((point, list), (row, sketch)) in points.chunks_exact_mut(width).zip(lists).zip(outputs) {

@@ -3,12 +3,13 @@
 use std::ops::Range;
 
 use super::space::squared_length;
+use crate::device::rows_per_product;
 use crate::distance::matrix::PackedMatrix;
 use crate::distance::vectorized::vectorized;
 use crate::rotation::next;
-use crate::{Cancelled, Progress};
+use crate::{Cancelled, Device, Progress};
 
-/// Number of points in one matrix product.
+/// Number of points in one matrix product on the processor.
 pub(super) const BATCH: usize = 64;
 /// Number of points in one task of a thread.
 const TASK_POINTS: usize = 1_024;
@@ -107,12 +108,19 @@ impl Centroids {
 
     /// Calls `each` for each of the `members` of `points`, in order, with a score for each centroid: the squared distance minus
     /// the squared length of the point.
-    pub fn score(&self, points: &BytePoints, members: &[u32], mut each: impl FnMut(u32, &[f32])) {
+    pub fn score(
+        &self,
+        device: &dyn Device,
+        points: &BytePoints,
+        members: &[u32],
+        mut each: impl FnMut(u32, &[f32]),
+    ) {
         let mut products = Vec::new();
         let mut scores = vec![0.0; self.len()];
-        for batch in members.chunks(BATCH) {
+        let batch_len = rows_per_product(device, &self.matrix, members.len()).unwrap_or(BATCH);
+        for batch in members.chunks(batch_len) {
             let left: Vec<&[i8]> = batch.iter().map(|point| points.bytes(*point)).collect();
-            self.matrix.multiply(&left, &mut products);
+            device.multiply(&self.matrix, &left, &mut products);
             for (point, products) in batch.iter().zip(products.chunks_exact(self.matrix.stride())) {
                 let unit = points.unit(*point);
                 vectorized(
@@ -140,7 +148,7 @@ impl Centroids {
         let tasks: Vec<&[u32]> = members.chunks(TASK_POINTS).collect();
         let nearest = crate::parallel::map(&tasks, threads, progress, |members| {
             let mut nearest = Vec::with_capacity(members.len());
-            self.score(points, members, |_, scores| nearest.push(lowest(scores).0));
+            self.score(progress.device(), points, members, |_, scores| nearest.push(lowest(scores).0));
             Ok(nearest)
         })?;
         Ok(nearest.concat())

@@ -12,7 +12,7 @@ use super::format::LINKS;
 use super::kmeans::{BytePoints, Centroids, KMeans, Lowest, Means, lowest};
 use super::space::Space;
 use crate::rotation::next;
-use crate::{Cancelled, Progress, Rows, parallel};
+use crate::{Cancelled, Device, Progress, Rows, parallel};
 
 const CELLS_MAX: usize = 1_024;
 const LISTS_PER_CELL_MIN: usize = 4;
@@ -84,7 +84,7 @@ impl CentroidTree {
         // One more iteration lets points move to the lists of neighbouring cells.
         let tasks: Vec<&[u32]> = all.chunks(TASK_POINTS).collect();
         let lists = parallel::map(&tasks, threads, progress, |part| {
-            Ok(tree.assign(&points, part[0]..part[0] + part.len() as u32))
+            Ok(tree.assign(progress.device(), &points, part[0]..part[0] + part.len() as u32))
         })?;
         tree.means.update(&points, &all, &lists.concat());
         tree.prepare_lists(&ranges);
@@ -112,7 +112,7 @@ impl CentroidTree {
         let links = parallel::map(&tasks, threads, progress, |lists| {
             let mut nearest = vec![Lowest::new(LINKS + 1); lists.len()];
             for (start, centroids) in &parts {
-                centroids.score(&points, lists, |list, scores| {
+                centroids.score(progress.device(), &points, lists, |list, scores| {
                     nearest[(list - lists[0]) as usize].add(*start as u32, scores)
                 });
             }
@@ -126,18 +126,18 @@ impl CentroidTree {
     }
 
     /// Returns the list of each of these points.
-    pub fn assign(&self, points: &BytePoints, range: Range<u32>) -> Vec<u32> {
+    pub fn assign(&self, device: &dyn Device, points: &BytePoints, range: Range<u32>) -> Vec<u32> {
         let all: Vec<u32> = range.clone().collect();
         let mut members = vec![Vec::new(); self.lists.len()];
         let mut nearest = Lowest::new(CELLS_PER_POINT);
-        self.cells.score(points, &all, |point, scores| {
+        self.cells.score(device, points, &all, |point, scores| {
             nearest.clear();
             nearest.add(0, scores);
             nearest.positions().for_each(|cell| members[cell as usize].push(point));
         });
         let mut best = vec![(0, f32::INFINITY); all.len()];
         for ((first, centroids), members) in self.lists.iter().zip(&members) {
-            centroids.score(points, members, |point, scores| {
+            centroids.score(device, points, members, |point, scores| {
                 let (list, score) = lowest(scores);
                 let best = &mut best[(point - range.start) as usize];
                 if score < best.1 {

@@ -116,6 +116,26 @@ impl PackedMatrix {
         matrix
     }
 
+    /// Returns the values in row-major order.
+    pub fn unpack(&self) -> Vec<i8> {
+        if self.kernel == MatrixKernel::Portable {
+            return self.rows.clone();
+        }
+        let tile_len = self.width / LINE_COLUMNS;
+        let mut values = Vec::with_capacity(self.len * self.width);
+        for row in 0..self.len {
+            for line in &self.lines[row / TILE_ROWS * tile_len..][..tile_len] {
+                values.extend(line.0[row % TILE_ROWS].map(|value| value ^ self.kernel.sign_flip()));
+            }
+        }
+        values
+    }
+
+    /// Number of columns.
+    pub fn width(&self) -> usize {
+        self.width
+    }
+
     /// Number of rows.
     pub fn len(&self) -> usize {
         self.len
@@ -189,7 +209,9 @@ mod tests {
                 expected.resize(expected.len().next_multiple_of(TILE_ROWS), 0);
             }
             for kernel in MatrixKernel::supported() {
-                PackedMatrix::pack(kernel, rows.chunks(width), width).multiply(&left, &mut products);
+                let matrix = PackedMatrix::pack(kernel, rows.chunks(width), width);
+                assert_eq!(matrix.unpack(), rows);
+                matrix.multiply(&left, &mut products);
                 assert_eq!(products, expected, "{kernel:?} {len} {left_len} {width}");
             }
         }

@@ -6,16 +6,17 @@
 use super::metric::{RowMetric, VectorMetric};
 use super::query_distance::QueryDistance;
 use crate::codes::RowCodes;
+use crate::device::rows_per_product;
 use crate::distance::code_kernels::CODE_KERNELS;
 use crate::distance::matrix::PackedMatrix;
 use crate::distance::vectorized::vectorized;
 use crate::neighbor::to_ordered;
-use crate::{Codes, Distance};
+use crate::{Codes, Device, Distance};
 
 /// Two rows are too near for their codes if their squared distance is less than this share of their squared distances from the
 /// centre. At this limit, the error is about a fifth of the differences between the distances of neighbours.
 const SQUARED_SHARE_MIN: f32 = 0.005;
-/// Left rows per matrix product. Their products stay in the first-level cache.
+/// Left rows per matrix product on the processor. Their products stay in the first-level cache.
 const LEFT_ROWS: usize = 32;
 
 /// The terms of a row in a distance: it is `a.add + b.add + weight * a.unit * b.unit * product of codes`.
@@ -118,20 +119,29 @@ impl RowMetric for CodeMetric<'_> {
         }
     }
 
-    fn compare(&self, left: &[u32], block: &CodeBlock, mut found: impl FnMut(usize, &[f32])) {
-        let mut codes = Vec::with_capacity(LEFT_ROWS);
+    fn compare(
+        &self,
+        device: &dyn Device,
+        left: &[u32],
+        block: &CodeBlock,
+        mut found: impl FnMut(usize, &[f32]),
+    ) {
+        let batch_len = rows_per_product(device, &block.matrix, left.len()).unwrap_or(LEFT_ROWS);
+        let mut batch = 0..0;
+        let mut codes = Vec::with_capacity(batch_len);
         let mut products = Vec::new();
         let mut distances = vec![0.0; block.rows.len()];
         for (position, row) in left.iter().enumerate() {
-            if position % LEFT_ROWS == 0 {
+            if position == batch.end {
+                batch = position..left.len().min(position + batch_len);
                 codes.clear();
-                codes.extend(left[position..].iter().take(LEFT_ROWS).map(|row| self.codes.row(*row).bytes));
-                block.matrix.multiply(&codes, &mut products);
+                codes.extend(left[batch.clone()].iter().map(|row| self.codes.row(*row).bytes));
+                device.multiply(&block.matrix, &codes, &mut products);
             }
             if let Some(ahead) = left.get(position + LEFT_ROWS) {
                 self.codes.prefetch(*ahead);
             }
-            let products = &products[position % LEFT_ROWS * block.matrix.stride()..];
+            let products = &products[(position - batch.start) * block.matrix.stride()..];
             let terms = self.terms[*row as usize];
             let has_gaps = vectorized(
                 #[inline(always)]
