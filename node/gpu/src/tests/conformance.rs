@@ -130,6 +130,18 @@ fn rounding_errors_never_change_a_result() {
 }
 
 #[test]
+fn best_row_is_not_lost_to_the_order_of_a_sum() {
+    let mut values = vec![0.0; 20 * 512];
+    // Row 0 has the largest sum, but the smallest if its first value absorbs the others one by one.
+    values[..512].fill(0.9);
+    for row in 0..20 {
+        values[row * 512] = ((1 << 24) + 4 * row) as f32;
+    }
+    let query = BlockQuery { vector: &[1.0; 512], k: 3, accepted: None };
+    assert_eq!(unanswered(&Sample::new(&values, 512, Distance::Dot), &[query]), 1);
+}
+
+#[test]
 fn zero_infinite_and_nan_vectors() {
     for distance in DISTANCES {
         let ordinary = Sample::random(40, 5, distance, 1);
