@@ -54,7 +54,7 @@ pub use compression::Compression;
 pub use digest::Digest;
 pub use filter_cache::FilterMatches;
 pub use flotilla_env::Fault;
-use flotilla_index::{Calibration, Clusters, Neighbor, Stats};
+use flotilla_index::{Calibration, Clusters, Device, Neighbor, Stats, VectorBlock};
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::projection::Projection;
@@ -227,6 +227,15 @@ pub trait SegmentView: Send + Sync {
     /// accesses of graph searches.
     fn nearest_batch(&self, requests: &[NearestQuery<'_>]) -> Result<Vec<(Vec<Neighbor>, Stats)>, Fault> {
         nearest_each(self, requests)
+    }
+    /// Returns the values of a vector that a device can scan: one dense vector per row of a sealed segment.
+    fn vector_block(&self, _vector: &str) -> Option<VectorBlock<'_>> {
+        None
+    }
+    /// Scans the [block](SegmentView::vector_block) of the vector that all requests search. Returns the exact
+    /// result of each request, or `None` if the caller must use [`SegmentView::nearest`].
+    fn scan_on(&self, _device: &dyn Device, requests: &[NearestQuery<'_>]) -> Vec<Option<Vec<Neighbor>>> {
+        vec![None; requests.len()]
     }
     /// Returns the index of a sparse vector; `None` if a search must scan.
     fn sparse_index(&self, _vector: &str) -> Option<SparseIndex<'_>> {

@@ -486,9 +486,23 @@ impl SealedSegment {
 
     /// Number of bytes that searches may access: mapped keys, vectors and graphs, and the deletion marks.
     pub fn memory_bytes(&self) -> u64 {
+        self.vector_bytes() + self.files.keys.bytes() + u64::from(self.rows()) * 16
+    }
+
+    /// Size of the vectors and their indexes, in bytes.
+    pub fn vector_bytes(&self) -> u64 {
         let graphs: u64 = self.graphs.iter().flatten().map(|(entry, _)| entry.file.len).sum();
         let values: u64 = self.files.columns.iter().map(MappedColumn::searched_bytes).sum();
-        graphs + values + self.files.keys.bytes() + u64::from(self.rows()) * 16
+        graphs + values
+    }
+
+    /// Size of the vectors that stay on disk, in bytes.
+    pub fn cold_bytes(&self) -> u64 {
+        let columns = self.files.columns.iter().enumerate();
+        columns
+            .filter(|(ordinal, _)| self.stays_on_disk(*ordinal))
+            .map(|(_, column)| column.values.bytes())
+            .sum()
     }
 
     /// Size of the files of the vectors that get clusters at this scale, in bytes.

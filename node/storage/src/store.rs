@@ -148,6 +148,10 @@ pub struct StoreStatus {
     pub disk_bytes: u64,
     /// The part of it that consists of full vectors with clusters. Searches read few of them, and merges do not copy them.
     pub clustered_bytes: u64,
+    /// Size of the sealed vectors, codes and indexes that searches read from memory, in bytes.
+    pub warm_bytes: u64,
+    /// Size of the sealed vectors that stay on disk, in bytes.
+    pub cold_bytes: u64,
     /// Approximate size of the live records, in files and in memory, in bytes.
     pub stored_bytes: u64,
     /// Memory used, in bytes, including mapped files.
@@ -354,6 +358,8 @@ impl Store {
             }
             status.disk_bytes += sealed.disk_bytes();
             status.stored_bytes += background::live_bytes(sealed);
+            status.warm_bytes += sealed.vector_bytes() - sealed.cold_bytes();
+            status.cold_bytes += sealed.cold_bytes();
             status.clustered_bytes += sealed.clustered_bytes(scale);
             status.memory_bytes += sealed.memory_bytes().saturating_sub(sealed.clustered_bytes(scale));
         }

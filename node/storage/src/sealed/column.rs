@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use flotilla_env::mmap::Mmap;
-use flotilla_index::{IndexError, InvertedIndex, RowLists};
+use flotilla_index::{DeviceSlot, IndexError, InvertedIndex, RowLists};
 use flotilla_model::ids::LogIndex;
 use flotilla_model::schema::VectorForm;
 use xxhash_rust::xxh3::Xxh3;
@@ -36,6 +36,7 @@ pub(super) struct MappedColumn {
     ends: Option<Mmap>,
     sums: Mmap,
     pub inverted: Option<InvertedIndex>,
+    pub device_slot: DeviceSlot,
 }
 
 impl MappedColumn {
@@ -52,6 +53,7 @@ impl MappedColumn {
             ends: vectors::is_list(&shape.spec).then(|| table(header::ends_name(ordinal))).transpose()?,
             sums: table(header::sums_name(ordinal))?,
             inverted: is_sparse.then(|| open_inverted(dir, header, ordinal)).transpose()?,
+            device_slot: DeviceSlot::new(),
         };
         let count = column.count as usize;
         if !mapped.has_slots(count) {

@@ -1,11 +1,12 @@
 //! The implementation of [`SegmentView`] for sealed segments.
 
+use std::borrow::Cow;
 use std::collections::hash_map::Entry;
 use std::sync::{Arc, OnceLock};
 
 use flotilla_index::{
-    AnyIndex, Bitset, Calibration, Clusters, Effort, IndexSearch, Neighbor, RowFilter, RowLists, Rows, Stats,
-    TopK, VectorIndex as _, VectorQuery,
+    AnyIndex, Bitset, BlockQuery, Calibration, Clusters, Device, Effort, IndexSearch, Neighbor, RowFilter,
+    RowLists, Rows, Stats, TopK, VectorBlock, VectorIndex as _, VectorQuery,
 };
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::LogIndex;
@@ -86,6 +87,23 @@ impl SealedView {
         let rows = self.rows();
         (self.live < rows)
             .then(|| self.dead.get_or_init(|| Bitset::with_rows(rows as usize, self.unsorted_dead_rows())))
+    }
+
+    /// Returns the slots of `rows`, or of the live rows; `None` for all slots.
+    fn accepted_slots<'a>(
+        &self,
+        column: &VectorColumn<'_>,
+        rows: Option<&'a Bitset>,
+    ) -> Option<Cow<'a, Bitset>> {
+        match (column.slot_rows, rows) {
+            (Some(map), _) => Some(Cow::Owned(self.visibility(rows).slots(map))),
+            (None, Some(rows)) => Some(Cow::Borrowed(rows)),
+            (None, None) => self.dead().map(|dead| {
+                let mut live = Bitset::full(column.len());
+                live.and_not(dead);
+                Cow::Owned(live)
+            }),
+        }
     }
 
     /// Searches the graph, or its quantized codes. Returns `None` if the caller must scan.
@@ -383,6 +401,37 @@ impl SegmentView for SealedView {
 
     fn nearest_batch(&self, requests: &[NearestQuery<'_>]) -> Result<Vec<(Vec<Neighbor>, Stats)>, Fault> {
         self.search_graph_batch(requests).map_or_else(|| crate::nearest_each(self, requests), Ok)
+    }
+
+    fn vector_block(&self, vector: &str) -> Option<VectorBlock<'_>> {
+        let ordinal = ordinal(&self.sealed.files.header.shapes, vector)?;
+        let column = self.sealed.column(ordinal).filter(|column| column.ends.is_none())?;
+        let slot = &self.sealed.files.columns[ordinal].device_slot;
+        Some(VectorBlock { rows: column.rows, distance: column.distance, slot })
+    }
+
+    fn scan_on(&self, device: &dyn Device, requests: &[NearestQuery<'_>]) -> Vec<Option<Vec<Neighbor>>> {
+        let Some(&NearestQuery { vector, .. }) = requests.first() else { return Vec::new() };
+        debug_assert!(requests.iter().all(|request| request.vector == vector));
+        let column =
+            ordinal(&self.sealed.files.header.shapes, vector).and_then(|ordinal| self.sealed.column(ordinal));
+        let Some((column, block)) = column.zip(self.vector_block(vector)) else {
+            return vec![None; requests.len()];
+        };
+        let slots: Vec<_> = requests
+            .iter()
+            .map(|request| self.accepted_slots(&column, request.rows.map(|rows| &**rows)))
+            .collect();
+        let queries = requests.iter().zip(&slots).map(|(request, slots)| BlockQuery {
+            vector: request.query,
+            k: request.limit,
+            accepted: slots.as_deref(),
+        });
+        let mut results = device.scan(block, &queries.collect::<Vec<_>>());
+        for neighbor in results.iter_mut().flatten().flatten() {
+            *neighbor = column.in_segment(*neighbor, 0);
+        }
+        results
     }
 
     fn sparse_index(&self, vector: &str) -> Option<SparseIndex<'_>> {
