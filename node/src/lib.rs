@@ -8,6 +8,8 @@
 //! query -> storage -> index     meta -> raft -> log     env (clock, files, randomness, tasks)   crates in this folder
 //! ```
 //!
+//! The crate `gpu` implements a trait of `index`. The program passes it in, so no layer depends on it.
+//!
 //! An **upsert** follows one path: `service` (gRPC, epoch check) -> `partition` (admission, propose) -> `raft` (append,
 //! replicate, commit) -> `machine` (deterministic apply) -> `storage` (growing segment).
 //!

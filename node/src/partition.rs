@@ -52,6 +52,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_env::{clock, task};
+use flotilla_index::Device;
 use flotilla_log::Lanes;
 use flotilla_model::ids::{CollectionId, LogIndex, NodeId, PartitionId};
 use flotilla_model::placement::CollectionPlacement;
@@ -115,6 +116,8 @@ pub struct RecordParts {
 pub struct ReplicaContext {
     /// Options of the stores.
     pub store: store::Options,
+    /// Computes scans and matrix products.
+    pub device: Arc<dyn Device>,
     /// Resources that all Raft groups share.
     pub home: flotilla_raft::NodeContext,
     /// Limits the number of reads that compute at the same time on this node.
@@ -145,6 +148,7 @@ pub struct Replica {
     views: Arc<ViewCache>,
     lag: ReplicaLag,
     recall: Arc<RecallMonitor>,
+    device: Arc<dyn Device>,
     read_permits: Arc<Semaphore>,
     /// Number of reads that are computing now.
     computing: Arc<AtomicU64>,
@@ -210,7 +214,15 @@ impl Replica {
         }
         let permits = shared.work_permits.clone();
         let options = shared.worker;
-        let worker = Worker::start(collection, store.clone(), group.clone(), signals, permits, options);
+        let worker = Worker::start(
+            collection,
+            store.clone(),
+            group.clone(),
+            signals,
+            permits,
+            options,
+            &shared.device,
+        );
         let worker = Arc::new(worker);
         let views = Arc::<ViewCache>::default();
         let maintenance = run_maintenance(
@@ -235,6 +247,7 @@ impl Replica {
             views,
             lag: ReplicaLag::default(),
             recall,
+            device: shared.device.clone(),
             read_permits,
             computing: Arc::default(),
             is_cold: AtomicBool::new(false),

@@ -162,6 +162,7 @@ impl Node {
         let read_permits = Arc::new(Semaphore::new(threads * 4));
         let shared = ReplicaContext {
             store: options.store,
+            device: options.device.clone(),
             home: context.clone(),
             read_permits: read_permits.clone(),
             work_permits: worker::WorkPermits::new(resources.clone()),

@@ -33,7 +33,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use flotilla_env::{clock, task};
-use flotilla_index::Progress;
+use flotilla_index::{Device, Progress};
 use flotilla_model::ids::CollectionId;
 use flotilla_proto::api_error::ApiError;
 use flotilla_raft::Group;
@@ -178,6 +178,7 @@ impl Worker {
         signals: WorkerSignals,
         permits: WorkPermits,
         options: Options,
+        device: &Arc<dyn Device>,
     ) -> Worker {
         let WorkerSignals { frozen: wake, freeze_wanted, quarantine, .. } = signals;
         let (done, done_receiver) = watch::channel(0);
@@ -190,8 +191,8 @@ impl Worker {
             merge_wake: Notify::new(),
             expiry_wake: Notify::new(),
             permits,
-            indexing: Progress::new(),
-            merging: Progress::new(),
+            indexing: Progress::on_device(device.clone()),
+            merging: Progress::on_device(device.clone()),
             build_rate: BuildRate::default(),
             done,
             freeze_wanted,
@@ -202,7 +203,7 @@ impl Worker {
             write_pause: WritePause::new(),
             last_search: Mutex::new(None),
             rest: Mutex::new(RestOutcome::NotNeeded),
-            reclaim: ReclaimState::new(),
+            reclaim: ReclaimState::new(Progress::on_device(device.clone())),
             is_stopping: AtomicBool::new(false),
         });
         let tracks = [Track::Sealing, Track::Indexing, Track::Merging, Track::Reclaiming];

@@ -213,6 +213,8 @@ pub fn plans_table(plans: &[PartitionPlan]) -> String {
     ];
     let mut columns = vec![("partition", right, 20), ("plan", Align::Left, 60)];
     columns.extend(counts.map(|name| (name, right, 12)));
+    let has_device = plans.iter().any(|plan| !plan.device.is_empty());
+    columns.extend(has_device.then_some(("device", Align::Left, 60)));
     let mut table = Table::new(&columns);
     for plan in plans {
         let matches = plan.matches.map_or("–".to_owned(), |matches| matches.to_string());
@@ -221,6 +223,7 @@ pub fn plans_table(plans: &[PartitionPlan]) -> String {
         let counts = counts.map(|count| count.to_string());
         let cached = if plan.cached { "yes" } else { "no" };
         let rest = [matches, format_ms(plan.waited_micros), format_ms(plan.micros), cached.to_owned()];
+        let rest = rest.into_iter().chain(has_device.then(|| plan.device.clone()));
         table.row([plan.partition.to_string(), plan.plan.clone()].into_iter().chain(counts).chain(rest));
     }
     table.render()
@@ -240,7 +243,7 @@ fn plan_json(plan: &PartitionPlan) -> serde_json::Value {
         "partition": plan.partition, "plan": plan.plan, "segments": plan.segments, "rounds": plan.rounds,
         "ef": plan.ef, "visited": plan.visited, "distances": plan.distances, "unindexed": plan.unindexed,
         "matches": plan.matches, "waited_ms": plan.waited_micros as f64 / 1e3,
-        "ms": plan.micros as f64 / 1e3, "cached": plan.cached,
+        "ms": plan.micros as f64 / 1e3, "cached": plan.cached, "device": plan.device,
     })
 }
 

@@ -1,14 +1,17 @@
-//! Several searches in one pass over the segments. Each has the same result and plan as alone.
+//! Several searches in one pass over the segments. Each has the same result and plan as alone, unless a GPU
+//! replaces its index search by an exact scan.
 
+use flotilla_index::Device;
 use flotilla_model::schema::CollectionSpec;
 use flotilla_storage::{Fault, Method, NearestQuery, SegmentView};
 
+use super::device_scan::DeviceScan;
 use super::plan::SegmentPlan;
-use super::{PartitionSearch, RoundFilter, RunningRound, SearchResult, SearchRound, Statistics, execute};
+use super::{PartitionSearch, RoundFilter, RunningRound, SearchResult, SearchRound, execute};
 
 /// Returns the result of [`search`](crate::search) for each of `searches`. All of them search a segment before any searches the
 /// next one, and the graph searches without a filter overlap their memory accesses. Searches with groups or local statistics need
-/// several passes, so they run alone.
+/// several passes, so they run alone. The call may wait for `device`.
 ///
 /// # Errors
 /// As for a single search. The first error ends all searches.
@@ -16,14 +19,14 @@ pub fn search_batch(
     segments: &[&dyn SegmentView],
     spec: &CollectionSpec,
     searches: &[&PartitionSearch],
+    device: &dyn Device,
     cancelled: &dyn Fn() -> bool,
 ) -> Result<Vec<SearchResult>, Fault> {
     let filters =
         searches.iter().map(|search| Some(RoundFilter::new(search.filter.as_ref()?, segments.len())));
     let filters: Vec<Option<RoundFilter<'_>>> = filters.collect();
     let rounds = searches.iter().zip(&filters).map(|(search, filter)| {
-        let is_one_pass = search.grouping.is_none() && search.statistics == Statistics::Given;
-        let round = is_one_pass.then(|| SearchRound::new(search, filter.as_ref()))?;
+        let round = search.is_one_pass().then(|| SearchRound::new(search, filter.as_ref()))?;
         RunningRound::start(segments, spec, round)
     });
     let mut rounds: Vec<Option<RunningRound<'_>>> = rounds.collect();
@@ -31,7 +34,9 @@ pub fn search_batch(
         if cancelled() {
             return Err(Fault::Cancelled);
         }
-        search_segment(number, *segment, rounds.iter_mut().flatten().collect())?;
+        let scan = DeviceScan { number, segment: *segment, device };
+        let unanswered = scan.run(rounds.iter_mut().flatten().collect())?;
+        search_segment(number, *segment, unanswered)?;
     }
     let results = rounds.into_iter().zip(searches).map(|(round, search)| {
         let Some(round) = round else { return super::search(segments, spec, search, cancelled) };

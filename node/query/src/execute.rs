@@ -18,7 +18,7 @@ use super::plan::{PROBE_ROWS, PlanInput, SegmentPlan, choose, is_worth_a_probe};
 use super::{PlanReport, RoundFilter, SearchRound};
 
 /// An exact search requests this many rows in addition to the limit, to detect ties with the last hit.
-const TIES_CHECKED: usize = 16;
+pub const TIES_CHECKED: usize = 16;
 /// Number of additional rows if there are such ties.
 const TIES_MAX: usize = 4_096;
 /// A graph is searched again if it kept this many times fewer candidates per hit than requested.
@@ -108,7 +108,7 @@ pub(super) fn graph_request<'a>(
 }
 
 /// Returns the input of the plan for a segment in which the filter accepts every live row.
-fn plan_input(segment: &dyn SegmentView, round: &SearchRound<'_>) -> PlanInput {
+pub(super) fn plan_input(segment: &dyn SegmentView, round: &SearchRound<'_>) -> PlanInput {
     let vector = round.search.column_name();
     let is_indexed = segment.is_indexed(vector);
     let has_codes = segment.has_codes(vector);
@@ -226,7 +226,9 @@ impl SegmentSearch<'_> {
     /// Executes `step`. Replaces it by an exact scan if it finds too few of the `accepted` rows.
     fn run(&mut self, step: &mut SegmentPlan, accepted: usize) -> Result<Vec<Neighbor>, Fault> {
         let method = match *step {
-            SegmentPlan::Exact | SegmentPlan::Postings | SegmentPlan::Texts => return self.scan(),
+            SegmentPlan::Exact | SegmentPlan::Gpu | SegmentPlan::Postings | SegmentPlan::Texts => {
+                return self.scan();
+            }
             // Clusters read lists until they have enough rows, so a scan would find no others.
             SegmentPlan::Clusters { ef } => {
                 return self.nearest(Method::Clusters { ef, distance_max: self.distance_max }, self.limit);
@@ -308,15 +310,19 @@ impl SegmentSearch<'_> {
             return best.finish();
         }
         let found = self.nearest(Method::Exact, limit.saturating_add(TIES_CHECKED))?;
-        let last = limit.checked_sub(1).and_then(|last| found.get(last));
-        let furthest = found.get(limit.saturating_add(TIES_CHECKED - 1));
-        match last.zip(furthest) {
-            Some((last, furthest)) if are_tied(last, furthest) => {
-                self.nearest(Method::Exact, limit.saturating_add(TIES_MAX))
-            }
-            _ => Ok(found),
+        if has_more_ties(&found, limit) {
+            self.nearest(Method::Exact, limit.saturating_add(TIES_MAX))
+        } else {
+            Ok(found)
         }
     }
+}
+
+/// Whether all [`TIES_CHECKED`] rows after the limit are tied with the last hit, so that others may be too.
+pub(super) fn has_more_ties(found: &[Neighbor], limit: usize) -> bool {
+    let last = limit.checked_sub(1).and_then(|last| found.get(last));
+    let furthest = found.get(limit.saturating_add(TIES_CHECKED - 1));
+    last.zip(furthest).is_some_and(|(last, furthest)| are_tied(last, furthest))
 }
 
 fn are_tied(a: &Neighbor, b: &Neighbor) -> bool {

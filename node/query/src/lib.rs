@@ -24,6 +24,7 @@
 pub mod aggregate;
 mod batch;
 mod best_rows;
+mod device_scan;
 mod effort;
 mod execute;
 mod fingerprint;
@@ -54,7 +55,9 @@ use flotilla_model::schema::{CollectionSpec, VectorForm};
 use flotilla_storage::{Fault, SegmentView, vectors};
 
 pub use self::batch::search_batch;
+pub use self::device_scan::prefers_device;
 pub use self::effort::RecallGoal;
+pub use self::execute::TIES_CHECKED;
 pub use self::group::{Group, Grouping};
 pub use self::key_mask::{KeyMask, MaskedSegment};
 pub use self::merge::PartialHit;
@@ -109,6 +112,11 @@ impl PartitionSearch {
     /// Returns the name of the vector in segments.
     fn column_name(&self) -> &str {
         self.column.as_deref().unwrap_or(&self.vector)
+    }
+
+    /// Whether the search reads each segment once. Groups and local statistics need several passes.
+    fn is_one_pass(&self) -> bool {
+        self.grouping.is_none() && self.statistics == Statistics::Given
     }
 
     /// Whether the search compares vectors.
@@ -196,6 +204,8 @@ pub struct PlanReport {
     /// The method used for each segment, in the order of the view, for each round. If a graph search returned too few rows and
     /// was repeated exactly, the list contains [`SegmentPlan::Exact`].
     pub steps: Vec<SegmentPlan>,
+    /// The name of the device of the steps [`SegmentPlan::Gpu`].
+    pub device: Option<String>,
     /// Number of passes over the view; more than one for a grouped search. The other counters are totals of all passes.
     pub rounds: u64,
     /// Number of segments in the view.

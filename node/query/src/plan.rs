@@ -56,6 +56,8 @@ const MEASURED_NANOS: u64 = 14;
 pub enum SegmentPlan {
     /// A scan of the vectors of all accepted rows.
     Exact,
+    /// The same scan on a GPU.
+    Gpu,
     /// A scan of the quantized codes of all accepted rows.
     Codes,
     /// A graph search.
@@ -86,7 +88,11 @@ impl SegmentPlan {
             SegmentPlan::Graph { ef } | SegmentPlan::FilteredGraph { ef } | SegmentPlan::Clusters { ef } => {
                 Some(ef)
             }
-            SegmentPlan::Exact | SegmentPlan::Codes | SegmentPlan::Postings | SegmentPlan::Texts => None,
+            SegmentPlan::Exact
+            | SegmentPlan::Gpu
+            | SegmentPlan::Codes
+            | SegmentPlan::Postings
+            | SegmentPlan::Texts => None,
         }
     }
 
@@ -104,6 +110,7 @@ impl SegmentPlan {
     pub fn name(self) -> &'static str {
         match self {
             SegmentPlan::Exact => "exact",
+            SegmentPlan::Gpu => "gpu",
             SegmentPlan::Codes => "codes",
             SegmentPlan::Graph { .. } => "graph",
             SegmentPlan::FilteredGraph { .. } => "filtered_graph",
@@ -192,6 +199,11 @@ impl PlanInput {
             scan if self.is_indexed => scan.min(self.index_cost()),
             scan => scan,
         }
+    }
+
+    /// Returns the number of rows of an exact scan with the same [cost](PlanInput::cost).
+    pub(super) fn cost_in_rows(&self) -> u64 {
+        self.cost() / SCANNED_VECTOR
     }
 
     fn can_use_graph(&self) -> bool {

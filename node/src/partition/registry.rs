@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::{clock, fs, task};
+use flotilla_index::Device;
 use flotilla_log::Lanes;
 use flotilla_model::ids::{CollectionId, Epoch, LogIndex, NodeId, PartitionId};
 use flotilla_model::placement::{CollectionPlacement, PlacementMap};
@@ -115,6 +116,11 @@ impl Registry {
     /// Returns the query cache, which all replicas of the node share.
     pub fn query_cache(&self) -> &Arc<QueryCache> {
         &self.shared.query_cache
+    }
+
+    /// The device that all replicas share.
+    pub fn device(&self) -> &dyn Device {
+        &*self.shared.device
     }
 
     /// Returns the storage quotas of the tenants.

@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flotilla_env::clock::{self, Instant};
 use flotilla_env::task;
+use flotilla_index::Device;
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
@@ -71,13 +72,14 @@ impl Replica {
         };
         let alive = in_flight.as_ref().map_or_else(Arc::default, InFlight::waiter_handle);
         let computation = in_flight.map(InFlight::start);
-        let is_short = view_search.is_short();
+        let device = self.device_for(&view_search.read, &view_search.spec, [&*view_search.search]);
+        let is_short = device.is_none() && view_search.is_short();
         let runs_here = is_short && !self.is_cold.load(Ordering::Relaxed);
         let running_search = view_search.clone();
         let result = self
             .compute_shared(alive, runs_here, move |cancelled| {
                 let compute_start = clock::now();
-                let mut result = running_search.run(&running_search.search, cancelled)?;
+                let mut result = running_search.run(&running_search.search, device.as_deref(), cancelled)?;
                 result.plan.set_times(compute_start.duration_since(started), compute_start.elapsed());
                 let result = Arc::new(result);
                 if let Some(computation) = computation {
@@ -90,6 +92,19 @@ impl Replica {
             self.is_cold.store(result.plan.micros > COLD_SEARCH_MICROS, Ordering::Relaxed);
         }
         Ok(self.finish_search(view_search, result, started, false))
+    }
+
+    /// Returns the GPU if it is faster for these searches. They then wait for it, so they need a CPU thread.
+    fn device_for<'a>(
+        &self,
+        read: &ReadView,
+        spec: &CollectionSpec,
+        searches: impl IntoIterator<Item = &'a PartitionSearch>,
+    ) -> Option<Arc<dyn Device>> {
+        self.device.accelerator()?;
+        let segments: Vec<&dyn SegmentView> = read.view.segments().collect();
+        flotilla_query::prefers_device(&segments, spec, searches.into_iter(), &*self.device)
+            .then(|| self.device.clone())
     }
 
     fn uses_cache(&self, cache_key: &CacheKey, view_search: &ViewSearch) -> bool {
@@ -208,12 +223,13 @@ impl Replica {
         };
         let result = result.clone();
         let partition = self.id;
+        let device = self.device.clone();
         let quarantine = self.quarantine.clone();
         drop(task::spawn(async move {
             let compared = task::spawn_cpu(move || {
                 let exact =
                     PartitionSearch { recall_goal: RecallGoal::Reference, ..(*view_search.search).clone() };
-                let exact = view_search.run(&exact, &|| sample.is_canceled())?;
+                let exact = view_search.run(&exact, Some(&*device), &|| sample.is_canceled())?;
                 let partitions = flotilla_query::partitions_sharing_hits(&view_search.spec);
                 sample.compare(&result, &exact, partitions);
                 Ok::<_, Fault>(())
@@ -270,8 +286,20 @@ impl ViewSearch {
         ownership_filter.is_none() && total.is_some_and(|total| total <= SHORT_SEARCH_MAX)
     }
 
-    fn run(&self, search: &PartitionSearch, cancelled: &dyn Fn() -> bool) -> Result<SearchResult, Fault> {
-        self.read.with_segments(|segments| flotilla_query::search(segments, &self.spec, search, cancelled))
+    fn run(
+        &self,
+        search: &PartitionSearch,
+        device: Option<&dyn Device>,
+        cancelled: &dyn Fn() -> bool,
+    ) -> Result<SearchResult, Fault> {
+        self.read.with_segments(|segments| match device {
+            Some(device) => {
+                let mut results =
+                    flotilla_query::search_batch(segments, &self.spec, &[search], device, cancelled)?;
+                Ok(results.pop().unwrap_or_default())
+            }
+            None => flotilla_query::search(segments, &self.spec, search, cancelled),
+        })
     }
 }
 

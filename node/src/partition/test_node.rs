@@ -107,6 +107,7 @@ impl ReplicaTestNode {
         let query_cache = Arc::new(QueryCache::new(query_cache::Options::default(), resources.clone()));
         let reads = Arc::new(Semaphore::new(READ_PERMITS as usize));
         let shared = ReplicaContext {
+            device: Arc::new(flotilla_index::Processor),
             store: store::Options {
                 seal_rows: 50,
                 graph_rows_min: 25,

@@ -1,5 +1,6 @@
 //! Prometheus metrics of the node, read at each scrape.
 
+mod device;
 mod recall;
 mod resources;
 mod scaling;
@@ -16,6 +17,7 @@ use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{GaugeVec, IntCounter, IntCounterVec, IntGaugeVec, Opts};
 
+use self::device::DeviceMetrics;
 use self::recall::RecallMetrics;
 use self::resources::ResourceMetrics;
 use self::scaling::ScalingMetrics;
@@ -30,6 +32,7 @@ pub struct NodeMetrics {
     log: Option<IntGaugeVec>,
     quarantined: Option<IntGaugeVec>,
     divergences: Option<IntCounterVec>,
+    device: Option<DeviceMetrics>,
     recall: Option<RecallMetrics>,
     resources: Option<ResourceMetrics>,
     scaling: Option<ScalingMetrics>,
@@ -153,6 +156,7 @@ impl NodeMetrics {
             log,
             quarantined,
             divergences,
+            device: DeviceMetrics::new(),
             recall,
             resources,
             scaling,
@@ -212,6 +216,9 @@ impl NodeMetrics {
                 }
             }
         }
+        if let Some(device) = &self.device {
+            device.update(&self.registry);
+        }
         if let Some(timings) = &self.timings {
             let local: BTreeSet<String> =
                 self.registry.serving().iter().map(|replica| replica.id().to_string()).collect();
@@ -269,6 +276,7 @@ impl Collector for NodeMetrics {
             self.log.iter().chain(&self.quarantined).chain(&self.tenants).flat_map(|gauge| gauge.desc());
         let node = node.chain(self.resources.iter().flat_map(|resources| resources.desc()));
         let node = node.chain(self.scaling.iter().flat_map(|scaling| scaling.desc()));
+        let node = node.chain(self.device.iter().flat_map(DeviceMetrics::all).flat_map(Collector::desc));
         partition.chain(node).chain(self.divergences.iter().flat_map(|counter| counter.desc())).collect()
     }
 
@@ -279,6 +287,7 @@ impl Collector for NodeMetrics {
             self.log.iter().chain(&self.quarantined).chain(&self.tenants).flat_map(|gauge| gauge.collect());
         let node = node.chain(self.resources.iter().flat_map(|resources| resources.collect()));
         let node = node.chain(self.scaling.iter().flat_map(|scaling| scaling.collect()));
+        let node = node.chain(self.device.iter().flat_map(DeviceMetrics::all).flat_map(Collector::collect));
         partition.chain(node).chain(self.divergences.iter().flat_map(|counter| counter.collect())).collect()
     }
 }

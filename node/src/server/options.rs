@@ -1,8 +1,10 @@
 //! The settings of a node.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_index::{Device, Processor};
 use flotilla_meta::growth::GrowthThresholds;
 use flotilla_meta::{autoscale, healing};
 use flotilla_model::ids::NodeId;
@@ -27,6 +29,8 @@ pub struct Options {
     pub cluster: Option<ClusterOptions>,
     /// Number of cores for reads and background work (at least 1).
     pub threads: usize,
+    /// Computes scans and the matrix products of index builds (default: the processor).
+    pub device: Arc<dyn Device>,
     /// Write-ahead log.
     pub log: flotilla_log::Options,
     /// Partition stores.
@@ -97,6 +101,7 @@ impl Options {
             address: "inproc".to_owned(),
             cluster: None,
             threads,
+            device: Arc::new(Processor),
             // Entries are applied as soon as they are durable, so the log needs little cache.
             log: flotilla_log::Options { cache_bytes: 8 << 20, ..flotilla_log::Options::default() },
             store: flotilla_storage::store::Options { index_threads: threads, ..Default::default() },

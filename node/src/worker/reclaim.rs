@@ -118,10 +118,10 @@ pub(super) struct ReclaimState {
 }
 
 impl ReclaimState {
-    pub fn new() -> ReclaimState {
+    pub fn new(progress: Progress) -> ReclaimState {
         ReclaimState {
             wake: Notify::new(),
-            progress: Progress::new(),
+            progress,
             write_pause: WritePause::new(),
             erasure: AtomicU64::new(0),
             last_pass: Mutex::new(PassResult::Incomplete),

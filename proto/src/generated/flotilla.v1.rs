@@ -3053,6 +3053,9 @@ pub struct PartitionPlan {
     /// describe the original search.
     #[prost(bool, tag = "12")]
     pub cached: bool,
+    /// the GPU that scanned the segments with the method gpu; empty: only the processor
+    #[prost(string, tag = "13")]
+    pub device: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SearchBatchRequest {

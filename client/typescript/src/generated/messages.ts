@@ -1745,6 +1745,10 @@ export type PartitionPlan = {
    */
   cached: boolean;
   /**
+   * the GPU that scanned the segments with the method gpu; empty: only the processor
+   */
+  device: string;
+  /**
    * distances computed
    */
   distances: Int64;

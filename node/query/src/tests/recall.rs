@@ -296,7 +296,9 @@ fn batch_returns_the_results_of_single_searches() {
         let batch: Vec<&PartitionSearch> = searches.iter().collect();
         // Repeated filters have other plans than new ones.
         searches.iter().for_each(|search| drop(fixture.search(search)));
-        let results = crate::search_batch(&segments, &fixture.spec, &batch, &|| false).unwrap();
+        let results =
+            crate::search_batch(&segments, &fixture.spec, &batch, &flotilla_index::Processor, &|| false)
+                .unwrap();
         assert_eq!(results[1].plan.step_names(), "graph,exact");
         assert_eq!(results, searches.iter().map(|search| fixture.search(search)).collect::<Vec<_>>());
     }

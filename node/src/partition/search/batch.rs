@@ -1,9 +1,11 @@
 //! Several searches in one view. The short ones run in one pass on the calling thread; the others run in parallel on CPU threads.
+//! If the GPU is faster, all searches by vector run in one pass on a CPU thread.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use flotilla_env::clock::{self, Instant};
+use flotilla_index::{Device, Processor};
 use flotilla_proto::api_error::ApiError;
 use flotilla_query::{PartitionSearch, SearchResult};
 use futures::future::try_join_all;
@@ -33,6 +35,7 @@ impl Replica {
         let started = clock::now();
         let read = self.read_view(read_terms).await?;
         let spec = self.store.spec();
+        let device = self.device_for(&read, &spec, searches.iter().map(|(search, _)| &**search));
         let mut pass = Vec::new();
         let mut sources = Vec::with_capacity(searches.len());
         // Equal searches only wait for a computation as long as its caller holds a handle.
@@ -44,7 +47,12 @@ impl Replica {
                 pass.push((view_search.clone(), in_flight.map(InFlight::start)));
                 ResultSource::Pass(pass.len() - 1)
             };
-            let source = if !view_search.is_short() || self.is_cold.load(Ordering::Relaxed) {
+            let joins_pass = if device.is_some() {
+                view_search.search.is_by_vector()
+            } else {
+                view_search.is_short() && !self.is_cold.load(Ordering::Relaxed)
+            };
+            let source = if !joins_pass {
                 ResultSource::Alone(cache_key)
             } else if !self.uses_cache(&cache_key, &view_search) {
                 add_to_pass(None)
@@ -58,7 +66,7 @@ impl Replica {
             sources.push((view_search, source));
         }
         // The pass must end before the batch waits for other searches, because they may wait for it.
-        let passed = &self.run_pass(pass, started).await?;
+        let passed = &self.run_pass(pass, device, started).await?;
         let results = sources.into_iter().map(|(view_search, source)| async move {
             let (answer, is_cached) = match source {
                 ResultSource::Pass(position) => (passed[position].clone(), false),
@@ -76,18 +84,21 @@ impl Replica {
         try_join_all(results).await
     }
 
-    /// Runs short searches of the same view, and passes their results to the cache. Each result reports an equal share of the time.
+    /// Runs searches of the same view, and passes their results to the cache. Each result reports an equal share of the time.
     async fn run_pass(
         &self,
         pass: Vec<(Arc<ViewSearch>, Option<InFlightWriter>)>,
+        device: Option<Arc<dyn Device>>,
         started: Instant,
     ) -> Result<Vec<Arc<SearchResult>>, ApiError> {
         let Some(first) = pass.first().map(|(first, _)| first.clone()) else { return Ok(Vec::new()) };
-        let computed = self.compute_shared(Arc::default(), true, move |cancelled| {
+        let is_short = device.is_none();
+        let computed = self.compute_shared(Arc::default(), is_short, move |cancelled| {
+            let device = device.as_deref().unwrap_or(&Processor);
             let compute_start = clock::now();
             let searches: Vec<&PartitionSearch> = pass.iter().map(|(running, _)| &*running.search).collect();
             let results = first.read.with_segments(|segments| {
-                flotilla_query::search_batch(segments, &first.spec, &searches, cancelled)
+                flotilla_query::search_batch(segments, &first.spec, &searches, device, cancelled)
             })?;
             let time = compute_start.elapsed() / pass.len() as u32;
             let results = results.into_iter().zip(pass).map(|(mut result, (_, computation))| {
@@ -101,8 +112,10 @@ impl Replica {
             Ok(results.collect::<Vec<_>>())
         });
         let results = computed.await?;
-        let is_cold = results.iter().any(|result| result.plan.micros > COLD_SEARCH_MICROS);
-        self.is_cold.store(is_cold, Ordering::Relaxed);
+        if is_short {
+            let is_cold = results.iter().any(|result| result.plan.micros > COLD_SEARCH_MICROS);
+            self.is_cold.store(is_cold, Ordering::Relaxed);
+        }
         Ok(results)
     }
 }

@@ -49,8 +49,8 @@ fn bytes(value: u64) -> i64 {
 }
 
 /// Raises a counter to `count`, which never decreases.
-fn raise_to(counter: &IntCounterVec, cache: &str, count: u64) {
-    let counter = counter.with_label_values(&[cache]);
+pub(super) fn raise_to(counter: &IntCounterVec, label: &str, count: u64) {
+    let counter = counter.with_label_values(&[label]);
     counter.inc_by(count.saturating_sub(counter.get()));
 }
 

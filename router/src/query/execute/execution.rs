@@ -152,6 +152,9 @@ impl<'a> Execution<'a> {
         sum.unindexed += plan.unindexed;
         sum.micros += plan.micros;
         sum.waited_micros += plan.waited_micros;
+        if sum.device.is_empty() {
+            sum.device = plan.device;
+        }
     }
 
     /// Returns the response with its coverage.
