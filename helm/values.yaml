@@ -103,6 +103,8 @@ node:
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""
+  # For a GPU, also add its resource to resources.limits, and set config.gpu.memory_mb.
+  runtimeClassName: ""
   extraEnv: []
 
 # The operator (tier cluster): one pod that scales and restarts the shard nodes and grows their volumes. It explains each decision in
@@ -158,6 +160,8 @@ shard:
   # Default: spread over zones and hosts, if possible.
   topologySpreadConstraints: []
   priorityClassName: ""
+  # For a GPU, also add its resource to resources.limits, and set config.gpu.memory_mb.
+  runtimeClassName: ""
   extraEnv: []
   podDisruptionBudget: {enabled: true, maxUnavailable: 1}
   scaleIn:
@@ -186,6 +190,8 @@ replica:
   tolerations: []
   topologySpreadConstraints: []
   priorityClassName: ""
+  # For a GPU, also add its resource to resources.limits, and set config.gpu.memory_mb.
+  runtimeClassName: ""
   extraEnv: []
   podDisruptionBudget: {enabled: true, maxUnavailable: 1}
   # A new pod first copies all partitions. Use this for changes over a day, not over minutes.

@@ -31,6 +31,8 @@ mod exported_files;
 mod field_names;
 mod file_values;
 mod files;
+#[cfg(feature = "gpu")]
+mod gpu;
 mod history;
 mod http_api;
 mod index_backlog;

@@ -84,12 +84,13 @@ impl Options {
     }
 }
 
-/// Copies the configuration into the settings of a node.
+/// Copies the configuration into the settings of a node, and opens its GPU.
 pub fn configure(node: &mut flotilla_node::server::Options, config: &Config) {
     if config.performance.threads > 0 {
         node.threads = config.performance.threads;
         node.store.index_threads = config.performance.threads;
     }
+    node.device = crate::gpu::open(&config.gpu);
     node.log.sync = config.storage.sync;
     node.log.lanes = config.log.lanes;
     node.log.segment_bytes = config.log.segment_bytes;
@@ -190,7 +191,10 @@ impl Embedded {
         let address = listener.as_ref().map(|listener| listener.local_addr()).transpose()?;
         let qdrant_listeners = listen_for_qdrant(&options.qdrant_listen).await?;
         let memory_bytes = options.node.resources.memory_limit();
+        let device = options.node.device.clone();
         let node = Arc::new(Node::open(options.node).await?);
+        // A start that fails prints only its error.
+        device.log_selection();
         let page = MetricsPage::default();
         page.register(Box::new(node.metrics()))?;
         node.timings().iter().try_for_each(|timings| page.register_latencies(timings))?;

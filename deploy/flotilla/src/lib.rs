@@ -39,6 +39,7 @@ pub mod cli;
 pub mod config;
 pub mod demo;
 pub mod embedded;
+mod gpu;
 mod lifecycle;
 pub mod node;
 mod open;

@@ -311,12 +311,14 @@ async fn serve(
     ports.budget().set_process_limit(config.memory_limit());
     let data_port = ports.port(PortKind::ROUTERS).with_tls(data_tls);
     let peer_port = ports.port(PortKind::PEERS).with_tls(peer_tls);
+    let device = options.device.clone();
     let (node, peers) = tokio::select! {
         result = joining::open(options, &peer_port, peers, peer_address) => {
             result.map_err(|error| lifecycle::explain_start_error(error, data_address, &folder))?
         }
         () = &mut stop => return Ok(()),
     };
+    device.log_selection();
     let node = Arc::new(node);
     let data = listen(data, data_address)?;
     let (closing, closed) = watch::channel(false);

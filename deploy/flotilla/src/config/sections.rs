@@ -52,6 +52,8 @@ pub struct Config {
     pub cache: Cache,
     /// CPU usage.
     pub performance: Performance,
+    /// Searches and index builds on a GPU.
+    pub gpu: Gpu,
     /// Vector indexes.
     pub index: Index,
     /// Compressed vectors of new collections.

@@ -181,6 +181,20 @@ pub struct Performance {
     pub threads: usize,
 }
 
+/// `gpu.*`
+#[derive(Clone, Debug, SmartDefault, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Gpu {
+    /// The GPU of a node: auto, none, or a part of its name. A software device is used only if it is named.
+    #[default("auto")]
+    pub device: String,
+    /// Maximum size of all buffers on the GPU.
+    #[default(1_024)]
+    #[schemars(range(max = 1 << 30), extend("unit" = "MiB"))]
+    pub memory_mb: u64,
+    /// Whether to use the GPU even where the processor is faster, for tests and measurements.
+    pub force: bool,
+}
+
 /// `index.*`
 #[derive(Clone, Debug, SmartDefault, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Index {
