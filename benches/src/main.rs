@@ -6,6 +6,7 @@ use clap::{Parser, Subcommand};
 
 mod engine;
 mod engine_args;
+mod gpu;
 mod input;
 mod load;
 mod pace;
@@ -45,6 +46,8 @@ enum Action {
   flotilla-bench engine --vectors base.npy --queries query.npy --truth truth.npy --ef 16,32,64,128
   taskset -c 1 flotilla-bench engine --vectors base.npy --queries query.npy --truth truth.npy --threads 1")]
     Engine(Box<engine_args::EngineArgs>),
+    /// Compares the results and the speed of a GPU with those of one core
+    Gpu(gpu::GpuArgs),
     /// Searches a running server through its API
     Search(Box<search::BenchSearchArgs>),
     /// Writes to or reads from a running server with concurrent clients, as fast as possible
@@ -58,6 +61,7 @@ impl Cli {
     fn run(self) -> anyhow::Result<()> {
         match self.action {
             Action::Engine(args) => engine::run(*args),
+            Action::Gpu(args) => args.run(),
             Action::Search(args) => args.run(),
             Action::Load(args) => args.run(),
             Action::Segments(args) => args.run(),
@@ -78,6 +82,14 @@ mod tests {
         let own_examples: Vec<String> = lines.map(str::to_owned).collect();
         assert!(!own_examples.is_empty(), "{} has no example", command.get_name());
         own_examples.into_iter().chain(command.get_subcommands().flat_map(examples)).collect()
+    }
+
+    #[test]
+    #[cfg(feature = "gpu")]
+    #[ignore = "slow"]
+    fn gpu_equals_the_processor() {
+        let line = "flotilla-bench gpu --device llvmpipe --rows 500 --query-count 9";
+        Cli::parse_from(line.split(' ')).run().unwrap();
     }
 
     #[test]
