@@ -2,6 +2,8 @@
 # has no package manager and no root user.
 #
 #   docker build -f deploy/Dockerfile -t flotilla:0.1.0 .
+#
+# A GPU needs drivers, so `--target gpu` builds a larger image with the same program on Debian.
 
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
@@ -9,7 +11,7 @@ COPY . .
 # The final image does not contain this stage. The caches speed up the next build.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
-    cargo build --profile dist --locked -p flotilla --features operator \
+    cargo build --profile dist --locked -p flotilla --features operator,gpu \
     && cp target/dist/flotilla /flotilla
 
 FROM debian:bookworm-slim AS root
@@ -17,6 +19,20 @@ RUN apt-get update && apt-get install -y --no-install-recommends busybox-static 
 COPY --from=build /flotilla /usr/local/bin/flotilla
 COPY deploy/image-root.sh /image-root.sh
 RUN sh /image-root.sh /usr/local/bin/flotilla /rootfs
+
+FROM debian:bookworm-slim AS gpu
+# Mesa supports AMD and Intel. NVIDIA's container runtime mounts its Vulkan driver, which needs libegl1 and libxext6.
+RUN apt-get update \
+    && apt-get install -y --no-install-recommends ca-certificates libegl1 libvulkan1 libxext6 mesa-vulkan-drivers \
+    && rm -rf /var/lib/apt/lists/* \
+    && install -d -o 65532 -g 65532 /var/lib/flotilla
+COPY --from=build /flotilla /usr/local/bin/flotilla
+ENV NVIDIA_DRIVER_CAPABILITIES=compute,graphics,utility
+USER 65532:65532
+VOLUME /var/lib/flotilla
+EXPOSE 15002 15003 15010
+ENTRYPOINT ["flotilla"]
+CMD ["up", "--data=/var/lib/flotilla/data", "--bind=0.0.0.0", "--insecure-bind"]
 
 FROM scratch
 COPY --from=root /rootfs /
