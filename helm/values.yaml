@@ -104,6 +104,8 @@ node:
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""
+  # For a GPU, also add its resource to resources.limits, and set config.gpu.memory_mb.
+  runtimeClassName: ""
   extraEnv: []
 
 # The operator (tier cluster): one pod that scales and restarts the shard nodes and grows their volumes. It explains each decision in
@@ -159,6 +161,8 @@ shard:
   # Default: spread over zones and hosts, if possible.
   topologySpreadConstraints: []
   priorityClassName: ""
+  # For a GPU, also add its resource to resources.limits, and set config.gpu.memory_mb.
+  runtimeClassName: ""
   extraEnv: []
   podDisruptionBudget: {enabled: true, maxUnavailable: 1}
   scaleIn:
@@ -187,6 +191,8 @@ replica:
   tolerations: []
   topologySpreadConstraints: []
   priorityClassName: ""
+  # For a GPU, also add its resource to resources.limits, and set config.gpu.memory_mb.
+  runtimeClassName: ""
   extraEnv: []
   podDisruptionBudget: {enabled: true, maxUnavailable: 1}
   # A new pod first copies all partitions. Use this for changes over a day, not over minutes.

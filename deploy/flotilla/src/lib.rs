@@ -40,6 +40,7 @@ pub mod config;
 mod console;
 pub mod demo;
 pub mod embedded;
+mod gpu;
 mod lifecycle;
 pub mod node;
 mod open;
