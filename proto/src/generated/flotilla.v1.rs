@@ -7090,7 +7090,7 @@ pub mod cluster_client {
             self.inner.unary(req, path, codec).await
         }
         /// Returns problems with their remedies, nodes, moves, backups, traffic and slow queries. Needs no quorum.
-        /// The router caches the figures of replicas for 1 s per 1,000 replicas.
+        /// The router caches the figures of replicas for 3 s per 1,000 replicas.
         pub async fn summary(
             &mut self,
             request: impl tonic::IntoRequest<super::SummaryRequest>,
@@ -7321,7 +7321,7 @@ pub mod cluster_server {
             request: tonic::Request<super::NodesRequest>,
         ) -> std::result::Result<tonic::Response<super::NodesResponse>, tonic::Status>;
         /// Returns problems with their remedies, nodes, moves, backups, traffic and slow queries. Needs no quorum.
-        /// The router caches the figures of replicas for 1 s per 1,000 replicas.
+        /// The router caches the figures of replicas for 3 s per 1,000 replicas.
         async fn summary(
             &self,
             request: tonic::Request<super::SummaryRequest>,

@@ -45,6 +45,7 @@ pub(crate) async fn apply(
     }
     let response: v1::ApplyResponse =
         router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(apply)).await?;
+    router.summaries.clear();
     router.placement.wait_for(Epoch(response.epoch), deadline).await?;
     Ok(response)
 }
@@ -68,7 +69,9 @@ pub(crate) async fn control(
     request: v1::ControlRequest,
     deadline: Deadline,
 ) -> Result<v1::ControlResponse, Status> {
-    router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(control)).await
+    let response = router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(control)).await;
+    router.summaries.clear();
+    response
 }
 
 /// Returns the current, the recommended and the minimum number of shard nodes.

@@ -77,7 +77,9 @@ pub(crate) async fn list(
     check_max("name_contains", "bytes", NAME_BYTES_MAX, request.name_contains.len()).map_err(invalid)?;
     let map = router.placement.wait_for_map(deadline).await?;
     let text = request.name_contains.to_ascii_lowercase();
-    let mut matches: Vec<_> = map.collections.iter().filter(|c| scope.can_see(&c.spec.name)).collect();
+    let sees_all = scope.can_see_all();
+    let mut matches: Vec<_> =
+        map.collections.iter().filter(|c| sees_all || scope.can_see(&c.spec.name)).collect();
     if !text.is_empty() {
         matches.retain(|c| scope.local_name(&c.spec.name).to_ascii_lowercase().contains(&text));
     }

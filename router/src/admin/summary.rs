@@ -21,6 +21,7 @@ use crate::nodes::deadline::{Deadline, now_ms};
 use crate::nodes::node_channel::INPROC;
 use crate::nodes::node_monitor::lost_voters;
 use crate::nodes::reports::{CollectionHealth, report_deadline, total_size};
+use crate::nodes::summary_cache::SummaryKey;
 use crate::request::scope::Scope;
 
 const MOVES_MAX: usize = 20;
@@ -33,15 +34,45 @@ pub(crate) async fn summary(
     let map = router.placement.wait_for_map(deadline).await?;
     // Read before the calls, so that the reports contain all traffic up to this time.
     let time_ms = now_ms();
-    let (survey, reports, moves) = tokio::join!(
-        router.reports.survey(&map),
-        router.reports.nodes(&map, deadline),
-        request_moves(router, deadline)
+    let (mut summary, reports) = tokio::join!(
+        summarize_collections(router, scope, &map, deadline),
+        router.reports.nodes(&map, deadline)
     );
+    summary.time_ms = time_ms;
+    summary.slow_queries = history::slow_queries(&reports, scope);
+    summary.slow_query_ms = router.slow_queries.threshold_ms();
+    if !summary.is_limited {
+        for node in &mut summary.nodes {
+            node.resources =
+                node.node.as_ref().and_then(|node| reports.of(NodeId(node.id)).ok()?.resources.clone());
+        }
+        let backups = reports.all().filter_map(|report| report.backup);
+        summary.backup = backups.max_by_key(|backup| backup.last_success_ms);
+        summary.traffic = history::traffic(&reports, time_ms);
+    }
+    summary.notices = notices::decide(&summary);
+    summary.moves.truncate(MOVES_MAX);
+    Ok(summary)
+}
+
+/// Returns the parts of the summary that need a pass over all collections.
+async fn summarize_collections(
+    router: &Router,
+    scope: &Scope,
+    map: &PlacementMap,
+    deadline: Deadline,
+) -> v1::SummaryResponse {
     let is_limited = !scope.can_see_all();
+    let mut key = SummaryKey { epoch: map.epoch, polls: router.monitor.digests() };
+    if !is_limited && let Some(summary) = router.summaries.get(&key) {
+        return summary;
+    }
+    let (survey, moves) = tokio::join!(router.reports.survey(map), request_moves(router, deadline));
+    // The survey may have polled the nodes again.
+    key.polls = router.monitor.digests();
     let placements = map.collections.iter().map(|collection| &**collection);
     let visible = VisibleCollections {
-        map: &map,
+        map,
         scope,
         placements: placements.filter(|c| !is_limited || scope.can_see(&c.spec.name)).collect(),
         health: survey.collections.iter().filter(|c| !is_limited || scope.can_see(&c.name)).collect(),
@@ -51,31 +82,24 @@ pub(crate) async fn summary(
     findings.is_meta_silent = moves.is_none();
     let v1::MovesResponse { moves, paused, .. } = moves.unwrap_or_default();
     let moves = visible.moves(moves);
-    let mut summary = v1::SummaryResponse {
-        totals: Some(visible.totals(&findings, &moves)),
+    let totals = visible.totals(&findings, &moves);
+    let summary = v1::SummaryResponse {
+        notices: findings.notices(),
+        totals: Some(totals),
         nodes: visible.nodes(contacts.nodes),
         moves,
         moves_paused: paused,
-        slow_queries: history::slow_queries(&reports, scope),
-        slow_query_ms: router.slow_queries.threshold_ms(),
         is_limited,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         epoch: map.epoch.0,
-        time_ms,
         ..Default::default()
     };
-    if !is_limited {
-        for node in &mut summary.nodes {
-            node.resources =
-                node.node.as_ref().and_then(|node| reports.of(NodeId(node.id)).ok()?.resources.clone());
-        }
-        let backups = reports.all().filter_map(|report| report.backup);
-        summary.backup = backups.max_by_key(|backup| backup.last_success_ms);
-        summary.traffic = history::traffic(&reports, time_ms);
+    // The progress of moves and the time since the last contact change without a new key.
+    let is_steady = totals.moves_running + totals.moves_queued == 0 && key.polls.len() == map.nodes.len();
+    if is_steady && !is_limited && !findings.is_meta_silent {
+        router.summaries.insert(key, survey.expiry, summary.clone());
     }
-    summary.notices = notices::decide(&summary, &findings);
-    summary.moves.truncate(MOVES_MAX);
-    Ok(summary)
+    summary
 }
 
 async fn request_moves(router: &Router, deadline: Deadline) -> Option<v1::MovesResponse> {

@@ -95,6 +95,14 @@ pub(crate) struct Outage {
     pub reason: String,
 }
 
+/// The parts of a node's answer that change after an election, and when a follower starts to lag.
+#[derive(Debug, PartialEq)]
+pub(crate) struct PollDigest {
+    node: NodeId,
+    leaders: usize,
+    followers: Vec<shard::Follower>,
+}
+
 impl NodeMonitor {
     /// Creates a monitor that has not polled any node yet.
     pub(crate) fn new(
@@ -249,6 +257,16 @@ impl NodeMonitor {
         let now = Instant::now();
         let contacts = self.nodes.lock();
         contacts.iter().filter(|(_, contact)| contact.is_down(now)).map(|(node, _)| *node).collect()
+    }
+
+    /// Returns a digest for each node that has answered the latest poll.
+    pub(crate) fn digests(&self) -> Vec<PollDigest> {
+        let contacts = self.nodes.lock();
+        let digests = contacts.iter().filter_map(|(node, contact)| {
+            let answer = contact.answer.as_ref()?;
+            Some(PollDigest { node: *node, leaders: answer.leads.len(), followers: answer.followers.clone() })
+        });
+        digests.collect()
     }
 
     /// Receives the current outage.

@@ -22,7 +22,7 @@ use crate::nodes::pool::Pool;
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A survey is cached this long for each replica, so that its CPU share does not grow with their number.
-const CACHE_TIME_PER_REPLICA: Duration = Duration::from_millis(1);
+const CACHE_TIME_PER_REPLICA: Duration = Duration::from_millis(3);
 const NO_ANSWER: &str = "the node does not answer";
 
 /// Returns the deadline for optional parts of a response. It leaves time to respond without them.
@@ -45,7 +45,7 @@ pub(crate) struct NodeReports(BTreeMap<NodeId, Result<ReportResponse, &'static s
 pub(crate) struct Survey {
     pub collections: Vec<CollectionHealth>,
     down_nodes: BTreeSet<NodeId>,
-    expiry: Instant,
+    pub expiry: Instant,
 }
 
 /// The parts of the reports on one collection that a summary needs.

@@ -26,6 +26,7 @@ use crate::nodes::pool::Pool;
 use crate::nodes::random::RandomSource;
 use crate::nodes::read_options::ReadOptions;
 use crate::nodes::reports::ReportCollector;
+use crate::nodes::summary_cache::SummaryCache;
 use crate::nodes::traffic::Traffic;
 use crate::request::admission::{Admission, Arrival, Class, Limits, Permit};
 use crate::request::expressions;
@@ -146,6 +147,7 @@ pub struct Router {
     is_draining: watch::Sender<bool>,
     pub(crate) monitor: Arc<NodeMonitor>,
     pub(crate) reports: ReportCollector,
+    pub(crate) summaries: SummaryCache,
     pub(crate) traffic: Arc<Traffic>,
     traffic_task: tokio::task::JoinHandle<()>,
     map_task: tokio::task::JoinHandle<()>,
@@ -180,6 +182,7 @@ impl Router {
         let traffic = Arc::new(Traffic::default());
         Ok(Arc::new(Router {
             reports: ReportCollector::new(pool.clone(), monitor.clone()),
+            summaries: SummaryCache::default(),
             traffic_task: tokio::spawn(traffic.clone().publish(pool.clone(), placement.clone())),
             fanout: Fanout::new(
                 pool,

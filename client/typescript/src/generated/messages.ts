@@ -326,6 +326,91 @@ export type ApplyResponse = {
   moves: Int64[];
 };
 
+/** A backup or a restore that a node runs for a caller. */
+export type BackupJob = {
+  /** StoredBackup.id; a new backup has it when the job has succeeded */
+  backup: string;
+  /** name of the key or token; empty without authentication */
+  caller: string;
+  /** the first 100 selected collections, or the new name; empty: all */
+  collections: string[];
+  done_bytes: Int64;
+  /** the reason for FAILED */
+  error: string;
+  /**
+   * 0 while the job runs
+   */
+  finished_ms: Int64;
+  id: string;
+  kind: BackupJobKind;
+  node: Int64;
+  /**
+   * set when the job has succeeded
+   */
+  records: Int64;
+  /**
+   * in milliseconds since 1970
+   */
+  started_ms: Int64;
+  state: BackupJobState;
+  /**
+   * 0 until it is known
+   */
+  total_bytes: Int64;
+  /** the first 20 */
+  warnings: string[];
+};
+
+export type BackupJobKind = "backup" | "restore";
+
+export type BackupJobState = "running" | "succeeded" | "failed";
+
+export type BackupJobsRequest = { [key: string]: never };
+
+export type BackupJobsResponse = {
+  /** newest first; the last 20 of each node */
+  jobs: BackupJob[];
+  /** nodes that did not respond, so that their jobs are missing */
+  silent_nodes: Int64[];
+};
+
+/** The data that a backup or a restore would copy. */
+export type BackupPlan = {
+  bytes: Int64;
+  collection_count: number;
+  /** the first 1,000 */
+  collections: PlannedCollection[];
+  records: Int64;
+  /**
+   * the part of `bytes` that the destination does not have yet
+   */
+  transfer_bytes: Int64;
+  /** the first 20 */
+  warnings: string[];
+};
+
+/** The repository that an operator has configured. */
+export type BackupRepository = {
+  /**
+   * time between automatic backups; 0: there are none
+   */
+  interval_seconds: Int64;
+  is_continuous: boolean;
+  is_encrypted: boolean;
+  url: string;
+};
+
+/** The state of the automatic backups. */
+export type BackupSummary = {
+  /** an attempt has failed in the last minute */
+  has_failed: boolean;
+  interval_seconds: Int64;
+  /**
+   * time of the newest backup, in milliseconds since 1970; 0: none
+   */
+  last_success_ms: Int64;
+};
+
 /** The facts about a partition at an earlier cut. */
 export type BaseState = {
   history?: HistoryPositionInput;
@@ -355,6 +440,27 @@ export type BlobFile = {
   bytes: Int64;
   /** relative to the folder of the partition */
   path: string;
+};
+
+/** Rights on a set of collections. */
+export type CallerGrant = {
+  /** names, and prefixes that end in `*` */
+  collections: string[];
+  has_all_collections: boolean;
+  /** the names of all roles that this role includes */
+  rights: string[];
+  /** monitor, read, backup, write or admin */
+  role: string;
+};
+
+export type ClusterTotals = {
+  collections: Int64;
+  moves_queued: Int64;
+  moves_running: Int64;
+  partitions: Int64;
+  partitions_without_leader: Int64;
+  /** all collections together */
+  size?: CollectionSize;
 };
 
 export type Collection = {
@@ -407,6 +513,25 @@ export type CollectionSchemaInput = {
   spec?: CollectionSpecInput;
   /** absent: the collection does not belong to a tenant */
   tenancy?: TenancyInput;
+};
+
+/** One replica of each partition counts: the most recent one that answers. */
+export type CollectionSize = {
+  /**
+   * size of the segment files
+   */
+  disk_bytes: Int64;
+  /** 0 to 1; 1: the indexes are complete */
+  index_progress: number | ("NaN" | "Infinity" | "-Infinity");
+  /**
+   * partitions without an answer, which the other figures lack
+   */
+  partitions_missing: Int64;
+  records: Int64;
+  /**
+   * size of the live records, in files and in memory
+   */
+  stored_bytes: Int64;
 };
 
 export type CollectionSpec = {
@@ -668,6 +793,13 @@ export type Coverage = {
    * - a UUID that is the key of several records, in different notations
    */
   warnings: string[];
+};
+
+export type CreateBackupRequest = {
+  /** names or aliases; empty: all collections */
+  collections?: string[];
+  /** only return the plan */
+  dry_run?: boolean;
 };
 
 export type CreateCollectionRequest = {
@@ -1322,6 +1454,22 @@ export type HnswParamsInput = {
   preset?: string;
 };
 
+export type IdentifyRequest = { [key: string]: never };
+
+export type IdentifyResponse = {
+  /**
+   * expiry of the key or token, in milliseconds since 1970; 0: none
+   */
+  expires_ms: Int64;
+  grants: CallerGrant[];
+  /** false: the server requires no credentials, and each caller has all rights */
+  has_authentication: boolean;
+  /** the name in the audit log */
+  name: string;
+  /** empty: the caller has no tenant */
+  tenant: string;
+};
+
 /** - `unspecified`: the server's default: hnsw, unless configured otherwise
  * - `hnsw`: approximate search over a graph, or over clusters in a large collection
  * - `flat`: exact scan
@@ -1399,15 +1547,55 @@ export type LeavingNode = {
   replicas: Int64;
 };
 
+export type ListBackupsRequest = {
+  /** only backups that are older than the one with this id */
+  before?: string;
+  /**
+   * at most 1,000; 0: 100
+   */
+  limit?: number;
+};
+
+export type ListBackupsResponse = {
+  /** newest first */
+  backups: StoredBackup[];
+  /** absent: `backup.to` is not set */
+  repository?: BackupRepository;
+  /**
+   * number of backups in the repository
+   */
+  total: number;
+};
+
+export type ListCollectionsRequest = {
+  /**
+   * maximum number of collections to return; 0: all
+   */
+  limit?: number;
+  /** only names with this text, ignoring case; at most 255 bytes */
+  name_contains?: string;
+  /**
+   * number of matching collections to skip
+   */
+  offset?: number;
+  /** also return `sizes`; wakes no partition */
+  with_sizes?: boolean;
+};
 
 export type ListCollectionsResponse = {
-  total: number;
-  sizes: { [key: string]: CollectionSize };
   /** the name of the collection of each alias */
   aliases: {
     [key: string]: string;
   };
   collections: Collection[];
+  /** with with_sizes: by the name of the collection */
+  sizes: {
+    [key: string]: CollectionSize;
+  };
+  /**
+   * number of matching collections, before offset and limit
+   */
+  total: number;
 };
 
 export type ListValue = Value[];
@@ -1561,6 +1749,40 @@ export type Node = {
   zone: string;
 };
 
+export type NodeResources = {
+  /** number of busy processors */
+  cpu_used: number | ("NaN" | "Infinity" | "-Infinity");
+  /** number of available processors */
+  cpus: number | ("NaN" | "Infinity" | "-Infinity");
+  /** adds up to disk_bytes; empty: the first measurement is still running */
+  disk: UsageShare[];
+  /**
+   * disk space of the data folder, as `du` counts it
+   */
+  disk_bytes: Int64;
+  disk_free_bytes: Int64;
+  /**
+   * the node rejects writes if less space is free
+   */
+  disk_reserve_bytes: Int64;
+  /** the node rejects writes for lack of disk space */
+  is_disk_full: boolean;
+  /** the node rejects writes for lack of memory */
+  is_memory_full: boolean;
+  /** adds up to memory_bytes */
+  memory: UsageShare[];
+  /**
+   * memory of the process, without mapped files
+   */
+  memory_bytes: Int64;
+  /**
+   * 0: unknown
+   */
+  memory_limit_bytes: Int64;
+  uptime_seconds: Int64;
+  version: string;
+};
+
 /** - `unspecified`: shard
  * - `shard`: holds voting replicas
  * - `replica`: holds only learners: serves reads and never leads */
@@ -1590,6 +1812,21 @@ export type NodeStatus = {
   stop_blocked_by: string;
 };
 
+export type NodeSummary = {
+  /**
+   * the largest ReplicaDetail.lag_entries on the node
+   */
+  lag_entries: Int64;
+  node?: Node;
+  /**
+   * voting replicas and learners
+   */
+  replicas: Int64;
+  /** absent: the node does not answer, or has an older version */
+  resources?: NodeResources;
+  status?: NodeStatus;
+};
+
 export type NodesRequest = { [key: string]: never };
 
 /** The state of all nodes, as the router that answers sees it. */
@@ -1599,6 +1836,26 @@ export type NodesResponse = {
   partitions_without_leader: Int64[];
   /** why the cluster is not fully replicated; empty: it is */
   problems: string[];
+};
+
+/** A condition that needs attention. One notice covers all partitions with the same condition. */
+export type Notice = {
+  /** stable name of the condition, for example node_silent */
+  code: string;
+  /** an affected collection; empty: none */
+  collection: string;
+  /**
+   * an affected node; 0: none
+   */
+  node: Int64;
+  /**
+   * an affected partition; 0: none
+   */
+  partition: Int64;
+  remedy: string;
+  severity: Severity;
+  /** one sentence; names and commands are in backticks */
+  text: string;
 };
 
 /** A collection that was not available at the time of a cut. */
@@ -1686,6 +1943,15 @@ export type PartitionContent = {
   records: Int64;
 };
 
+export type PartitionDetail = {
+  id: Int64;
+  /**
+   * id of the node; 0: none
+   */
+  leader: Int64;
+  replicas: ReplicaDetail[];
+};
+
 /** A position in the log of a partition. After a write it serves as a commit token: see ReadOptions.tokens. */
 export type PartitionIndex = {
   /**
@@ -1746,10 +2012,6 @@ export type PartitionPlan = {
    */
   cached: boolean;
   /**
-   * the GPU that scanned the segments with the method gpu; empty: only the processor
-   */
-  device: string;
-  /**
    * distances computed
    */
   distances: Int64;
@@ -1791,6 +2053,24 @@ export type PartitionPlan = {
    * wait before the search, in microseconds: for fresh data and for a free search slot
    */
   waited_micros: Int64;
+};
+
+/** Set one of the fields. */
+export type PartitionsRequest = {
+  /** all partitions of this collection, without segments */
+  collection?: string;
+  /**
+   * this partition, with the segments of each replica
+   */
+  partition?: Int64;
+};
+
+export type PartitionsResponse = {
+  /** all nodes of the cluster */
+  nodes: Node[];
+  partitions: PartitionDetail[];
+  /** of the whole collection */
+  placement?: CollectionPlacement;
 };
 
 /** Changes parts of one record. `set` and `unset` contain at most 256 dotted paths, which step through maps; no path may lie
@@ -1956,32 +2236,35 @@ export type PlacementMap = {
 
 /** The goal of a plan. Without a goal: rebalance. */
 export type PlanRequest = {
-  scale?: number;
-  /** At most one of: rebalance, drain, remove, replace, move_replica, add_partitions. */
+  /** At most one of: rebalance, drain, remove, replace, move_replica, add_partitions, scale. */
   add_partitions?: AddPartitions;
   /**
    * move all replicas of this node to other nodes
    *
-   * At most one of: rebalance, drain, remove, replace, move_replica, add_partitions.
+   * At most one of: rebalance, drain, remove, replace, move_replica, add_partitions, scale.
    */
   drain?: Int64;
-  /** At most one of: rebalance, drain, remove, replace, move_replica, add_partitions. */
+  /** At most one of: rebalance, drain, remove, replace, move_replica, add_partitions, scale. */
   move_replica?: MoveReplica;
-  /** At most one of: rebalance, drain, remove, replace, move_replica, add_partitions. */
+  /** At most one of: rebalance, drain, remove, replace, move_replica, add_partitions, scale. */
   rebalance?: Rebalance;
   /**
    * remove this node from the cluster; it must have no voting replicas
    *
-   * At most one of: rebalance, drain, remove, replace, move_replica, add_partitions.
+   * At most one of: rebalance, drain, remove, replace, move_replica, add_partitions, scale.
    */
   remove?: Int64;
-  /** At most one of: rebalance, drain, remove, replace, move_replica, add_partitions. */
+  /** At most one of: rebalance, drain, remove, replace, move_replica, add_partitions, scale. */
   replace?: Replace;
+  /**
+   * keep this number of shard nodes; only for Plan: Scale starts it
+   *
+   * At most one of: rebalance, drain, remove, replace, move_replica, add_partitions, scale.
+   */
+  scale?: number;
 };
 
 export type PlanResponse = {
-  is_impossible: boolean;
-  scale?: { leaving: Int64[]; returning: Int64[] };
   /**
    * estimated number of bytes to copy
    */
@@ -1990,11 +2273,23 @@ export type PlanResponse = {
    * epoch of the placement map that the plan is based on; pass it to Apply
    */
   epoch: Int64;
+  /** the cluster cannot reach the goal now; `warnings` contains the reasons */
+  is_impossible: boolean;
   moves: Move[];
+  /** only for the goal `scale` */
+  scale?: ScalePlan;
   /** estimated duration */
   seconds: number | ("NaN" | "Infinity" | "-Infinity");
   /** moves that are impossible or risky */
   warnings: string[];
+};
+
+export type PlannedCollection = {
+  bytes: Int64;
+  /** the name at the destination */
+  name: string;
+  partitions: number;
+  records: Int64;
 };
 
 /** The options of a text index of the Qdrant API. */
@@ -2299,6 +2594,37 @@ export type ReplaceResponse = {
   written: Int64;
 };
 
+export type ReplicaDetail = {
+  applied_index: Int64;
+  disk_bytes: Int64;
+  /** why the replica is quarantined or unavailable */
+  error: string;
+  /** 0 to 1 */
+  index_progress: number | ("NaN" | "Infinity" | "-Infinity");
+  /** the measured recall of a vector is below its target */
+  is_recall_low: boolean;
+  /**
+   * entries that another replica has applied, and this one has not
+   */
+  lag_entries: Int64;
+  /**
+   * last entry of the Raft log
+   */
+  log_index: Int64;
+  memory_bytes: Int64;
+  node: Int64;
+  records: Int64;
+  role: ReplicaRole;
+  /** growing segments first; at most 1,000 */
+  segments: SegmentDetail[];
+  state: ReplicaState;
+  /**
+   * size of the live records, in files and in memory
+   */
+  stored_bytes: Int64;
+  term: Int64;
+};
+
 export type ReplicaDigest = {
   /** hexadecimal; equal replicas have equal digests at the same log index */
   digest: string;
@@ -2316,6 +2642,14 @@ export type ReplicaDigest = {
   repairs: string[];
 };
 
+/** - `learner`: does not vote; also the new replica of a running move */
+export type ReplicaRole = "unspecified" | "leader" | "follower" | "learner";
+
+/** - `idle`: hibernates until the next request
+ * - `quarantined`: damaged; has no figures
+ * - `unavailable`: its node does not report it; has no figures */
+export type ReplicaState = "unspecified" | "active" | "idle" | "quarantined" | "unavailable";
+
 /** Identifies a write, so that the server applies it once even if the client sends it several times. The server remembers the
  * last 256 writes of each client, and rejects another write with the id of one of them. */
 export type RequestId = {
@@ -2329,6 +2663,15 @@ export type RequestId = {
   serial?: Int64;
 };
 
+export type RequestRate = {
+  errors_per_second: number | ("NaN" | "Infinity" | "-Infinity");
+  /** median latency at the router, within 10 %; absent: no requests */
+  p50_ms?: number | ("NaN" | "Infinity" | "-Infinity");
+  p99_ms?: number | ("NaN" | "Infinity" | "-Infinity");
+  /** including errors */
+  per_second: number | ("NaN" | "Infinity" | "-Infinity");
+};
+
 /** Scores the hits of the inputs again, and omits those that `by` does not find. Vectors are compared exactly. */
 export type Rescore = {
   by?: Source;
@@ -2338,9 +2681,27 @@ export type Rescore = {
   inputs?: QueryStage[];
 };
 
+export type RestoreBackupRequest = {
+  /** StoredBackup.id */
+  backup?: string;
+  /** names or aliases; empty: all collections */
+  collections?: string[];
+  /** only return the plan */
+  dry_run?: boolean;
+  /** a new name for a single collection, which then has no aliases */
+  name?: string;
+};
+
 /** A uniform random sample. The same seed selects the same records. The scores are the random numbers, 0 to 1. */
 export type Sample = {
   seed?: Int64;
+};
+
+export type ScalePlan = {
+  /** nodes that the request drains */
+  leaving: Int64[];
+  /** nodes that an earlier request drains, and that become active again */
+  returning: Int64[];
 };
 
 export type ScaleRequest = {
@@ -2547,6 +2908,35 @@ export type SearchedField = {
   weight?: number;
 };
 
+export type SegmentDetail = {
+  /**
+   * in files if sealed, otherwise in memory
+   */
+  bytes: Int64;
+  /**
+   * deleted or replaced rows that no merge has removed yet
+   */
+  deleted: Int64;
+  /**
+   * 0: a growing segment
+   */
+  id: Int64;
+  /** graph, clusters or lsh, by vector name; searches scan other vectors */
+  indexes: {
+    [key: string]: string;
+  };
+  is_sealed: boolean;
+  /**
+   * including deleted ones
+   */
+  rows: Int64;
+};
+
+/** - `info`: needs no action now
+ * - `warning`: requests work, but safety or quality is reduced
+ * - `critical`: requests fail, or data is damaged */
+export type Severity = "unspecified" | "info" | "warning" | "critical";
+
 /** The resource usage of a shard node. */
 export type ShardLoad = {
   /** number of busy processors */
@@ -2629,6 +3019,23 @@ export type SlotMove = {
    * partition that gets the slots
    */
   to: Int64;
+};
+
+export type SlowQuery = {
+  /** gRPC status code, for example Ok or DeadlineExceeded */
+  code: string;
+  collection: string;
+  duration_ms: Int64;
+  /** the first 500 characters; only for admins of the collection */
+  filter: string;
+  /** for example search */
+  operation: string;
+  /** the methods of a search, separated by commas */
+  plan: string;
+  /**
+   * end of the request, in milliseconds since 1970
+   */
+  time_ms: Int64;
 };
 
 /** A further field of an order. Its values sort like those of ScanRequest.order_by. */
@@ -2737,6 +3144,13 @@ export type StagedFiles = {
   pieces?: FilePiece[];
 };
 
+export type StartBackupJobResponse = {
+  /** only without `dry_run` */
+  job?: BackupJob;
+  /** only with `dry_run` */
+  plan?: BackupPlan;
+};
+
 export type StatusRequest = { [key: string]: never };
 
 /** The current, the desired and the minimum number of shard nodes. */
@@ -2789,6 +3203,30 @@ export type StatusResponse = {
   target?: number;
 };
 
+export type StoredBackup = {
+  /**
+   * includes the data that it shares with other backups
+   */
+  bytes: Int64;
+  collection_count: number;
+  /** the first 100 names */
+  collections: string[];
+  /** set if the backup is damaged; it then has only an id */
+  error: string;
+  id: string;
+  /** its creator has selected the collections */
+  is_partial: boolean;
+  /**
+   * number of collections that were not available
+   */
+  omitted_count: number;
+  records: Int64;
+  /**
+   * in milliseconds since 1970
+   */
+  time_ms: Int64;
+};
+
 /** How keys are assigned to partitions.
  *
  * - `unspecified`: shard_key with a shard_delimiter; otherwise the server's default, consistent_hash
@@ -2796,6 +3234,44 @@ export type StatusResponse = {
  * - `range`: by the order of the keys
  * - `shard_key`: by the hash of the part of a key before the first shard_delimiter, in 1,024 slots */
 export type Strategy = "unspecified" | "consistent_hash" | "range" | "shard_key";
+
+export type SummaryRequest = { [key: string]: never };
+
+/** The state of the cluster. Its size does not depend on the number of collections. */
+export type SummaryResponse = {
+  /** absent: no node that answers makes automatic backups */
+  backup?: BackupSummary;
+  /**
+   * epoch of the placement map
+   */
+  epoch: Int64;
+  /**
+   * The caller may read only some collections. Counts then refer to these, and the response omits traffic,
+   * backup and the resources of nodes.
+   */
+  is_limited: boolean;
+  /** running, then queued, then recently finished moves; at most 20 */
+  moves: Move[];
+  moves_paused: boolean;
+  nodes: NodeSummary[];
+  /** the most severe first, at most 50; empty: nothing needs attention */
+  notices: Notice[];
+  /** of all routers, newest first; at most 50 */
+  slow_queries: SlowQuery[];
+  /**
+   * threshold of this router in milliseconds; 0: it records no slow queries
+   */
+  slow_query_ms: Int64;
+  /**
+   * clock of the router, in milliseconds since 1970
+   */
+  time_ms: Int64;
+  totals?: ClusterTotals;
+  /** all routers together: the last 5 minutes in steps of 2 s, oldest first */
+  traffic: TrafficSample[];
+  /** version of the router */
+  version: string;
+};
 
 /** The tenant that owns a collection. */
 export type Tenancy = {
@@ -3032,6 +3508,17 @@ export type TextWord = {
   word: string;
 };
 
+/** Reads and writes of records. Calls that describe or manage the cluster and its collections do not count. */
+export type TrafficSample = {
+  /** including searches */
+  reads?: RequestRate;
+  /**
+   * end of the step, in milliseconds since 1970
+   */
+  time_ms: Int64;
+  writes?: RequestRate;
+};
+
 export type UpdateAliasesRequest = {
   changes?: AliasChange[];
 };
@@ -3162,6 +3649,15 @@ export type UsageRequest = {
 
 export type UsageResponse = {
   tenants: TenantUsage[];
+};
+
+/** The memory or the disk space of one purpose. All nodes list the same purposes in the same order. */
+export type UsageShare = {
+  bytes: Int64;
+  /** a sentence on the contents, and on when they shrink */
+  description: string;
+  /** short name in lower case, for example "write-ahead log" */
+  purpose: string;
 };
 
 /** A JSON-like value that distinguishes integers from floats. Values nest at most 32 levels deep. A value without a kind is null. */
@@ -3345,269 +3841,3 @@ export type WeightedFusion = {
  * - `update_only`: write a record only if its key exists
  * - `if_version`: write a record only if the stored version equals Record.version; 0: the key does not exist */
 export type WriteMode = "upsert" | "insert_only" | "update_only" | "if_version";
-
-export type ListBackupsRequest = {
-  limit?: number;
-  before?: string;
-};
-
-export type ListBackupsResponse = {
-  repository?: BackupRepository;
-  backups: StoredBackup[];
-  total: number;
-};
-
-export type BackupRepository = {
-  url: string;
-  is_encrypted: boolean;
-  interval_seconds: Int64;
-  is_continuous: boolean;
-};
-
-export type StoredBackup = {
-  id: string;
-  time_ms: Int64;
-  collections: string[];
-  collection_count: number;
-  records: Int64;
-  bytes: Int64;
-  is_partial: boolean;
-  omitted_count: number;
-  error: string;
-};
-
-export type CreateBackupRequest = {
-  collections?: string[];
-  dry_run?: boolean;
-};
-
-export type RestoreBackupRequest = {
-  backup?: string;
-  collections?: string[];
-  name?: string;
-  dry_run?: boolean;
-};
-
-export type StartBackupJobResponse = {
-  plan?: BackupPlan;
-  job?: BackupJob;
-};
-
-export type BackupPlan = {
-  collections: PlannedCollection[];
-  collection_count: number;
-  records: Int64;
-  bytes: Int64;
-  transfer_bytes: Int64;
-  warnings: string[];
-};
-
-export type PlannedCollection = {
-  name: string;
-  records: Int64;
-  bytes: Int64;
-  partitions: number;
-};
-
-export type BackupJob = {
-  id: string;
-  kind: "backup" | "restore";
-  state: "running" | "succeeded" | "failed";
-  node: Int64;
-  caller: string;
-  backup: string;
-  collections: string[];
-  started_ms: Int64;
-  finished_ms: Int64;
-  done_bytes: Int64;
-  total_bytes: Int64;
-  records: Int64;
-  error: string;
-  warnings: string[];
-};
-
-export type BackupJobsRequest = {
-};
-
-export type BackupJobsResponse = {
-  jobs: BackupJob[];
-  silent_nodes: Int64[];
-};
-
-export type IdentifyRequest = {
-};
-
-export type IdentifyResponse = {
-  has_authentication: boolean;
-  name: string;
-  tenant: string;
-  grants: CallerGrant[];
-  expires_ms: Int64;
-};
-
-export type CallerGrant = {
-  role: string;
-  rights: string[];
-  has_all_collections: boolean;
-  collections: string[];
-};
-
-export type Severity = "unspecified" | "info" | "warning" | "critical";
-
-export type ReplicaRole = "unspecified" | "leader" | "follower" | "learner";
-
-export type ReplicaState = "unspecified" | "active" | "idle" | "quarantined" | "unavailable";
-
-export type SummaryRequest = {
-};
-
-export type SummaryResponse = {
-  notices: Notice[];
-  totals?: ClusterTotals;
-  nodes: NodeSummary[];
-  moves: Move[];
-  moves_paused: boolean;
-  backup?: BackupSummary;
-  traffic: TrafficSample[];
-  slow_queries: SlowQuery[];
-  slow_query_ms: Int64;
-  is_limited: boolean;
-  version: string;
-  epoch: Int64;
-  time_ms: Int64;
-};
-
-export type Notice = {
-  severity: Severity;
-  code: string;
-  text: string;
-  remedy: string;
-  node: Int64;
-  collection: string;
-  partition: Int64;
-};
-
-export type ClusterTotals = {
-  collections: Int64;
-  partitions: Int64;
-  partitions_without_leader: Int64;
-  size?: CollectionSize;
-  moves_running: Int64;
-  moves_queued: Int64;
-};
-
-export type NodeSummary = {
-  node?: Node;
-  status?: NodeStatus;
-  replicas: Int64;
-  lag_entries: Int64;
-  resources?: NodeResources;
-};
-
-export type NodeResources = {
-  version: string;
-  uptime_seconds: Int64;
-  cpu_used: number | ("NaN" | "Infinity" | "-Infinity");
-  cpus: number | ("NaN" | "Infinity" | "-Infinity");
-  memory_bytes: Int64;
-  memory_limit_bytes: Int64;
-  memory: UsageShare[];
-  disk_bytes: Int64;
-  disk_free_bytes: Int64;
-  disk_reserve_bytes: Int64;
-  disk: UsageShare[];
-};
-
-export type UsageShare = {
-  purpose: string;
-  bytes: Int64;
-  description: string;
-};
-
-export type BackupSummary = {
-  interval_seconds: Int64;
-  last_success_ms: Int64;
-  has_failed: boolean;
-};
-
-export type TrafficSample = {
-  time_ms: Int64;
-  reads?: RequestRate;
-  writes?: RequestRate;
-};
-
-export type RequestRate = {
-  per_second: number | ("NaN" | "Infinity" | "-Infinity");
-  errors_per_second: number | ("NaN" | "Infinity" | "-Infinity");
-  p50_ms?: number | ("NaN" | "Infinity" | "-Infinity");
-  p99_ms?: number | ("NaN" | "Infinity" | "-Infinity");
-};
-
-export type SlowQuery = {
-  time_ms: Int64;
-  operation: string;
-  collection: string;
-  duration_ms: Int64;
-  code: string;
-  filter: string;
-  plan: string;
-};
-
-export type PartitionsRequest = {
-  collection?: string;
-  partition?: Int64;
-};
-
-export type PartitionsResponse = {
-  placement?: CollectionPlacement;
-  partitions: PartitionDetail[];
-  nodes: Node[];
-};
-
-export type PartitionDetail = {
-  id: Int64;
-  leader: Int64;
-  replicas: ReplicaDetail[];
-};
-
-export type ReplicaDetail = {
-  node: Int64;
-  role: ReplicaRole;
-  state: ReplicaState;
-  error: string;
-  term: Int64;
-  log_index: Int64;
-  applied_index: Int64;
-  lag_entries: Int64;
-  records: Int64;
-  disk_bytes: Int64;
-  memory_bytes: Int64;
-  stored_bytes: Int64;
-  index_progress: number | ("NaN" | "Infinity" | "-Infinity");
-  is_recall_low: boolean;
-  segments: SegmentDetail[];
-};
-
-export type SegmentDetail = {
-  id: Int64;
-  is_sealed: boolean;
-  rows: Int64;
-  deleted: Int64;
-  bytes: Int64;
-  indexes: { [key: string]: string };
-};
-
-export type CollectionSize = {
-  records: Int64;
-  stored_bytes: Int64;
-  disk_bytes: Int64;
-  index_progress: number | ("NaN" | "Infinity" | "-Infinity");
-  partitions_missing: Int64;
-};
-
-export type ListCollectionsRequest = {
-  name_contains?: string;
-  offset?: number;
-  limit?: number;
-  with_sizes?: boolean;
-};

@@ -4,19 +4,21 @@ import type * as v1 from "./messages.js";
 
 /** The messages of each RPC. */
 export interface Methods {
-  "cluster/partitions": { request: v1.PartitionsRequest; isRequestStream: false; response: v1.PartitionsResponse; isResponseStream: false };
-  "cluster/summary": { request: v1.SummaryRequest; isRequestStream: false; response: v1.SummaryResponse; isResponseStream: false };
-  "cluster/identify": { request: v1.IdentifyRequest; isRequestStream: false; response: v1.IdentifyResponse; isResponseStream: false };
-  "backups/jobs": { request: v1.BackupJobsRequest; isRequestStream: false; response: v1.BackupJobsResponse; isResponseStream: false };
-  "backups/restore": { request: v1.RestoreBackupRequest; isRequestStream: false; response: v1.StartBackupJobResponse; isResponseStream: false };
-  "backups/create": { request: v1.CreateBackupRequest; isRequestStream: false; response: v1.StartBackupJobResponse; isResponseStream: false };
-  "backups/list": { request: v1.ListBackupsRequest; isRequestStream: false; response: v1.ListBackupsResponse; isResponseStream: false };
   /** Creates the collection from finished partitions, each with one replica. The cluster then adds the other replicas. Errors:
    * ALREADY_EXISTS if another collection has the name. */
   "backups/commit": {
     request: v1.CommitRestoreRequest;
     isRequestStream: false;
     response: v1.CommitRestoreResponse;
+    isResponseStream: false;
+  };
+  /** Plans or starts a backup into the configured repository. The job continues without the caller. Errors:
+   * INVALID_ARGUMENT without a usable repository, NOT_FOUND for an unknown collection, ALREADY_EXISTS while
+   * another job runs. */
+  "backups/create": {
+    request: v1.CreateBackupRequest;
+    isRequestStream: false;
+    response: v1.StartBackupJobResponse;
     isResponseStream: false;
   };
   /** Takes a consistent cut over all partitions of the collections. Writes wait for a moment if they prevent it. Errors: NOT_FOUND
@@ -35,6 +37,13 @@ export interface Methods {
     response: v1.PartitionContent;
     isResponseStream: false;
   };
+  /** Returns the running and the recent jobs of all nodes. */
+  "backups/jobs": {
+    request: v1.BackupJobsRequest;
+    isRequestStream: false;
+    response: v1.BackupJobsResponse;
+    isResponseStream: false;
+  };
   /** Renews or releases a cut on a node. */
   "backups/keep": {
     request: v1.KeepCutRequest;
@@ -42,11 +51,26 @@ export interface Methods {
     response: v1.KeepCutResponse;
     isResponseStream: false;
   };
+  /** Returns the configured repository and its backups. Each call reads the repository. */
+  "backups/list": {
+    request: v1.ListBackupsRequest;
+    isRequestStream: false;
+    response: v1.ListBackupsResponse;
+    isResponseStream: false;
+  };
   /** Returns a part of a blob. Errors: as for Describe. */
   "backups/read": {
     request: v1.ReadCutRequest;
     isRequestStream: false;
     response: v1.ReadCutResponse;
+    isResponseStream: false;
+  };
+  /** Plans or starts a restore from the configured repository. Never changes an existing collection. Errors:
+   * as for Create, and INVALID_ARGUMENT if a name is in use or the backup lacks a collection. */
+  "backups/restore": {
+    request: v1.RestoreBackupRequest;
+    isRequestStream: false;
+    response: v1.StartBackupJobResponse;
     isResponseStream: false;
   };
   /** Applies a step of a restore on a node. The node deletes the data 24 hours after the last step. Errors: ABORTED if the node has
@@ -79,6 +103,13 @@ export interface Methods {
     response: v1.DescribeResponse;
     isResponseStream: false;
   };
+  /** Returns the caller's name and rights. Each role may call it, and it needs no node. */
+  "cluster/identify": {
+    request: v1.IdentifyRequest;
+    isRequestStream: false;
+    response: v1.IdentifyResponse;
+    isResponseStream: false;
+  };
   /** Returns the queued, the running and the most recently finished moves. */
   "cluster/moves": {
     request: v1.MovesRequest;
@@ -98,6 +129,13 @@ export interface Methods {
     request: v1.OperateRequest;
     isRequestStream: false;
     response: v1.StatusResponse;
+    isResponseStream: false;
+  };
+  /** Returns the placement of one collection and the state of its replicas. Needs no quorum and wakes no partition. */
+  "cluster/partitions": {
+    request: v1.PartitionsRequest;
+    isRequestStream: false;
+    response: v1.PartitionsResponse;
     isResponseStream: false;
   };
   /** Returns the moves that a goal requires. Changes nothing. */
@@ -120,6 +158,14 @@ export interface Methods {
     request: v1.StatusRequest;
     isRequestStream: false;
     response: v1.StatusResponse;
+    isResponseStream: false;
+  };
+  /** Returns problems with their remedies, nodes, moves, backups, traffic and slow queries. Needs no quorum.
+   * The router caches the figures of replicas for 3 s per 1,000 replicas. */
+  "cluster/summary": {
+    request: v1.SummaryRequest;
+    isRequestStream: false;
+    response: v1.SummaryResponse;
     isResponseStream: false;
   };
   /** Returns what tenants store and how many requests they make. A tenant gets only its own figures; operators get all. */
@@ -181,7 +227,7 @@ export interface Methods {
     response: v1.GetCollectionResponse;
     isResponseStream: false;
   };
-  /** Returns all collections that the caller may read, by name. */
+  /** Returns the collections that the caller may read, sorted by name, and their aliases. */
   "collections/list": {
     request: v1.ListCollectionsRequest;
     isRequestStream: false;

@@ -27,6 +27,12 @@ pub(super) struct Findings {
     pub indexing: Affected,
 }
 
+impl Findings {
+    pub fn notices(&self) -> Vec<Notice> {
+        collection_notices(self).into_iter().flatten().chain(meta_notice(self)).collect()
+    }
+}
+
 /// The number of partitions or collections with one condition, and the first of them.
 #[derive(Debug, Default)]
 pub(super) struct Affected {
@@ -70,15 +76,14 @@ fn notice(severity: Severity, code: &str, text: &str, remedy: &str) -> Notice {
     }
 }
 
-/// Returns the notices, the most severe first. `summary` must contain all moves.
-pub(super) fn decide(summary: &v1::SummaryResponse, findings: &Findings) -> Vec<Notice> {
+/// Returns the notices, the most severe first. `summary` must contain all moves and [`Findings::notices`].
+pub(super) fn decide(summary: &v1::SummaryResponse) -> Vec<Notice> {
     let mut notices = Vec::new();
     // Nodes come first, because their problems cause most of the others.
     for node in &summary.nodes {
         notices.extend(node_notices(node, summary));
     }
-    notices.extend(collection_notices(findings).into_iter().flatten());
-    notices.extend(meta_notice(findings));
+    notices.extend(summary.notices.iter().cloned());
     notices.extend(summary.backup.and_then(|backup| backup_notice(backup, summary.time_ms)));
     notices.extend(failed_moves_notice(&summary.moves));
     if summary.moves_paused {

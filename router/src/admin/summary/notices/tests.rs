@@ -12,7 +12,7 @@ fn node(responds: bool, resources: v1::NodeResources) -> v1::NodeSummary {
 }
 
 fn codes(summary: v1::SummaryResponse) -> String {
-    let notices = decide(&summary, &Findings::default());
+    let notices = decide(&summary);
     notices.into_iter().map(|notice| notice.code).collect::<Vec<_>>().join(" ")
 }
 
@@ -42,7 +42,7 @@ fn notices_are_grouped_sorted_and_bounded() {
     let mut findings = Findings::default();
     (1..=10_000).for_each(|partition| findings.quarantined.add("docs", partition));
     let nodes = vec![node(false, v1::NodeResources::default()); 100];
-    let notices = decide(&v1::SummaryResponse { nodes, ..Default::default() }, &findings);
+    let notices = decide(&v1::SummaryResponse { nodes, notices: findings.notices(), ..Default::default() });
     assert_eq!(notices.len(), NOTICES_MAX);
     assert_eq!(notices[0].text, "10000 partitions, such as partition 1 of `docs`, have a damaged replica.");
     assert_eq!((notices[1].code.as_str(), notices[1].node), ("node_silent", 2));
