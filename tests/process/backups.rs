@@ -283,6 +283,10 @@ async fn backups_share_their_data() {
     let repository = TestRepository::in_folder(dir.path());
     let url = server.url();
     fill(&client, 600).await;
+    // The added field changes the files of the sealed segments in the background.
+    let is_indexed =
+        async || (client.get_collection("docs").await.unwrap().1.stale_records == 0).then_some(());
+    eventually("the added field is indexed", TIMEOUT, is_indexed).await.unwrap();
     let first = repository.run(&url, "backup create");
     assert_eq!(first["sent_bytes"], first["bytes"]);
     assert_eq!(repository.run(&url, "backup create")["sent_bytes"], 0);
