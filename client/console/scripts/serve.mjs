@@ -9,13 +9,13 @@ import { pipeline } from "node:stream";
 import { bundle } from "./bundle.mjs";
 
 /** Equal to the policy of the Flotilla server. */
-export const POLICY =
+const POLICY =
   "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
   "worker-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 const TYPES = { ".html": "text/html", ".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml" };
 
 /** Listens on the loopback address. Returns the `url` of the console. */
-export async function serve({ server, port }) {
+export async function serve({ server, port, rebuilds = true }) {
   let files;
   const listener = http.createServer(async (request, response) => {
     const [path] = request.url.split("?");
@@ -26,7 +26,7 @@ export async function serve({ server, port }) {
       return response.writeHead(302, { location: "/dashboard/" }).end();
     }
     const name = path.slice("/dashboard/".length) || "index.html";
-    if (name === "index.html" || !files) {
+    if ((rebuilds && name === "index.html") || !files) {
       files = bundle({ minify: false });
     }
     try {

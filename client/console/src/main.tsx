@@ -7,4 +7,6 @@ import { watchSession } from "./app/session";
 import { Shell } from "./shell/shell";
 
 watchSession();
-render(<Shell />, document.getElementById("console")!);
+const root = document.getElementById("console")!;
+root.replaceChildren();
+render(<Shell />, root);

@@ -68,6 +68,19 @@ test("the projection separates clusters and is reproducible", () => {
   }
 });
 
+test("a large sample keeps its clusters in fewer dimensions", () => {
+  const random = randomLcg(3);
+  const vectors = range(2_001).map((i) =>
+    range(64).map((axis) => random() + (axis === 63 - (i % 4) ? 5 : 0)),
+  );
+  const positions = placePoints(finalLayout(vectors), WHOLE_MAP, SIZE);
+  for (const point of range(50)) {
+    const position = positions.get(point)!;
+    positions.delete(point);
+    assert.equal(nearestPoint(positions, position, Infinity)! % 4, point % 4);
+  }
+});
+
 test("the projection places few, equal and huge vectors", () => {
   for (const count of [0, 1, 2, 15, 16, 100]) {
     for (const step of [0, 1, 1e36]) {

@@ -6,13 +6,17 @@ import { setTimeout } from "node:timers/promises";
 
 import { consoleTest } from "./support/harness";
 
-/** The charts then contain only the steady load, without the import of the test data. */
-const HISTORY_MS = 310_000;
+/** By default, the charts contain only the steady load, without the import of the test data. */
+const LOAD_SECONDS = Number(process.env.LOAD_SECONDS ?? 310);
 
-consoleTest("screenshot", async ({ page, open }) => {
-  await setTimeout(HISTORY_MS);
-  await page.setViewportSize({ width: 1440, height: 800 });
+consoleTest("screenshot", async ({ page, open, db }) => {
+  await page.setViewportSize({ width: 1440, height: 762 });
   await open("#/");
+  const end = Date.now() + LOAD_SECONDS * 1000;
+  while (Date.now() < end) {
+    await db.collection("articles").search({ text: { query: "disk" } });
+    await setTimeout(30 + 10 * Math.sin(Date.now() / 20_000));
+  }
   await page.getByText("Nothing needs attention.").waitFor();
   await page.locator("canvas").first().waitFor();
   const picture = execFileSync("pngquant", ["--nofs", "--strip", "--speed=1", "-"], {

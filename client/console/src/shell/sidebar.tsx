@@ -3,7 +3,7 @@ import { CircleDashed, Database, Gauge, LogOut, Monitor, Moon, Sun, Wrench } fro
 import { confirmLeave } from "../app/router";
 import { signOut, useCaller } from "../app/session";
 import { useStore } from "../app/store";
-import { formatTime, IconButton, Segmented, themeChoice } from "../ui";
+import { formatCaller, formatTime, IconButton, Segmented, themeChoice } from "../ui";
 
 const SECTIONS = [
   { label: "Overview", href: "#/", icon: Gauge, paths: /^\/$/ },
@@ -74,8 +74,8 @@ function Account() {
   return (
     <div class="sidebar-account">
       <div class="grow small" title={expires_ms ? `${roles}, until ${formatTime(expires_ms)}` : roles}>
-        <div class="truncate">
-          <strong>{name}</strong> {tenant && `(${tenant})`}
+        <div class="truncate" title={name}>
+          <strong>{formatCaller(name)}</strong> {tenant && `(${tenant})`}
         </div>
         <div class="muted truncate">Role: {roles}</div>
       </div>

@@ -84,7 +84,7 @@ export function TimeChart({ label, times, series, format }: TimeChartProps) {
 
   function options(): Partial<uPlot.Options> {
     return {
-      padding: [8, 24, 0, 0],
+      padding: [8, 26, 0, 0],
       cursor: { y: false, drag: { x: false, y: false } },
       hooks: { setCursor: [(plot) => setHovered(plot.cursor.idx)] },
       scales: {
@@ -93,7 +93,7 @@ export function TimeChart({ label, times, series, format }: TimeChartProps) {
       },
       axes: [
         { size: 24, space: 90, values: (_, ticks) => ticks.map(formatClock) },
-        { size: 56, space: 32, values: (_, ticks) => ticks.map(format) },
+        { size: axisWidth, space: 32, values: (_, ticks) => ticks.map(format) },
       ],
       series: [{}, ...colors.map(resolveColor).map(line)],
     };
@@ -120,6 +120,10 @@ export function TimeChart({ label, times, series, format }: TimeChartProps) {
 function timeRange({ data: [times] }: uPlot): uPlot.Range.MinMax {
   const end = times.at(-1) ?? Date.now() / 1000;
   return [Math.min(times[0] ?? end, end - TIME_SPAN_SECONDS_MIN), end];
+}
+
+function axisWidth(_plot: uPlot, labels: string[] | null): number {
+  return 10 + 7 * Math.max(2, ...(labels ?? []).map((label) => label.length));
 }
 
 function line(color: string): uPlot.Series {

@@ -49,10 +49,20 @@ export function formatTime(unixMs: Numeric): string {
   return new Date(Number(unixMs)).toLocaleString("en-US", options);
 }
 
+/** Rounds down to whole units. */
+export function formatAge(ms: number): string {
+  const [unit, size] = TIME_UNITS.find(([, size]) => ms >= size) ?? ["s", 1_000];
+  return `${Math.floor(ms / size)} ${unit}`;
+}
+
 export function formatAgo(unixMs: Numeric, nowMs: Numeric = Date.now()): string {
   const elapsedMs = Number(nowMs) - Number(unixMs);
-  const unit = TIME_UNITS.find(([, size]) => elapsedMs >= size);
-  return unit ? `${Math.floor(elapsedMs / unit[1])} ${unit[0]} ago` : "just now";
+  return elapsedMs < 1_000 ? "just now" : `${formatAge(elapsedMs)} ago`;
+}
+
+/** Shortens a name of the audit log, `key ID (OWNER)`, to the owner. */
+export function formatCaller(name: string): string {
+  return name.replace(/^key \w+ \((.+)\)$/, "$1");
 }
 
 export function plural(count: Numeric, one: string, many = `${one}s`): string {

@@ -47,7 +47,7 @@ export async function consoleUrl(server: string): Promise<string> {
     return `${server}/dashboard/`;
   }
   const { serve } = await import(pathToFileURL("scripts/serve.mjs").href);
-  const sources = await serve({ server, port: 0 });
+  const sources = await serve({ server, port: 0, rebuilds: false });
   cleanups.push(() => sources.close());
   return new URL("/dashboard/", sources.url).href;
 }

@@ -62,6 +62,8 @@ export async function saveScreenshot(page: Page, name: string): Promise<void> {
   const folder = process.env.CONSOLE_SCREENSHOTS;
   if (folder) {
     const fullPage = (await page.locator("dialog[open]").count()) === 0;
+    // Fixed elements would otherwise appear in the middle of the picture.
+    await page.evaluate(() => scrollTo(0, 0));
     await page.screenshot({ path: join(folder, `${name}.png`), fullPage, caret: "initial" });
   }
 }

@@ -21,11 +21,13 @@ export interface Layout {
   progress: number;
 }
 
-const NEIGHBORS = 15;
-const EPOCHS = 200;
-const EPOCHS_PER_LAYOUT = 20;
+const SMALL_SAMPLE = { neighbors: 15, epochs: 200, dimensionsMax: Infinity };
+/** Above `SMALL_SAMPLE_MAX` rows, less accuracy keeps the wait short. */
+const LARGE_SAMPLE = { neighbors: 10, epochs: 100, dimensionsMax: 40 };
+const SMALL_SAMPLE_MAX = 2_000;
+const EPOCHS_PER_LAYOUT = 10;
 const PCA_ROWS_MAX = 1_000;
-const PCA_ITERATIONS = 20;
+const PCA_ITERATIONS = 10;
 /** UMAP's learning rate assumes initial coordinates of this size. */
 const INITIAL_RADIUS = 10;
 /** umap-js needs quadratic time if the distances to all neighbors are 0, as among many duplicates. */
@@ -64,13 +66,13 @@ function addScaled(target: Float32Array, row: Row, factor: number): void {
   }
 }
 
-/** Finds two axes by power iteration. The rows are in random order, so the first ones represent all. */
-function principalComponents(rows: Float32Array[], random: () => number): number[][] {
+/** Finds the axes by power iteration. The rows are in random order, so the first ones represent all. */
+function principalComponents(rows: Float32Array[], count: number, random: () => number): number[][] {
   const sample = rows.slice(0, PCA_ROWS_MAX).map((row) => row.slice());
   const mean = new Float32Array(rows[0]?.length ?? 0);
   sample.forEach((row) => addScaled(mean, row, 1 / sample.length));
   sample.forEach((row) => addScaled(row, mean, -1));
-  const axes = [0, 1].map(() => {
+  const axes = Array.from({ length: count }, () => {
     let axis: Float32Array = mean.map(() => random() - 0.5);
     for (let iteration = 0; iteration < PCA_ITERATIONS; iteration++) {
       const next = new Float32Array(mean.length);
@@ -99,32 +101,37 @@ function centered(values: number[]): number[] {
 /** Yields better and better layouts. The same task gives the same layouts. */
 export function* project({ rows, isManhattan, seed }: ProjectionTask): Generator<Layout> {
   const random = randomLcg(seed);
-  const preview = fit(principalComponents(rows, random));
-  const hasEnoughRows = rows.length > NEIGHBORS;
+  const preview = fit(principalComponents(rows, 2, random));
+  const { neighbors, epochs, dimensionsMax } = rows.length > SMALL_SAMPLE_MAX ? LARGE_SAMPLE : SMALL_SAMPLE;
+  const hasEnoughRows = rows.length > neighbors;
   yield { method: "PCA", ...preview, progress: hasEnoughRows ? 0 : 1 };
   if (!hasEnoughRows) {
     return;
   }
   const distance = isManhattan ? manhattan : euclidean;
   const umap = new UMAP({
-    nNeighbors: NEIGHBORS,
-    nEpochs: EPOCHS,
+    nNeighbors: neighbors,
+    nEpochs: epochs,
     // With the default of 0.1, the points of a cluster cover each other.
     minDist: 0.25,
     random,
     distanceFn: (a, b) => (a === b ? 0 : distance(a, b) + DISTANCE_MIN),
   });
+  // A rotation would change Manhattan distances.
+  const isReduced = !isManhattan && rows[0]!.length > dimensionsMax;
   // The library only reads elements of the rows, so typed arrays work and need half the memory.
-  umap.initializeFit(rows as unknown as number[][]);
+  umap.initializeFit(
+    isReduced ? principalComponents(rows, dimensionsMax, random) : (rows as unknown as number[][]),
+  );
   // Unlike the random start of the library, PCA keeps the relative positions of the clusters.
   umap.getEmbedding().forEach((point, i) => {
     point[0] = preview.xs[i]! * INITIAL_RADIUS + random() / 100;
     point[1] = preview.ys[i]! * INITIAL_RADIUS + random() / 100;
   });
-  for (let epoch = 1; epoch <= EPOCHS; epoch++) {
+  for (let epoch = 1; epoch <= epochs; epoch++) {
     umap.step();
     if (epoch % EPOCHS_PER_LAYOUT === 0) {
-      yield { method: "UMAP", ...fit(umap.getEmbedding()), progress: epoch / EPOCHS };
+      yield { method: "UMAP", ...fit(umap.getEmbedding()), progress: epoch / epochs };
     }
   }
 }

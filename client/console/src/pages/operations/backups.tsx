@@ -13,6 +13,7 @@ import {
   type Column,
   EmptyState,
   formatBytes,
+  formatCaller,
   formatCount,
   formatDuration,
   formatTime,
@@ -216,7 +217,7 @@ const JOB_COLUMNS: Column<v1.BackupJob>[] = [
   { id: "state", header: "State", cell: JobState },
   { id: "collections", header: "Collections", cell: (job) => listCollections(job.collections) || "All" },
   { id: "started", header: "Started", cell: (job) => formatTime(job.started_ms), wide: true },
-  { id: "caller", header: "By", cell: (job) => job.caller || "–", wide: true },
+  { id: "caller", header: "By", cell: (job) => formatCaller(job.caller) || "–", wide: true },
   {
     id: "records",
     header: "Records",

@@ -23,7 +23,7 @@ import {
   toast,
 } from "../../ui";
 import { isOpen, MovesCard, openMoveCount } from "../ring/moves";
-import { NodeName, NodeState } from "../ring/nodes";
+import { nodeAddress, NodeName, NodeState } from "../ring/nodes";
 import { ACTIONS_COLUMN } from "./actions-column";
 import { Backups } from "./backups";
 import { DrainDialog, listNodes, RebalanceDialog, RemoveDialog, ScaleDialog } from "./move-dialogs";
@@ -97,7 +97,7 @@ const NODE_COLUMNS: Column<v1.NodeSummary>[] = [
   {
     id: "address",
     header: "Address",
-    cell: ({ node }) => <span class="mono">{node!.address || "–"}</span>,
+    cell: ({ node }) => <span class="muted">{nodeAddress(node!)}</span>,
     wide: true,
   },
   { id: "zone", header: "Zone", cell: ({ node }) => node!.zone || "–", wide: true },

@@ -1,7 +1,7 @@
 import type { v1 } from "flotilla-db";
 
-import { Button, Card, type Column, formatBytes, formatCount, formatDuration, plural, Table } from "../../ui";
-import { NodeName, NodeState } from "../ring/nodes";
+import { Button, Card, type Column, formatAge, formatBytes, formatCount, plural, Table } from "../../ui";
+import { nodeAddress, NodeName, NodeState } from "../ring/nodes";
 
 const COLUMNS: Column<v1.NodeSummary>[] = [
   { id: "node", header: "Node", cell: ({ node }) => node && <NodeName id={node.id} /> },
@@ -10,7 +10,9 @@ const COLUMNS: Column<v1.NodeSummary>[] = [
     id: "address",
     header: "Address",
     wide: true,
-    cell: ({ node }) => <span class="muted">{[node?.address, node?.zone].filter(Boolean).join(" · ")}</span>,
+    cell: ({ node }) => (
+      <span class="muted">{[nodeAddress(node!), node?.zone].filter(Boolean).join(" · ")}</span>
+    ),
   },
   { id: "replicas", header: "Replicas", numeric: true, cell: ({ replicas }) => formatCount(replicas) },
   {
@@ -37,7 +39,7 @@ const RESOURCE_COLUMNS = [
     formatBytes(node.disk_bytes),
     `· ${formatBytes(node.disk_free_bytes)} free`,
   ]),
-  resourceColumn("Uptime", (node) => [formatDuration(Number(node.uptime_seconds) * 1000)]),
+  resourceColumn("Uptime", (node) => [formatAge(Number(node.uptime_seconds) * 1000)]),
 ];
 
 function resourceColumn(

@@ -25,7 +25,11 @@ export function Totals({ summary }: { summary: v1.SummaryResponse }) {
       <Stat
         label="Collections"
         value={formatCount(totals.collections)}
-        hint={indexProgress < 1 ? `${formatPercent(indexProgress)} indexed` : "indexes complete"}
+        hint={
+          indexProgress < 1
+            ? `${formatPercent(indexProgress)} indexed`
+            : totals.collections > 0 && "indexes complete"
+        }
       />
       <Stat
         label="Records"
@@ -39,7 +43,11 @@ export function Totals({ summary }: { summary: v1.SummaryResponse }) {
       <Stat
         label="Partitions"
         value={formatCount(totals.partitions)}
-        hint={leaderless ? `${formatCount(leaderless)} without a leader` : "all have a leader"}
+        hint={
+          leaderless
+            ? `${formatCount(leaderless)} without a leader`
+            : totals.partitions > 0 && "all have a leader"
+        }
       />
       <Stat
         label="Running moves"

@@ -36,14 +36,18 @@ export function Traffic({ samples }: { samples: v1.TrafficSample[] }) {
           series={[
             series("Reads", "reads", "per_second"),
             series("Writes", "writes", "per_second"),
-            { label: "Errors", values: errors, color: categoryColor(7) },
+            ...(errors.some(Boolean) ? [{ label: "Errors", values: errors, color: categoryColor(7) }] : []),
           ]}
         />
       </Card>
       {(["reads", "writes"] as const).map((kind) => (
         <Card
           title={kind === "reads" ? "Read latency" : "Write latency"}
-          description="Measured at the routers"
+          description={
+            samples.some((sample) => sample[kind]?.per_second)
+              ? "Measured at the routers"
+              : `No recent ${kind}`
+          }
         >
           <TimeChart
             label={`Latency of ${kind} over time`}

@@ -41,14 +41,14 @@ function MoveRoute({ add, remove, slots, to_partition }: v1.Move) {
   }
   if (add === remove) {
     return (
-      <span class="ring-inline">
+      <span class="ring-inline ring-route">
         Rebuild on <NodeName id={add} />
       </span>
     );
   }
   if (!add || !remove) {
     return (
-      <span class="ring-inline">
+      <span class="ring-inline ring-route">
         {add ? "Add to" : "Remove from"} <NodeName id={add || remove} />
       </span>
     );

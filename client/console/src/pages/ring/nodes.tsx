@@ -16,6 +16,11 @@ export function NodeName({ id }: { id: v1.Int64 }) {
   );
 }
 
+/** The node of `flotilla up` has no network address. */
+export function nodeAddress({ address }: v1.Node): string {
+  return address === "inproc" ? "in this process" : address || "–";
+}
+
 export function NodeState({ node, status, replicas }: v1.NodeSummary) {
   if (!status?.responds) {
     return (

@@ -213,7 +213,7 @@ function Segments({ partition }: { partition: v1.PartitionDetail }) {
   return (
     <Card
       title="Segments"
-      description={`Each replica has its own segments.${limit}`}
+      description={`Each replica has its own segments. Searches scan vectors without an index.${limit}`}
       actions={
         <Field label="Replica" hideLabel>
           <Select value={String(replica.node)} onValue={setChosen} options={options} />

@@ -52,7 +52,10 @@ function KeyedDrawer({ spec, recordKey, onClose, onChange }: RecordDrawerProps) 
         </Button>
       )}
       {vectorName && (
-        <Button icon={Search} href={collectionHref(spec.name, "search", { like: keyText(record.key), using: vectorName })}>
+        <Button
+          icon={Search}
+          href={collectionHref(spec.name, "search", { like: keyText(record.key), using: vectorName })}
+        >
           Find similar
         </Button>
       )}

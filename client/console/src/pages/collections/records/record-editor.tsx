@@ -174,7 +174,8 @@ export function RecordEditor({ spec, record, onSave, onClose }: RecordEditorProp
           <TextArea
             mono
             autofocus={Boolean(record)}
-            readOnly={save.isRunning} wrap={original[part].length > WRAPPED_CHARS_MAX ? "off" : "soft"}
+            readOnly={save.isRunning}
+            wrap={original[part].length > WRAPPED_CHARS_MAX ? "off" : "soft"}
             value={texts[part]}
             onValue={(text) => setTexts({ ...texts, [part]: text })}
           />
