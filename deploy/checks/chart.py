@@ -474,7 +474,9 @@ def run(report):
     report.check("chart: documented requests of each tier", check_documented_requests, helm)
     report.check("chart: certificates of cert-manager", check_certificates, helm)
     report.check("chart: backups", check_backups, helm)
-    report.check("chart: checkov with the hardened values", check_with_checkov, helm)
+    # Its installation takes minutes. `.ci/run long` sets the variable.
+    if os.environ.get("FLOTILLA_TEST_LONG"):
+        report.check("chart: checkov with the hardened values", check_with_checkov, helm)
 
 
 def skip(why):
