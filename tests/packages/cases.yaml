@@ -1,6 +1,7 @@
 # The cases that the clients for Rust, Python and TypeScript must pass. A case is a list of steps with these keys:
 #
 #   connect       Options of a new client. The hosts `a` and `b` are proxies, and `dead` refuses connections.
+#   job           Waits for the end of the newest backup job, and compares these parts of it.
 #   call, with    The method and its request, as in docs/src/http.md. A stream of requests is a list.
 #   returns       Parts of the result. Lists must be complete. The first use of `$name` stores a value.
 #   fails         Parts of the error.
@@ -199,11 +200,14 @@ cases:
       - {call: backups/read, with: {content: *content, bytes: 5}, returns: 5}
       - {call: backups/keep, with: {node: $node, cut: $cut, release: true}}
       - {call: backups/describe, with: *content, fails: {kind: retry}}
-    jobs need a repository:
-      - {call: backups/list, returns: {total: 0}}
-      - {call: backups/jobs, returns: {jobs: []}}
-      - {call: backups/create, fails: &no_repository {kind: fix_request, field: backup.to}}
-      - {call: backups/restore, with: {backup: latest}, fails: *no_repository}
+    jobs:
+      - {call: backups/create}
+      - {job: {state: succeeded, backup: $backup}}
+      - {call: backups/list, returns: {total: $total}}
+      - {call: collections/delete, with: {name: $vms}}
+      - {call: backups/restore, with: {backup: $backup}}
+      - {job: {state: succeeded, records: 3}}
+      - {call: backups/jobs, returns: {jobs: $jobs}}
     restore:
       - {call: backups/cut, returns: {collections: [{schema: {slots: $slots}}]}}
       - call: backups/stage

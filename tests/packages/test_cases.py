@@ -7,10 +7,10 @@ from itertools import cycle, pairwise
 
 import pytest
 
-from cases import CASES, SUCCESSFUL_STEPS, create_collection, run_step
+from cases import CASES, SUCCESSFUL_STEPS, create_collection, matches, run_step
 from proxies import REQUEST_TYPES, GrpcProxy, HttpProxy, Script
 from runner import CLIENTS
-from servers import BINARY, free_port, single_server
+from servers import BINARY, free_port, single_server, wait_until
 
 GRANTS = {
     "operator": ["--grant=admin"],
@@ -34,8 +34,10 @@ def api_keys(keys_file):
 
 
 @pytest.fixture(scope="module")
-def server(keys_file, api_keys):
+def server(keys_file, api_keys, tmp_path_factory):
     settings = {
+        "FLOTILLA_BACKUP_TO": str(tmp_path_factory.mktemp("backups")),
+        "FLOTILLA_BACKUP_INTERVAL_SECONDS": "0",
         "FLOTILLA_SECURITY_API_KEYS_FILE": str(keys_file),
         "FLOTILLA_STORAGE_SYNC": "false",
         "FLOTILLA_HUB_ENABLED": "true",
@@ -74,9 +76,17 @@ def test_case(group, name, client, runners, server, api_keys, variables):
             if "connect" in step:
                 runner.connect(**resolve_options(step["connect"], urls, api_keys))
                 continue
+            if "job" in step:
+                wait_until(lambda: newest_job(server)["state"] != "running", "the job ends")
+                assert matches(step["job"], newest_job(server), variables), newest_job(server)
+                continue
             script.begin(cycle([step["always"]]) if "always" in step else step.get("faults", []))
             run_step(runner, step, variables)
             check_attempts(step, script.attempts)
+
+
+def newest_job(server):
+    return server.call("backups/jobs")["jobs"][0]
 
 
 def resolve_options(options, urls, api_keys):
