@@ -5,7 +5,7 @@ import { FlotillaError } from "flotilla-db";
 
 import { ImportJob, type Upsert } from "../src/pages/collections/import/job";
 import { defaultKeyPath, encodeRow, planColumns, readSample } from "../src/pages/collections/import/plan";
-import { detectDialect, readRows } from "../src/pages/collections/import/rows";
+import { describeAmbiguousNumber, detectDialect, readRows } from "../src/pages/collections/import/rows";
 
 async function prepare(content: BlobPart, name = "rows.csv") {
   const file = new File([content], name);
@@ -72,6 +72,14 @@ test("a spreadsheet's encoding, delimiter and decimal commas are detected", asyn
   const record = await firstRecord(Buffer.from("id;Käufer;Preis\r\n7;Müller;1.234,56\r\n", "latin1"));
   assert.equal(record, '{"key":"7","payload":{"id":7,"Käufer":"Müller","Preis":1234.56},"vectors":{}}');
   assert.match(await firstRecord("id;a;b;c\n1;1,5;2,5;3,5\n"), /"a":1.5,"b":2.5,"c":3.5/);
+});
+
+test("a list is no decimal comma, and an ambiguous number is reported", async () => {
+  const content = "id\tweight\tparents\n1\t1.125\t3,4\n2\t2.375\t5,10\n3\t12.500\t1,2,3\n";
+  assert.match(await firstRecord(content), /"weight":1.125,/);
+  const { rows, dialect } = (await prepare("id;price;n\n1;1.500;2\n2;950;3\n")).plan.sample;
+  assert.equal(describeAmbiguousNumber(rows, dialect), "As a number, 1.500 is read as 1.5.");
+  assert.match(describeAmbiguousNumber(rows, { ...dialect, decimalMark: "," })!, /as 1500/);
 });
 
 test("dotted columns become maps without a change of prototypes", async () => {

@@ -14,6 +14,7 @@ import {
   Field,
   formatBytes,
   Loaded,
+  Notice,
   PageHeader,
   plural,
   Select,
@@ -22,7 +23,7 @@ import {
 import { ImportPreview } from "./import-preview";
 import { ImportProgress, type ImportTask } from "./import-progress";
 import { readSample } from "./plan";
-import { detectDialect, type Dialect } from "./rows";
+import { describeAmbiguousNumber, detectDialect, type Dialect } from "./rows";
 
 const ENCODINGS = ["utf-8", "utf-16le", "windows-1252"];
 const COMMA = { value: ",", label: "Comma" };
@@ -104,6 +105,7 @@ function FileImport({ file, onReset }: { file: File; onReset(): void }) {
   const sample = useLoad(() => readSample(file, dialect!), [dialect], { enabled: Boolean(dialect) });
   const rows =
     sample.data && `${sample.data.isComplete ? "" : "more than "}${plural(sample.data.rows.length, "row")}`;
+  const ambiguity = sample.data && describeAmbiguousNumber(sample.data.rows, sample.data.dialect);
   const description = [
     dialect && (dialect.format === "csv" ? "CSV" : "JSON Lines"),
     formatBytes(file.size),
@@ -125,6 +127,11 @@ function FileImport({ file, onReset }: { file: File; onReset(): void }) {
         >
           <Loaded load={detected}>{() => <DialectFields dialect={dialect!} onChange={setChosen} />}</Loaded>
         </Card>
+        {ambiguity && (
+          <Notice tone="warning" title="Check the decimal mark.">
+            {ambiguity}
+          </Notice>
+        )}
         <Loaded load={sample}>
           {(data) => <ImportPreview file={file} sample={data} onStart={setTask} />}
         </Loaded>

@@ -46,8 +46,10 @@ export async function detectDialect(file: File): Promise<Dialect> {
   }
   const options = { preview: 100, skipEmptyLines: true, delimitersToGuess: [",", ";", "\t", "|"] };
   const { data, meta } = Papa.parse<string[]>(isJson ? "" : head, options);
-  // Three digits after a comma can also be thousands.
-  const hasDecimalCommas = data.flat().some((cell) => /^-?[\d.]+,(\d\d?|\d{4,})$/.test(cell));
+  const [header = [], ...rows] = data;
+  const hasDecimalCommas = header.some((_, column) =>
+    provesDecimalCommas(rows.map((row) => row[column] ?? "")),
+  );
   return {
     format: isJson ? "jsonl" : "csv",
     // One damaged byte in JSON must cause an error, instead of changing all other characters.
@@ -56,6 +58,28 @@ export async function detectDialect(file: File): Promise<Dialect> {
     decimalMark: meta.delimiter !== "," && hasDecimalCommas ? "," : ".",
     newline: head.includes("\r") && !head.includes("\n") ? "\r" : "\n",
   };
+}
+
+/** Three digits after a comma can also be thousands, and a column with `1,2,3` contains lists. */
+function provesDecimalCommas(cells: string[]): boolean {
+  const withDigits = cells.filter((cell) => /\d/.test(cell));
+  return (
+    withDigits.every((cell) => /^-?[\d.]+(,\d+)?$/.test(cell)) &&
+    withDigits.some((cell) => /,(\d\d?|\d{4,})$/.test(cell))
+  );
+}
+
+/** Returns a sentence about the first cell whose value depends on the decimal mark by a factor of 1,000. */
+export function describeAmbiguousNumber(rows: Row[], dialect: Dialect): string | undefined {
+  if (dialect.format !== "csv" || dialect.delimiter === ",") {
+    return undefined;
+  }
+  const cells = rows.flatMap((row) => Object.values(row.fields ?? {}).map(String));
+  const cell = cells.find((cell) => /^-?[1-9]\d{0,2}\.\d{3}$/.test(cell));
+  return (
+    cell &&
+    `As a number, ${cell} is read as ${Number(dialect.decimalMark === "," ? cell.replace(".", "") : cell)}.`
+  );
 }
 
 function detectEncoding(bytes: Uint8Array): string {
