@@ -2011,6 +2011,8 @@ export type PartitionPlan = {
    * describe the original search.
    */
   cached: boolean;
+  /** the GPU that scanned the segments with the method gpu; empty: only the processor */
+  device: string;
   /**
    * distances computed
    */
