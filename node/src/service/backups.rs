@@ -161,10 +161,12 @@ impl BackupService {
 
 fn write_router_files(folder: &Path, files: &shard::RouterFilesRequest) -> std::io::Result<()> {
     fs::make_dir(folder)?;
+    // New keys start a backup, which must also find the settings.
+    fs::write_atomic(&folder.join(ROUTER_SETTINGS_FILE), files.settings.as_bytes())?;
     if let Some(keys) = &files.api_keys {
         fs::write_atomic(&folder.join(API_KEYS_FILE), keys.as_bytes())?;
     }
-    fs::write_atomic(&folder.join(ROUTER_SETTINGS_FILE), files.settings.as_bytes())
+    Ok(())
 }
 
 fn collection_id(text: &str) -> Result<CollectionId, Violation> {
