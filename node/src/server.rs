@@ -45,6 +45,7 @@ use flotilla_proto::shard::meta_server::MetaServer;
 use flotilla_proto::shard::shard_server::ShardServer;
 use flotilla_proto::shard::writes_server::WritesServer;
 use flotilla_raft::peers::Peers;
+use flotilla_raft::rollback::FolderState;
 use flotilla_raft::snapshot_sender::Throttle;
 use flotilla_raft::{DurableProgress, GroupStart, NodeContext};
 use flotilla_security::ClusterTrust;
@@ -150,6 +151,10 @@ impl Node {
         let marks = if is_restart { StoredMarks::read(folder.path())? } else { StoredMarks::default() };
         if is_restart {
             marks.start(peers.guard(), lanes.synced_records());
+        } else if options.cluster.is_none() {
+            // A router can remember a mark of an earlier process. Without other nodes, nothing can be
+            // recovered, so no mark may stop this node.
+            peers.guard().start(FolderState::Usable, 0, u64::MAX);
         }
         let context =
             NodeContext { peers: peers.clone(), throttle: Arc::default(), options: options.raft.clone() };
