@@ -50,7 +50,8 @@ async fn limited_keys_and_tenants_see_only_their_collections() {
             create_key(&keys, "stranger", &[if has_tenants { "admin" } else { "admin:docs" }], other);
         let settings = format!(
             "security:\n  api_keys_file: {}\nlog:\n  slow_ms: 1\nhub:\n  enabled: {has_tenants}\n  \
-             tenant_isolation: collection\n",
+             tenant_isolation: collection\n  tenant_limits:\n    default:\n      \
+             max_requests_per_minute: 100000000\n",
             path_str(&keys)
         );
         let server = Process::up(dir.path(), &settings);
