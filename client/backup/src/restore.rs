@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use flotilla_env::clock;
+use flotilla_model::Violation;
 use flotilla_model::ids::KeyRule;
 use flotilla_model::limits::REPLICATION_FACTOR_DEFAULT;
 use flotilla_model::placement::{PlacementMap, initial_slots};
@@ -146,7 +147,9 @@ fn select<'a>(
     ensure!(!all.is_empty(), "the backup has no collections at this time; see `flotilla backup list`");
     if let Some(name) = options.collections.iter().find(|name| !all.iter().any(|c| has_name(c, name))) {
         let names: Vec<&str> = all.iter().map(name_of).take(20).collect();
-        bail!("the backup has no collection `{name}` at this time; it has: {}", names.join(", "));
+        let reason =
+            format!("the backup has no collection `{name}` at this time; it has: {}", names.join(", "));
+        bail!(Violation::new("collections", reason));
     }
     let selected: Vec<_> = all
         .iter()

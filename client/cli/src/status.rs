@@ -85,7 +85,7 @@ fn totals(summary: &SummaryResponse) -> String {
         _ if summary.is_limited => {
             "hidden, like resources and requests: the key reads only some collections".into()
         }
-        None => "no schedule is running; see `backup.to`".into(),
+        None => "no schedule is running; see `backup.to` and `backup.interval_seconds`".into(),
         Some(v1::BackupSummary { last_success_ms: 0, .. }) => "none yet".into(),
         Some(backup) => {
             format!("newest at {}, every {} s", time_text(backup.last_success_ms), backup.interval_seconds)

@@ -113,6 +113,12 @@ async fn invalid_requests_fail_the_call_and_lost_data_fails_the_job() {
     for (request, expected) in [
         (restore_as(&first, ""), "name: `docs` already exists"),
         (restore_as(&first, "a b"), "is not allowed"),
+        (restore_as(&first, "a b"), "name: "),
+        (restore_as("", "copy"), "backup: is required"),
+        (
+            RestoreBackupRequest { collections: vec!["absent".into()], ..restore_as(&first, "copy") },
+            "collections: the backup has no collection `absent`",
+        ),
         (restore_as("../FORMAT", "copy"), "has no backup"),
         (RestoreBackupRequest { collections: vec![], ..restore_as(&second, "copy") }, "1 collection, got 2"),
     ] {

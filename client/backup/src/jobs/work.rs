@@ -3,6 +3,7 @@
 use flotilla_env::{clock, random};
 use flotilla_model::Violation;
 use flotilla_model::schema::check_max;
+use flotilla_model::tenant::check_collection;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::shard::start_job_request::Work;
 use flotilla_proto::v1;
@@ -35,6 +36,12 @@ impl JobWork {
             Work::Restore(v1::RestoreBackupRequest { backup, collections, name, dry_run }) => {
                 check_max("collections", "names", SELECTED_MAX, collections.len())?;
                 let name = Some(name).filter(|name| !name.is_empty());
+                if let Some(name) = &name {
+                    check_collection("name", name)?;
+                }
+                if backup.is_empty() {
+                    return Err(Violation::new("backup", "is required: the id of a backup in the list"));
+                }
                 let options = RestoreOptions { collections, name, ..Default::default() };
                 Ok((JobWork::Restore { backup, options }, dry_run))
             }
