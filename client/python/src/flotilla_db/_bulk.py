@@ -22,26 +22,38 @@ _PROGRESS_DELAY_S = 1
 _ROW_PATH = re.compile(r"(?:records|patches|keys|searches)\[(\d+)\]\.?")
 
 
-def batches_with_progress(source: Input, name: str, progress: bool | None) -> Generator[Batch, None, None]:
+class Progress:
     """By default, shows a bar in terminals and notebooks after one second."""
-    visible_at = time.monotonic() + (0 if progress else _PROGRESS_DELAY_S)
-    if progress is None:
-        progress = "ipykernel" in sys.modules or bool(sys.stderr and sys.stderr.isatty())
-    bar: Any = None
-    try:
+
+    def __init__(self, name: str, is_shown: bool | None) -> None:
+        self._name = name
+        self._visible_at = time.monotonic() + (0 if is_shown else _PROGRESS_DELAY_S)
+        if is_shown is None:
+            is_shown = "ipykernel" in sys.modules or bool(sys.stderr and sys.stderr.isatty())
+        self._is_shown = is_shown
+        self._bar: Any = None
+
+    def update(self, done: int, total: int | None) -> None:
+        if self._bar is not None:
+            self._bar.update(done - self._bar.n)
+        elif self._is_shown and time.monotonic() >= self._visible_at:
+            # Without ipywidgets, tqdm warns and falls back to text.
+            with warnings.catch_warnings():
+                warnings.simplefilter("ignore")
+                from tqdm.auto import tqdm
+            self._bar = tqdm(desc=self._name, total=total, initial=done, unit=" records")
+
+    def close(self) -> None:
+        if self._bar is not None:
+            self._bar.close()
+
+
+def batches_with_progress(source: Input, name: str, progress: bool | None) -> Generator[Batch, None, None]:
+    with contextlib.closing(Progress(name, progress)) as bar:
         for batch in source.batches():
-            if bar is None and progress and time.monotonic() >= visible_at:
-                # Without ipywidgets, tqdm warns and falls back to text.
-                with warnings.catch_warnings():
-                    warnings.simplefilter("ignore")
-                    from tqdm.auto import tqdm
-                bar = tqdm(desc=name, total=source.row_count, initial=batch.rows.start, unit=" records")
+            bar.update(batch.rows.start, source.row_count)
             yield batch
-            if bar is not None:
-                bar.update(len(batch.rows))
-    finally:
-        if bar is not None:
-            bar.close()
+            bar.update(batch.rows.stop, source.row_count)
 
 
 def locate_row(error: FlotillaError, first_row: int) -> None:
