@@ -1,7 +1,8 @@
 """Flotilla, a database for vectors, text and records.
 
 `open` returns a `Client` for a local folder, and `connect` for a server. A `Collection` reads and writes
-records. `F` builds filters, `agg` aggregations, and `stage` queries of several stages.
+records. `F` builds filters, `agg` aggregations, and `stage` queries of several stages. `migrate` copies a
+collection from another database.
 """
 
 from . import agg, stage
@@ -13,11 +14,13 @@ from ._errors import (
     FlotillaError,
     FlotillaWarning,
     InvalidArgumentError,
+    MismatchError,
     NotFoundError,
     OverloadedError,
     UnavailableError,
 )
 from ._filters import F, Field, Filter
+from ._migration import MigrationReport, migrate
 from ._models import (
     Bucket,
     Cardinality,
@@ -50,6 +53,7 @@ __all__ = [
     "connect",
     "open_async",
     "connect_async",
+    "migrate",
     "Client",
     "AsyncClient",
     "Collection",
@@ -69,6 +73,7 @@ __all__ = [
     "Patch",
     "Conflict",
     "WriteResult",
+    "MigrationReport",
     "Text",
     "SearchedField",
     "TextSettings",
@@ -91,6 +96,7 @@ __all__ = [
     "AccessDeniedError",
     "OverloadedError",
     "UnavailableError",
+    "MismatchError",
     "FlotillaWarning",
     "agg",
     "stage",

@@ -78,6 +78,12 @@ class UnavailableError(FlotillaError):
     code = "unavailable"
 
 
+class MismatchError(FlotillaError):
+    """The final comparison of `migrate` has found a difference. The copied records remain."""
+
+    code = "data_loss"
+
+
 _CLASSES: dict[str, type[FlotillaError]] = {
     "invalid_argument": InvalidArgumentError,
     "out_of_range": InvalidArgumentError,
