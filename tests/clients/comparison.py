@@ -3,8 +3,6 @@
 import math
 
 TOLERANCE = 1e-4
-# The vector `added` is a cosine vector or a sparse one.
-COSINE_VECTORS = ["", "added"]
 
 
 class Mismatch(AssertionError):
@@ -52,19 +50,6 @@ def summary(points):
     return [(point["id"], sort_value(point)) for point in points]
 
 
-def unit_length(vector):
-    if isinstance(vector, dict):
-        return vector
-    if isinstance(vector[0], list):
-        return [unit_length(row) for row in vector]
-    return [value / math.hypot(*vector) for value in vector]
-
-
-def comparable_vectors(point):
-    # Difference: cosine vectors keep their length.
-    return {name: unit_length(vector) if name in COSINE_VECTORS else vector for name, vector in point["vectors"].items()}
-
-
 def compare_point(actual, expected):
     name = f"point {expected['id']}"
     require_equal("ID", actual["id"], expected["id"])
@@ -75,7 +60,7 @@ def compare_point(actual, expected):
         sort_value(expected),
     )
     require(is_identical(actual["payload"], expected["payload"]), f"payload of {name}", actual["payload"], expected["payload"])
-    vectors = [comparable_vectors(point) for point in (actual, expected)]
+    vectors = [point["vectors"] for point in (actual, expected)]
     require(is_close(*vectors), f"vectors of {name}", *vectors)
 
 

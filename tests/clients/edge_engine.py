@@ -123,6 +123,10 @@ def scoring(query, using):
         return edge.Query.Discover(edge.DiscoverQuery(vector(value["target"]), pairs(value["context"])), using)
     if kind == "context":
         return edge.Query.Context(edge.ContextQuery(pairs(value)), using)
+    if kind == "relevance_feedback":
+        items = [edge.FeedbackItem(vector(item["example"]), item["score"]) for item in value["feedback"]]
+        strategy = edge.NaiveFeedbackStrategy(**value["strategy"]["naive"])
+        return edge.Query.FeedbackNaive(edge.FeedbackNaiveQuery(vector(value["target"]), items, strategy), using)
     if kind == "order_by":
         return order_by(value)
     if kind == "rrf":
@@ -204,7 +208,11 @@ class EdgeEngine:
         self.shard.close()
 
     def write(self, operation):
-        self.shard.update(update(*only_member(operation)))
+        kind, body = only_member(operation)
+        if kind == "set_payload" and "key" not in body:
+            # See `findings/qdrant-edge-null-after-clear.sh`.
+            self.shard.update(update(kind, {**body, "payload": {}}))
+        self.shard.update(update(kind, body))
 
     def write_batch(self, operations):
         for operation in operations:

@@ -136,6 +136,10 @@ class RandomRequests(RandomData):
             query = {"nearest": first, "mmr": {"diversity": self.number(0, 0.95), "candidates_limit": self.randint(8, 15)}}
         elif kind == "discover":
             query = {"discover": {"target": first, "context": pairs}}
+        elif kind == "feedback":
+            feedback = [{"example": other, "score": self.choice([0.5, self.number(-1, 1)])} for other in self.subset(others, 1, 4)]
+            naive = {"a": self.number(-0.5, 2), "b": self.choice([0, 1, 1.5]), "c": self.number(-0.5, 2)}
+            query = {"relevance_feedback": {"target": first, "feedback": feedback, "strategy": {"naive": naive}}}
         elif kind == "context":
             query = {"context": pairs}
         else:

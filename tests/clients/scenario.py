@@ -33,6 +33,22 @@ INDEXES = {
 }
 
 
+def example_ids(value, is_example=False):
+    """Returns the IDs among the examples of a query and of its prefetches."""
+    if isinstance(value, dict):
+        names = ("nearest", "target", "positive", "negative")
+        return [found for name, member in value.items() if name != "formula" for found in example_ids(member, name in names)]
+    if isinstance(value, list):
+        return [found for element in value for found in example_ids(element, is_example)]
+    return [value] if is_example and isinstance(value, int | str) else []
+
+
+def without_examples(request):
+    """Qdrant's server excludes the examples of a prefetch from the whole query. The in-process engine needs a filter for this."""
+    ids = example_ids(request) if "prefetch" in request else []
+    return {**request, "filter": {"must": [request.get("filter", {})], "must_not": [{"has_id": ids}]}} if ids else request
+
+
 class Scenario:
     """Each method in `steps` creates one request, and compares its results."""
 
@@ -182,6 +198,7 @@ class Scenario:
             self.compare_query(actual, request)
 
     def compare_query(self, actual, request):
+        request = without_examples(request)
         if "query" not in request or "mmr" in request["query"]:
             comparison.compare_in_order(actual, self.reference.query(request))
         else:
@@ -192,7 +209,7 @@ class Scenario:
         while True:
             request = self.requests.query(kind)
             self.last_request = request
-            if not self.has_ambiguous_prefetch(request, []):
+            if not self.has_ambiguous_prefetch(without_examples(request), []):
                 return request
 
     def has_ambiguous_prefetch(self, stage, outer_filters):

@@ -207,10 +207,10 @@ def test_order_contains_a_point_with_several_values_once(create):
     assert ids(qdrant.scroll({"order_by": {"key": "rank"}})[0]) == [1, 2, 1]
 
 
-def test_cosine_vectors_keep_their_length(create):
-    flotilla, qdrant = create(with_vectors([3.0, 4.0]), {"": {"size": 2, "distance": "Cosine"}})
+def test_float16_cosine_vectors_keep_their_length(create):
+    flotilla, qdrant = create(with_vectors([3.0, 4.0]), {"": {"size": 2, "distance": "Cosine", "datatype": "float16"}})
     assert stored_vectors(flotilla)[""] == approx([3.0, 4.0])
-    assert stored_vectors(qdrant)[""] == approx([0.6, 0.8])
+    assert stored_vectors(qdrant)[""] == approx([0.6, 0.8], abs=1e-3)
 
 
 def test_zero_cosine_vector_and_empty_sparse_vector_are_not_stored(create):
@@ -239,6 +239,14 @@ def test_dbsf_prefers_near_points(create, distance):
     request = {"prefetch": [{"query": NEAREST}], "query": {"fusion": "dbsf"}}
     assert ids(flotilla.query(request)) == [1, 2, 3]
     assert ids(qdrant.query(request)) == [3, 2, 1]
+
+
+def test_euclidean_multivectors_sum_the_distances(create):
+    vectors = {"": {"size": 1, "distance": "Euclid", "multivector_config": {"comparator": "max_sim"}}}
+    flotilla, qdrant = create(with_vectors([[0.0], [5.0]], [[3.0], [7.0]]), vectors)
+    request = {"query": {"nearest": [[0.0], [10.0]]}}
+    assert scores(flotilla, request) == approx({1: 5.0, 2: 6.0})
+    assert scores(qdrant, request) == approx({1: 5.0, 2: math.hypot(3, 3)})
 
 
 def test_formula_rejects_a_path_to_one_element(create):
@@ -303,13 +311,12 @@ def test_recommendation_scores_only_the_points_near_the_positive_examples(create
 @pytest.mark.parametrize(
     "query",
     [
-        {"query": NEAREST, "limit": 10, "offset": 10_000},
         {"prefetch": [{"query": NEAREST}] * 65, "query": NEAREST},
         {"prefetch": [{"query": NEAREST, "limit": 10_001}], "query": NEAREST},
         {"query": {"recommend": {"positive": [[1.0, 0.0]] * 101, "negative": [], "strategy": "best_score"}}},
         {"query": NEAREST, "with_payload": [f"field_{n}" for n in range(65)]},
     ],
-    ids=["offset", "prefetches", "prefetch limit", "examples", "payload paths"],
+    ids=["prefetches", "prefetch limit", "examples", "payload paths"],
 )
 def test_query_above_a_limit_is_rejected(create, query):
     flotilla, qdrant = create(with_payloads({}))
@@ -325,7 +332,7 @@ def test_query_above_a_limit_is_rejected(create, query):
         ("shard key", "PUT", "/shards", {"shard_key": "north"}),
         ("snapshot", "POST", "/snapshots", None),
         ("metadata", "PATCH", "", {"metadata": {"owner": "north"}}),
-        ("relevance_feedback", "POST", "/points/query", {"query": {"relevance_feedback": {"target": 1, "feedback": []}}}),
+        ("optimizations", "GET", "/optimizations", None),
         ("text", "POST", "/points/query", {"query": {"text": "disks", "model": "small"}}),
     ],
 )

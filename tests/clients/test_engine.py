@@ -17,7 +17,7 @@ OPERATIONS_PER_TEST = 600
 ORDER_AND_FACET_INDEXES = {"rank": "integer", "weight": "float", "updated": "datetime", "team": "integer", "labels": "keyword"}
 STEPS = {
     **{f"write {kind}": 1 for kind in WRITE_KINDS},
-    **{f"query {kind}": 3 for kind in [*SEARCH_KINDS, "mmr", "order_by", "none", "rescore", "rrf", "dbsf", "formula"]},
+    **{f"query {kind}": 3 for kind in [*SEARCH_KINDS, "feedback", "mmr", "order_by", "none", "rescore", "rrf", "dbsf", "formula"]},
     "write upsert": 3,
     "change_index": 3,
     "sample": 1,

@@ -296,7 +296,7 @@ fn errors_have_the_codes_and_texts_of_qdrant() {
             "POST /collections/c/points/query",
             r#"{"prefetch": {"query": [1, 2]}}"#,
             400,
-            "cannot have prefetches without a query",
+            "A query is needed to merge the prefetches",
         ),
         (
             "POST /collections/c/points/query",

@@ -169,7 +169,7 @@ pub(crate) struct Parameters {
 }
 
 impl Parameters {
-    /// Parses the parameters. Ignores `ordering` and `consistency`, because Flotilla always provides the strongest of them.
+    /// Parses the parameters. Only checks `ordering` and `consistency`, because Flotilla always provides the strongest of them.
     pub(crate) fn parse(query: &str) -> Result<Parameters, Failure> {
         let mut parameters = Parameters::default();
         for (name, value) in query.split('&').filter_map(|parameter| parameter.split_once('=')) {
@@ -186,6 +186,15 @@ impl Parameters {
                     }
                     Ok(seconds) => parameters.timeout = Some(seconds),
                 },
+                "ordering" if !matches!(value, "weak" | "medium" | "strong") => {
+                    return Err(invalid_parameter(name, value, "weak, medium or strong"));
+                }
+                "consistency"
+                    if !matches!(value, "majority" | "quorum" | "all")
+                        && !matches!(value.parse::<u64>(), Ok(1..)) =>
+                {
+                    return Err(invalid_parameter(name, value, "majority, quorum, all or a number from 1"));
+                }
                 _ => {}
             }
         }

@@ -4,17 +4,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_model::limits::{EF_MAX, M_RANGE};
+use flotilla_model::limits::{DIMS_MAX, EF_MAX, M_RANGE};
 use flotilla_model::schema::{Datatype, Distance, FieldType, VectorForm, VectorSpec};
 use flotilla_proto::convert::spec_to_wire;
 use flotilla_proto::v1;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::answer::Answer;
 use crate::call::RestCall;
-use crate::failure::Failure;
-use crate::names::{shown_collection, shown_vector, stored_vector};
+use crate::constraints::{ADDED_VECTOR, COLLECTION};
+use crate::failure::{Failure, in_range};
+use crate::names::{check_vector_name, shown_collection, shown_vector, stored_vector};
 use crate::target::collection_name;
 use crate::text_options::shown_options;
 
@@ -64,6 +66,8 @@ enum DatatypeName {
     Float32,
     Uint8,
     Float16,
+    #[serde(alias = "turbo8", alias = "turbo16")]
+    Turbo4,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -108,7 +112,7 @@ pub(crate) async fn exists(call: RestCall) -> Result<Answer, Failure> {
 
 pub(crate) async fn create(mut call: RestCall) -> Result<Answer, Failure> {
     let name = collection_name(call.path_part(0))?;
-    let mut spec = call.json::<NewCollection>().await?.into_spec(name)?;
+    let mut spec = COLLECTION.parse::<NewCollection>(call.json().await?)?.into_spec(name)?;
     let created =
         call.backend.create_collection(v1::CreateCollectionRequest { spec: Some(spec.clone()) }).await;
     match created {
@@ -126,12 +130,17 @@ pub(crate) async fn create(mut call: RestCall) -> Result<Answer, Failure> {
 pub(crate) async fn update(mut call: RestCall) -> Result<Answer, Failure> {
     #[derive(Deserialize)]
     struct SettingsChange {
+        vectors: Option<BTreeMap<String, IgnoredAny>>,
         sparse_vectors: Option<BTreeMap<String, SparseVectorConfig>>,
         strict_mode_config: Option<StrictMode>,
         metadata: Option<Value>,
     }
     let collection = call.collection().await?;
-    let SettingsChange { sparse_vectors, strict_mode_config, metadata } = call.json().await?;
+    let SettingsChange { vectors, sparse_vectors, strict_mode_config, metadata } =
+        COLLECTION.parse(call.json().await?)?;
+    for name in vectors.unwrap_or_default().keys() {
+        collection.vector(name)?;
+    }
     check_supported(strict_mode_config, metadata.as_ref())?;
     let mut idf = BTreeMap::new();
     for (name, SparseVectorConfig { modifier }) in sparse_vectors.unwrap_or_default() {
@@ -160,9 +169,9 @@ pub(crate) async fn create_vector(mut call: RestCall) -> Result<Answer, Failure>
     }
     let collection = call.collection().await?;
     let name = call.path_part(1).to_owned();
-    let params = match call.json().await? {
+    let params = match ADDED_VECTOR.parse(call.json().await?)? {
         NewVector::Dense(config) => config.into_params(&name, None, None)?,
-        NewVector::Sparse(config) => config.params(),
+        NewVector::Sparse(config) => config.into_params(&name)?,
     };
     let stored = stored_vector(&name).into_owned();
     let existing = spec_to_wire(&collection).vectors.remove(&stored);
@@ -246,7 +255,7 @@ impl NewCollection {
             vectors.insert(stored_vector(&name).into_owned(), params);
         }
         for (name, config) in self.sparse_vectors.unwrap_or_default() {
-            if vectors.insert(stored_vector(&name).into_owned(), config.params()).is_some() {
+            if vectors.insert(stored_vector(&name).into_owned(), config.into_params(&name)?).is_some() {
                 return Err(Failure::bad_input(format!("two vectors have the name `{name}`")));
             }
         }
@@ -264,10 +273,19 @@ impl NewCollection {
 }
 
 impl SparseVectorConfig {
-    fn params(self) -> v1::VectorParams {
+    fn into_params(self, name: &str) -> Result<v1::VectorParams, Failure> {
+        check_vector_name(name).map_err(|reason| Failure::invalid("vector name", reason))?;
+        if name.is_empty() {
+            return Err(Failure::invalid("vector name", "the name of a sparse vector cannot be empty"));
+        }
         let kind = v1::VectorKind::Sparse.into();
         let distance = v1::Distance::Dot.into();
-        v1::VectorParams { kind, distance, idf: self.modifier == Some(Modifier::Idf), ..Default::default() }
+        Ok(v1::VectorParams {
+            kind,
+            distance,
+            idf: self.modifier == Some(Modifier::Idf),
+            ..Default::default()
+        })
     }
 }
 
@@ -278,15 +296,9 @@ impl VectorConfig {
         default_hnsw: Option<HnswConfig>,
         default_quantization: Option<&Value>,
     ) -> Result<v1::VectorParams, Failure> {
+        check_vector_name(name).map_err(|reason| Failure::invalid("vector name", reason))?;
         let member = if name.is_empty() { "vectors.size".to_owned() } else { format!("vectors.{name}.size") };
-        if self.size == 0 || self.size > flotilla_model::limits::DIMS_MAX {
-            let reason = format!(
-                "value {} invalid, must be from 1 to {}",
-                self.size,
-                flotilla_model::limits::DIMS_MAX
-            );
-            return Err(Failure::invalid(&member, reason));
-        }
+        in_range(&member, self.size, 1, DIMS_MAX)?;
         let distance = match self.distance {
             DistanceName::Cosine => v1::Distance::Cosine,
             DistanceName::Euclid => v1::Distance::Euclidean,
@@ -294,13 +306,14 @@ impl VectorConfig {
             DistanceName::Manhattan => v1::Distance::Manhattan,
         };
         let datatype = match self.datatype {
-            None | Some(DatatypeName::Float32) => v1::Datatype::F32,
+            // The turbo types scale each vector, so 16-bit floats lack their range.
+            None | Some(DatatypeName::Float32 | DatatypeName::Turbo4) => v1::Datatype::F32,
             // 16 bits represent the integers up to 255 exactly.
             Some(DatatypeName::Uint8 | DatatypeName::Float16) => v1::Datatype::F16,
         };
         let kind =
             if self.multivector_config.is_some() { v1::VectorKind::Multi } else { v1::VectorKind::Dense };
-        let hnsw = HnswConfig::merge(self.hnsw_config, default_hnsw)?;
+        let hnsw = HnswConfig::merge(self.hnsw_config, default_hnsw);
         let quantization = quantization(self.quantization_config.as_ref().or(default_quantization))?;
         let is_graph = hnsw.is_some() || quantization != v1::Quantization::Unspecified;
         let index = if is_graph { v1::IndexKind::Hnsw } else { v1::IndexKind::Unspecified };
@@ -320,24 +333,17 @@ impl VectorConfig {
 impl HnswConfig {
     /// Returns the parameters of the graph. `m` is 0 in collections with a graph for each tenant, or during a bulk load. Flotilla then uses
     /// its default, because its filtered search needs no such graphs.
-    fn merge(
-        own: Option<HnswConfig>,
-        default: Option<HnswConfig>,
-    ) -> Result<Option<v1::HnswParams>, Failure> {
+    fn merge(own: Option<HnswConfig>, default: Option<HnswConfig>) -> Option<v1::HnswParams> {
         let own = own.unwrap_or_default();
         let default = default.unwrap_or_default();
         let m = own.m.or(default.m).unwrap_or(0);
         let ef_construct = own.ef_construct.or(default.ef_construct);
-        if ef_construct.is_some_and(|ef| ef < 4) {
-            let reason = format!("value {} invalid, must be 4 or larger", ef_construct.unwrap_or(0));
-            return Err(Failure::invalid("hnsw_config.ef_construct", reason));
-        }
         let params = v1::HnswParams {
             m: if m == 0 { 0 } else { m.clamp(M_RANGE.0, M_RANGE.1) },
             ef_construction: ef_construct.unwrap_or(0).min(EF_MAX),
             ..Default::default()
         };
-        Ok(Some(params).filter(|params| params.m > 0 || params.ef_construction > 0))
+        Some(params).filter(|params| params.m > 0 || params.ef_construction > 0)
     }
 }
 
@@ -347,7 +353,9 @@ fn quantization(config: Option<&Value>) -> Result<v1::Quantization, Failure> {
         Some(config) if config.get("scalar").is_some() => Ok(v1::Quantization::Scalar),
         Some(config) if config.get("product").is_some() => Ok(v1::Quantization::Product),
         Some(config) if config.get("binary").is_some() => Ok(v1::Quantization::Binary),
-        Some(config) => Err(Failure::unsupported(format!("The quantization {config} is"))),
+        // Its codes have 1 to 8 bits per component, and the scalar ones 8.
+        Some(config) if config.get("turbo").is_some() => Ok(v1::Quantization::Scalar),
+        Some(_) => Err(Failure::malformed("quantization_config: expected scalar, product, binary or turbo")),
     }
 }
 
@@ -460,7 +468,7 @@ mod tests {
     use super::*;
 
     fn spec(json: Value) -> Result<v1::CollectionSpec, Failure> {
-        serde_json::from_value::<NewCollection>(json)?.into_spec("docs".to_owned())
+        COLLECTION.parse::<NewCollection>(json)?.into_spec("docs".to_owned())
     }
 
     #[test]
@@ -502,7 +510,7 @@ mod tests {
             (json!({"vectors": vectors, "sharding_method": "custom"}), 501, "Shard keys"),
             (json!({"vectors": vectors, "strict_mode_config": {"enabled": true}}), 501, "strict mode"),
             (json!({"vectors": vectors, "metadata": {"a": 1}}), 501, "metadata"),
-            (json!({"vectors": vectors, "quantization_config": {"turbo": {}}}), 501, "quantization"),
+            (json!({"vectors": vectors, "quantization_config": {"lattice": {}}}), 400, "quantization"),
             (json!({"vectors": {"a": vectors}, "sparse_vectors": {"a": {}}}), 400, "two vectors"),
         ] {
             let failure = spec(json.clone()).unwrap_err();

@@ -25,7 +25,9 @@ use crate::backend::{Backend, Identity, LastCoverage};
 use crate::body::BodyReader;
 use crate::call::{CallBody, Parameters, RestCall};
 use crate::failure::Failure;
-use crate::{aliases, cluster, collections, facet, payload_index, points_read, points_write, query, scroll};
+use crate::{
+    aliases, cluster, collections, facet, payload_index, points_read, points_write, query, scroll, telemetry,
+};
 
 /// Longest timeout that a client can set. The router has a lower limit for each call.
 const TIMEOUT_MAX: Duration = Duration::from_secs(86_400);
@@ -137,6 +139,9 @@ const ENDPOINTS: &[Endpoint] = &[
     }),
     endpoint("GET /openapi.json", Open, |_| Box::pin(async { Ok(Answer::Document(OPENAPI)) })),
     endpoint("GET /cluster", Read, |call| Box::pin(cluster::cluster(call))),
+    endpoint("GET /telemetry", Read, |call| Box::pin(telemetry::telemetry(call))),
+    endpoint("GET /issues", Read, |_| Box::pin(telemetry::issues())),
+    endpoint("DELETE /issues", Admin, |_| Box::pin(async { Answer::json(&true) })),
     endpoint("GET /healthz", Open, |_| Box::pin(async { Ok(Answer::Text("healthz check passed")) })),
 ];
 
@@ -147,9 +152,7 @@ const UNSUPPORTED: &[(&str, &str)] = &[
     ("* /collections/{name}/snapshots*", "Snapshots are replaced by `flotilla backup`, and are"),
     ("* /snapshots*", "Snapshots are replaced by `flotilla backup`, and are"),
     ("* /cluster*", "Changes of the cluster through this API are"),
-    ("* /telemetry", "Telemetry in Qdrant's format is"),
     ("* /collections/{name}/optimizations", "Reports of optimizations are"),
-    ("* /issues", "Reports of issues are"),
     ("* /quotas*", "Quotas are"),
 ];
 

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::answer::Answer;
 use crate::call::{NoMisnamedFilter, NoShardKey, RestCall};
-use crate::failure::Failure;
+use crate::failure::{Failure, at_least};
 use crate::filter::FilterJson;
 use crate::json_path::JsonPath;
 
@@ -20,7 +20,7 @@ const VALUES: &str = "values";
 #[derive(Debug, Deserialize)]
 struct FacetRequest {
     key: JsonPath,
-    limit: Option<u32>,
+    limit: Option<u64>,
     filter: Option<FilterJson>,
     #[serde(default, rename = "filters", alias = "facet_filter")]
     _misnamed_filter: NoMisnamedFilter,
@@ -35,13 +35,8 @@ pub(crate) async fn facet(mut call: RestCall) -> Result<Answer, Failure> {
     let field = request.key.dotted();
     let field = field
         .ok_or_else(|| Failure::bad_input(format!("a facet does not support the path `{}`", request.key)))?;
-    let size = request.limit.unwrap_or(10);
-    if size == 0 || size > TERMS_MAX {
-        return Err(Failure::invalid(
-            "limit",
-            format!("value {size} invalid, must be from 1 to {TERMS_MAX}"),
-        ));
-    }
+    let limit = at_least("limit", request.limit.unwrap_or(10), 1)?;
+    let size = limit.min(TERMS_MAX.into()) as u32;
     let filter = request.filter.unwrap_or_default().convert(&collection)?;
     let mut hits = Vec::new();
     // If floats take the places of other values, a second call returns as many values as possible.
@@ -74,6 +69,11 @@ pub(crate) async fn facet(mut call: RestCall) -> Result<Answer, Failure> {
             _ => Vec::new(),
         };
         let is_complete = buckets.len() < requested as usize;
+        if !is_complete && limit > u64::from(TERMS_MAX) {
+            let reason =
+                format!("value {limit} invalid, must be at most {TERMS_MAX} unless fewer values exist");
+            return Err(Failure::invalid("limit", reason));
+        }
         let shown = buckets.into_iter().filter_map(|bucket| {
             Some(json!({"value": shown_value(bucket.value?.kind)?, "count": bucket.count}))
         });

@@ -1,6 +1,6 @@
 //! Errors, with the status codes and the texts that clients of Qdrant look for.
 
-use std::fmt::Display;
+use std::fmt::{Debug, Display};
 use std::time::Duration;
 
 use axum::http::StatusCode;
@@ -34,6 +34,21 @@ impl Failure {
         Failure::new(StatusCode::BAD_REQUEST, format!("Wrong input: {reason}"))
     }
 
+    /// The members of the request do not fit together.
+    pub(crate) fn bad_request(reason: &str) -> Failure {
+        Failure::new(StatusCode::BAD_REQUEST, format!("Bad request: {reason}"))
+    }
+
+    /// A value does not have the type that the API defines.
+    pub(crate) fn malformed(reason: impl Display) -> Failure {
+        Failure::new(StatusCode::BAD_REQUEST, format!("Format error in JSON body: {reason}"))
+    }
+
+    /// A write has an empty list of points.
+    pub(crate) fn empty_update() -> Failure {
+        Failure::bad_request("Empty update request")
+    }
+
     /// A member of the body has an invalid value.
     pub(crate) fn invalid(member: &str, reason: impl Display) -> Failure {
         Failure::new(StatusCode::UNPROCESSABLE_ENTITY, format!("{INVALID_BODY}[{member}: {reason}]"))
@@ -45,6 +60,10 @@ impl Failure {
 
     pub(crate) fn no_collection(name: &str) -> Failure {
         Failure::not_found(format!("Collection `{name}` doesn't exist!"))
+    }
+
+    pub(crate) fn no_vector(name: &str) -> Failure {
+        Failure::bad_input(format!("Not existing vector name error: {name}"))
     }
 
     pub(crate) fn no_point(id: impl Display) -> Failure {
@@ -73,13 +92,29 @@ impl Failure {
     }
 }
 
+/// Returns the value of a member, or a validation error if it is below `min` or NaN.
+pub(crate) fn at_least<T: PartialOrd + Debug>(member: &str, value: T, min: T) -> Result<T, Failure> {
+    if value >= min {
+        return Ok(value);
+    }
+    Err(Failure::invalid(member, format!("value {value:?} invalid, must be {min:?} or larger")))
+}
+
+/// Returns the value of a member, or a validation error if it is not from `min` to `max`.
+pub(crate) fn in_range<T: PartialOrd + Debug>(member: &str, value: T, min: T, max: T) -> Result<T, Failure> {
+    if value >= min && value <= max {
+        return Ok(value);
+    }
+    Err(Failure::invalid(member, format!("value {value:?} invalid, must be from {min:?} to {max:?}")))
+}
+
 impl From<serde_json::Error> for Failure {
     fn from(error: serde_json::Error) -> Failure {
         let text = error.to_string();
         if text.starts_with(INVALID_BODY) {
             return Failure::new(StatusCode::UNPROCESSABLE_ENTITY, text);
         }
-        Failure::new(StatusCode::BAD_REQUEST, format!("Format error in JSON body: {text}"))
+        Failure::malformed(text)
     }
 }
 

@@ -6,6 +6,7 @@
 //! - Flotilla's paths enter lists, with or without `[]`.
 //! - Conditions on the elements of a list contain whole paths in Flotilla, and paths within the element in Qdrant.
 
+mod alternatives;
 mod field_condition;
 
 use std::fmt;
@@ -20,11 +21,13 @@ use serde::de::value::{MapAccessDeserializer, StrDeserializer};
 use serde::de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
+use self::alternatives::merge_alternatives;
 use self::field_condition::{FieldTests, Flag, GeoBox, GeoPolygon, GeoRadius, Match, Range, ValuesCount};
-use crate::failure::Failure;
+use crate::failure::{Failure, at_least};
 use crate::ids::PointId;
 use crate::json_path::{JsonPath, ListElement};
 use crate::list_memory::{ListMemory, converted_bytes, read_elements, take_memory};
+use crate::metered::{MemberName, MeteredBox};
 use crate::names::stored_vector;
 
 /// A filter in JSON. All members hold.
@@ -51,12 +54,12 @@ struct MinShould {
 #[serde(remote = "Self", deny_unknown_fields)]
 struct Condition {
     key: Option<JsonPath>,
-    r#match: Option<Match>,
-    range: Option<Range>,
-    geo_bounding_box: Option<GeoBox>,
-    geo_radius: Option<GeoRadius>,
-    geo_polygon: Option<GeoPolygon>,
-    values_count: Option<ValuesCount>,
+    r#match: Option<MeteredBox<Match>>,
+    range: Option<MeteredBox<Range>>,
+    geo_bounding_box: Option<MeteredBox<GeoBox>>,
+    geo_radius: Option<MeteredBox<GeoRadius>>,
+    geo_polygon: Option<MeteredBox<GeoPolygon>>,
+    values_count: Option<MeteredBox<ValuesCount>>,
     is_empty: Option<Flag>,
     is_null: Option<Flag>,
     has_id: Option<OneOrMany<PointId>>,
@@ -85,15 +88,44 @@ struct ConditionScope<'a> {
     list: Option<&'a str>,
 }
 
+/// A step of a path into a list.
+struct ListStep {
+    /// The dotted path of the list.
+    list: String,
+    /// `None`: any element.
+    index: Option<u32>,
+}
+
 impl ConditionScope<'_> {
     /// Returns the whole dotted path of a key, and the elements of lists that the key selects.
-    fn resolve(self, key: &JsonPath) -> Result<(String, Vec<ListElement>), Failure> {
+    fn resolve(self, key: &JsonPath) -> Result<(String, Vec<ListStep>), Failure> {
         let (path, elements) = key.with_elements(self.list);
-        if !take_memory(path.len().saturating_mul(elements.len() + 1)) {
+        let depths =
+            if elements.is_empty() { Vec::new() } else { wildcards_before_indexes(&key.to_string()) };
+        if !take_memory(path.len().saturating_mul(depths.iter().sum::<usize>() + elements.len() + 1)) {
             return Err(Failure::bad_input("the paths of the filter are too long"));
         }
-        Ok((path, elements))
+        let mut steps = Vec::new();
+        for (ListElement { list, index }, depth) in elements.into_iter().zip(depths) {
+            steps.extend((0..depth).map(|_| ListStep { list: list.clone(), index: None }));
+            steps.push(ListStep { list, index: Some(index) });
+        }
+        Ok((path, steps))
     }
+}
+
+/// Returns for each index of a valid path the number of `[]` directly before it. In `a[][1]`, the index applies to the inner lists.
+fn wildcards_before_indexes(path: &str) -> Vec<usize> {
+    let unquoted = path.split('"').step_by(2);
+    let mut counts = Vec::new();
+    let mut count = 0;
+    for after_bracket in unquoted.flat_map(|part| part.split('[').skip(1)) {
+        if !after_bracket.starts_with(']') {
+            counts.push(count);
+        }
+        count = if after_bracket == "]" { count + 1 } else { 0 };
+    }
+    counts
 }
 
 impl FilterJson {
@@ -106,13 +138,14 @@ impl FilterJson {
 
     fn parts(self, scope: ConditionScope<'_>) -> Result<Vec<v1::Filter>, Failure> {
         let mut parts = convert_all(scope, self.must)?;
-        let should = convert_all(scope, self.should)?;
+        let should = merge_alternatives(convert_all(scope, self.should)?, scope.spec);
         if !should.is_empty() {
             parts.push(any(should));
         }
-        parts.extend(convert_all(scope, self.must_not)?.into_iter().map(not));
+        parts.extend(merge_alternatives(convert_all(scope, self.must_not)?, scope.spec).into_iter().map(not));
         if let Some(MinShould { conditions, min_count }) = self.min_should {
-            let count = u32::try_from(min_count).unwrap_or(u32::MAX);
+            let count =
+                u32::try_from(at_least("filter.min_should.min_count", min_count, 1)?).unwrap_or(u32::MAX);
             let filters = convert_all(scope, Some(conditions))?;
             parts.push(filter(Kind::AtLeast(v1::filter::AtLeast { count, filters })));
         }
@@ -157,16 +190,16 @@ impl<'de> Deserialize<'de> for Condition {
 /// Passes the members of a condition on, and keeps the first name that does not belong to a filter.
 struct ConditionMembers<A> {
     members: A,
-    first_test: Option<String>,
+    first_test: Option<MemberName>,
 }
 
 impl<'de, A: MapAccess<'de>> MapAccess<'de> for ConditionMembers<A> {
     type Error = A::Error;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, A::Error> {
-        let Some(name) = self.members.next_key::<String>()? else { return Ok(None) };
+        let Some(name) = self.members.next_key::<MemberName>()? else { return Ok(None) };
         let key = seed.deserialize(StrDeserializer::<A::Error>::new(&name))?;
-        if !matches!(name.as_str(), "must" | "should" | "must_not" | "min_should") {
+        if !matches!(&*name, "must" | "should" | "must_not" | "min_should") {
             self.first_test.get_or_insert(name);
         }
         Ok(Some(key))
@@ -228,12 +261,12 @@ impl Condition {
             return Err(Failure::bad_input("Flotilla does not support the condition `slice`"));
         }
         let tests = FieldTests {
-            r#match: self.r#match,
-            range: self.range,
-            geo_bounding_box: self.geo_bounding_box,
-            geo_radius: self.geo_radius,
-            geo_polygon: self.geo_polygon,
-            values_count: self.values_count,
+            r#match: self.r#match.map(MeteredBox::into_inner),
+            range: self.range.map(MeteredBox::into_inner),
+            geo_bounding_box: self.geo_bounding_box.map(MeteredBox::into_inner),
+            geo_radius: self.geo_radius.map(MeteredBox::into_inner),
+            geo_polygon: self.geo_polygon.map(MeteredBox::into_inner),
+            values_count: self.values_count.map(MeteredBox::into_inner),
             is_empty: self.is_empty,
             is_null: self.is_null,
         };
@@ -259,10 +292,8 @@ impl Nested {
 }
 
 /// Applies a condition to the elements that a path selects.
-fn within_elements(elements: &[ListElement], condition: v1::Filter) -> v1::Filter {
-    elements
-        .iter()
-        .rfold(condition, |inner, ListElement { list, index }| element(list.clone(), Some(*index), inner))
+fn within_elements(elements: &[ListStep], condition: v1::Filter) -> v1::Filter {
+    elements.iter().rfold(condition, |inner, ListStep { list, index }| element(list.clone(), *index, inner))
 }
 
 fn element(field: String, index: Option<u32>, condition: v1::Filter) -> v1::Filter {

@@ -15,6 +15,7 @@ mod request;
 mod response;
 mod results;
 mod selection;
+mod settings;
 mod text_index;
 mod values;
 mod writes;
@@ -48,7 +49,7 @@ use crate::answer::Answer;
 use crate::backend::{Identity, LastCoverage};
 use crate::call::{CallBody, MessageSize, RestCall};
 use crate::endpoints::{Endpoint, RestServer, endpoint_named};
-use crate::failure::Failure;
+use crate::failure::{Failure, at_least};
 use crate::metered::{Metered, limit_memory};
 
 /// The services of Qdrant. Flotilla has no method of the last one, but clients get an error that explains this.
@@ -215,6 +216,7 @@ impl MethodCall {
         let size = MessageSize { encoded, remaining: decoded_bytes_max(encoded).saturating_sub(decoded) };
         let EndpointRequest { path, parameters, body } =
             RequestAccount::compute(encoded, || (method.read)(message)).await?;
+        at_least("timeout", parameters.timeout.unwrap_or(1), 1)?;
         let timeout = client_timeout.into_iter().chain(parameters.timeout.map(Duration::from_secs)).min();
         let call = RestCall {
             backend: server.backend(identity, timeout, coverage),

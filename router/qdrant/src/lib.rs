@@ -13,7 +13,7 @@
 //! query, scroll, points_read, facet       reads
 //! points_write                            writes: reads and checks them
 //! collections, aliases                    collections and their other names
-//! payload_index, cluster                  indexes and the cluster
+//! payload_index, cluster, telemetry       indexes, the cluster and the server
 //! write                                   carries out checked writes
 //! pages                                   pages of records
 //! call                                    path, parameters and body of a request
@@ -24,7 +24,7 @@
 //! vectors, payload, ids                   values in JSON
 //! bm25_model                              sparse vectors from texts
 //! text_options                            options of that model and of text indexes
-//! text_or_object                          members with a short form
+//! text_or_object, constraints             members with a short form, valid settings of collections
 //! metered, list_memory                    memory of parsed values, and of conditions and queries
 //! failure, names                          errors, names of collections and vectors
 //! ```
@@ -44,6 +44,7 @@ mod body_value;
 mod call;
 mod cluster;
 mod collections;
+mod constraints;
 mod endpoints;
 mod facet;
 mod failure;
@@ -64,6 +65,7 @@ mod query;
 mod scroll;
 mod selection;
 mod target;
+mod telemetry;
 mod text_options;
 mod text_or_object;
 mod vectors;
@@ -123,6 +125,7 @@ impl HttpApi for QdrantApi {
     }
 
     fn routes(&self, api: PublicApi, authenticator: Option<Arc<dyn Authenticator>>) -> axum::Router {
+        telemetry::record_start();
         let reader = BodyReader { bytes_max: self.options.body_bytes_max };
         let server = Arc::new(RestServer { api, authenticator, reader });
         endpoints::routes(server.clone()).merge(grpc::routes(server))

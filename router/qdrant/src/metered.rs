@@ -10,8 +10,8 @@ use flotilla_model::parse_memory::take_memory;
 use flotilla_port::budget::RequestAccount;
 use flotilla_port::decoded_size::{list_capacity, map_entry_bytes, text_bytes};
 use flotilla_proto::api_error::invalid;
-use serde::Deserializer;
 use serde::de::{DeserializeSeed, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 use tonic::Status;
 
 use crate::failure::Failure;
@@ -29,6 +29,23 @@ pub(crate) fn limit_memory<T>(
     Ok(parsed.map_err(|refusal| {
         refusal.downcast().map_or_else(Status::from_error, |violation| invalid(*violation))
     })??)
+}
+
+/// A large optional member, which takes memory only if it is present. The deserializer does not see the size of a plain box.
+#[derive(Debug)]
+pub(crate) struct MeteredBox<T>(Box<T>);
+
+impl<T> MeteredBox<T> {
+    pub(crate) fn into_inner(self) -> T {
+        *self.0
+    }
+}
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for MeteredBox<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<MeteredBox<T>, D::Error> {
+        take_memory::<D::Error>(size_of::<T>())?;
+        Box::deserialize(deserializer).map(MeteredBox)
+    }
 }
 
 /// Wraps a deserializer, or one of the values that it exchanges with a visitor.

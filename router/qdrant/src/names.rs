@@ -15,7 +15,9 @@ const PREFIX: &str = "q--";
 pub(crate) const UNNAMED: &str = "default";
 /// Maximum size of a name in Qdrant, in bytes.
 const BYTES_MAX: usize = 255;
-/// Characters that Qdrant does not allow in the name of a collection.
+/// Maximum size of the name of a new vector in Qdrant, in bytes.
+const VECTOR_BYTES_MAX: usize = 200;
+/// Characters that Qdrant does not allow in the name of a collection or of a new vector.
 const FORBIDDEN: &[char] = &['<', '>', ':', '"', '/', '\\', '|', '?', '*', '\0', '\u{1f}'];
 
 /// Returns the stored name of a collection.
@@ -26,14 +28,28 @@ pub(crate) fn stored_collection(name: &str) -> Result<Cow<'_, str>, String> {
     if name.is_empty() || name.len() > BYTES_MAX {
         return Err(format!("must have 1 to {BYTES_MAX} bytes, got {}", name.len()));
     }
-    if let Some(forbidden) = name.chars().find(|c| FORBIDDEN.contains(c)) {
-        return Err(format!("cannot contain the character {forbidden:?}"));
-    }
+    check_characters(name)?;
     let stored = stored(name);
     match check_name("name", &stored) {
         Ok(()) => Ok(stored),
         Err(violation) => Err(format!("its stored form `{stored}` has {}", violation.description)),
     }
+}
+
+/// Checks the name of a new vector. The error is the reason why it is invalid.
+pub(crate) fn check_vector_name(name: &str) -> Result<(), String> {
+    if name.len() > VECTOR_BYTES_MAX {
+        return Err(format!("must have at most {VECTOR_BYTES_MAX} bytes, got {}", name.len()));
+    }
+    if matches!(name, "." | "..") {
+        return Err(format!("cannot be {name:?}"));
+    }
+    check_characters(name)
+}
+
+fn check_characters(name: &str) -> Result<(), String> {
+    let forbidden = name.chars().find(|c| FORBIDDEN.contains(c));
+    forbidden.map_or(Ok(()), |forbidden| Err(format!("cannot contain the character {forbidden:?}")))
 }
 
 /// Returns the name of a collection for the client.

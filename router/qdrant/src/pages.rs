@@ -58,10 +58,20 @@ pub(crate) struct ListOptions {
     pub(crate) limit: usize,
     /// The score of all points, in the result of a query.
     pub(crate) score: Option<f32>,
-    /// Whether the result contains the id of the next point.
-    pub(crate) has_next_offset: bool,
+    pub(crate) next_offset: NextOffset,
     /// Whether the result is only the list, not an object that contains it.
     pub(crate) is_bare: bool,
+}
+
+/// The member `next_page_offset` of a result.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum NextOffset {
+    #[default]
+    Absent,
+    /// An order by a field continues with `start_from` instead.
+    Null,
+    /// The id of the next point, or null after the last one.
+    Id,
 }
 
 impl PointList {
@@ -106,8 +116,9 @@ impl PointList {
         if self.is_complete {
             return Ok(None);
         }
-        let ListOptions { offset, limit, score, has_next_offset, is_bare } = self.options;
-        let wanted = offset.saturating_add(limit).saturating_add(usize::from(has_next_offset));
+        let ListOptions { offset, limit, score, next_offset, is_bare } = self.options;
+        let needs_next_id = next_offset == NextOffset::Id;
+        let wanted = offset.saturating_add(limit).saturating_add(usize::from(needs_next_id));
         let records = if wanted == 0 { Vec::new() } else { self.pages.next(wanted).await? };
         let mut json = Vec::new();
         if !self.is_started {
@@ -127,11 +138,11 @@ impl PointList {
         }
         self.options.offset -= skipped;
         self.options.limit -= shown.len();
-        let is_full = self.options.limit == 0 && !has_next_offset;
+        let is_full = self.options.limit == 0 && !needs_next_id;
         if !further.is_empty() || is_full || self.pages.is_finished {
             self.is_complete = true;
             json.push(b']');
-            if has_next_offset {
+            if next_offset != NextOffset::Absent {
                 json.extend_from_slice(b",\"next_page_offset\":");
                 let next = further.first().map(|record| decode_key("record", record)).transpose();
                 let next = next.map_err(Failure::internal)?;

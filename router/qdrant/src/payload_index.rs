@@ -21,6 +21,7 @@ use crate::text_or_object::TextOrObject;
 #[derive(Debug, Deserialize)]
 struct NewIndex {
     field_name: JsonPath,
+    #[serde(alias = "field_type")]
     field_schema: Option<IndexSchema>,
 }
 
@@ -29,7 +30,7 @@ struct NewIndex {
 #[serde(transparent)]
 struct IndexSchema(TextOrObject<IndexParameters>);
 
-/// Only text indexes use the members after the type.
+/// Only the members of text indexes have an effect.
 #[derive(Debug, Deserialize)]
 struct IndexParameters {
     r#type: IndexType,
@@ -38,6 +39,8 @@ struct IndexParameters {
     phrase_matching: Option<bool>,
     scoring: Option<Value>,
     nested: Option<JsonPath>,
+    lookup: Option<bool>,
+    range: Option<bool>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -105,6 +108,10 @@ impl IndexSchema {
         };
         Ok(match parameters.r#type {
             IndexType::Keyword => FieldType::Keyword,
+            IndexType::Integer if parameters.lookup == Some(false) && parameters.range == Some(false) => {
+                let reason = "the 'lookup' and 'range' capabilities can't be both disabled";
+                return Err(Failure::invalid("field_schema.lookup", reason));
+            }
             IndexType::Integer => FieldType::Integer,
             IndexType::Float => FieldType::Float,
             IndexType::Bool => FieldType::Bool,

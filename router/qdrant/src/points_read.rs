@@ -30,7 +30,8 @@ struct RetrieveRequest {
 pub(crate) async fn retrieve(mut call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
     let request: RetrieveRequest = call.json().await?;
-    let selection = Selection::new(request.with_payload, request.with_vector, true);
+    let selection =
+        Selection::new(request.with_payload, request.with_vector, true).in_collection(&collection)?;
     let (with_payload, fields) = selection.payload_request()?;
     let mut ids = request.ids.0;
     let mut requested = BTreeSet::new();
@@ -69,7 +70,7 @@ pub(crate) async fn retrieve(mut call: RestCall) -> Result<Answer, Failure> {
 pub(crate) async fn get(call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
     let id = PointId::from(call.path_part(1));
-    let selection = Selection::new(None, Some(WithVectors::All(true)), true);
+    let selection = Selection::new(None, Some(WithVectors::All(true)), true).in_collection(&collection)?;
     let get = v1::GetRequest {
         collection: collection.name.clone(),
         keys: vec![id.to_wire()],

@@ -2,6 +2,7 @@
 //! the result to the form that they have in Qdrant.
 
 mod examples;
+mod feedback;
 mod formula;
 mod groups;
 mod input;
@@ -22,9 +23,11 @@ use futures::future::{BoxFuture, try_join_all};
 use serde::de::DeserializeOwned;
 
 pub(crate) use self::matrix::{matrix_offsets, matrix_pairs};
-use self::plan::{PlannedCall, QueryPlan, run_query};
+use self::plan::{PlannedCall, QueryPlan, page_of_all_matches, run_query};
 use self::reader::RecordReader;
-use self::request::{BatchRequest, DiscoverRequest, QueryRequest, RecommendRequest, SearchRequest};
+use self::request::{
+    BatchRequest, DiscoverRequest, QueryRequest, RecommendRequest, SearchRequest, check_lookups,
+};
 use crate::answer::{Answer, ResultWriter};
 use crate::call::{HitsEncoder, RestCall};
 use crate::failure::Failure;
@@ -164,6 +167,7 @@ async fn answer(
     request: QueryRequest,
     form: ResultForm,
 ) -> Result<Answer, Failure> {
+    check_lookups(&call.backend, std::slice::from_ref(&request)).await?;
     let reader = RecordReader { backend: &call.backend, collection };
     match (run(reader, request.plan(collection)?, form).await?, call.hits_encoder) {
         (result, Some(encoder)) => result.encode(encoder).await.map(Answer::Encoded),
@@ -187,6 +191,9 @@ async fn run(
                 .await?
                 .hits
         }
+        PlannedCall::AllMatches(stage, page) => {
+            Box::pin(page_of_all_matches(reader, *stage, page, &selection)).await?
+        }
         PlannedCall::List(scan, options) => {
             let options = ListOptions { is_bare: form == ResultForm::List, ..options };
             let pages = RecordPages::new(reader.backend.clone(), *scan);
@@ -205,6 +212,7 @@ async fn run_batch(
     form: ResultForm,
 ) -> Result<Answer, Failure> {
     let backend = call.backend;
+    check_lookups(&backend, &queries).await?;
     if let Some(encoder) = call.hits_encoder {
         let mut batch =
             Batch::new(RecordReader { backend: &backend, collection: &collection }, queries, form)?;
@@ -297,7 +305,7 @@ fn split_queries(plans: Vec<QueryPlan<'_>>) -> Vec<Vec<QueryPlan<'_>>> {
     for plan in plans {
         let limit = match &plan.call {
             PlannedCall::Search(request) => request.limit.unwrap_or(0),
-            PlannedCall::None | PlannedCall::List(..) | PlannedCall::Query(..) => u32::MAX,
+            _ => u32::MAX,
         };
         hits = hits.saturating_add(limit);
         match groups.last_mut() {

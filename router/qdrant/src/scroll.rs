@@ -10,11 +10,11 @@ use serde_json::{Value as Json, json};
 
 use crate::answer::Answer;
 use crate::call::{NoMisnamedFilter, NoShardKey, RestCall};
-use crate::failure::Failure;
+use crate::failure::{Failure, at_least};
 use crate::filter::{FilterJson, all};
 use crate::ids::PointId;
 use crate::json_path::JsonPath;
-use crate::pages::{ListOptions, PointList, RecordPages};
+use crate::pages::{ListOptions, NextOffset, PointList, RecordPages};
 use crate::selection::{OrderField, Selection, WithPayload, WithVectors};
 use crate::target::TargetCollection;
 
@@ -61,23 +61,21 @@ pub(crate) enum Direction {
 pub(crate) async fn scroll(mut call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
     let request: ScrollRequest = call.json().await?;
-    let limit = request.limit.unwrap_or(LIMIT_DEFAULT);
-    if limit == 0 {
-        return Err(Failure::invalid("limit", "value 0 invalid, must be 1 or larger"));
-    }
+    let limit = at_least("limit", request.limit.unwrap_or(LIMIT_DEFAULT), 1)?;
     let filter = request.filter.unwrap_or_default().convert(&collection)?;
-    let selection = Selection::new(request.with_payload, request.with_vector, true);
+    let selection =
+        Selection::new(request.with_payload, request.with_vector, true).in_collection(&collection)?;
     if let Some(order_by) = request.order_by {
         if request.offset.is_some() {
             return Err(Failure::bad_input("`offset` cannot be combined with `order_by`: use `start_from`"));
         }
         let (scan, selection) = ordered_scan(&collection, filter, selection, order_by)?;
-        let options = ListOptions { limit, ..ListOptions::default() };
+        let options = ListOptions { limit, next_offset: NextOffset::Null, ..ListOptions::default() };
         return PointList::new(RecordPages::new(call.backend, scan), selection, options).answer().await;
     }
     let mut scan = scan_request(&collection, filter, &selection)?;
     scan.from_key = request.offset.as_ref().map(PointId::to_wire);
-    let options = ListOptions { limit, has_next_offset: true, ..ListOptions::default() };
+    let options = ListOptions { limit, next_offset: NextOffset::Id, ..ListOptions::default() };
     PointList::new(RecordPages::new(call.backend, scan), selection, options).answer().await
 }
 

@@ -8,7 +8,7 @@ use std::fmt;
 use flotilla_model::filter::Scalar;
 use flotilla_model::limits::PROJECTION_MAX;
 use flotilla_model::record::{Record, Value, Vector, visit_values};
-use flotilla_model::schema::{FieldType, datetime_text_micros};
+use flotilla_model::schema::{CollectionSpec, Datatype, Distance, FieldType, datetime_text_micros};
 use flotilla_port::budget::RequestAccount;
 use flotilla_proto::convert::record_from_encoded;
 use serde::de::value::MapAccessDeserializer;
@@ -22,7 +22,7 @@ use crate::filter::OneOrMany;
 use crate::ids::ShownId;
 use crate::json_path::{JsonPath, keep_only};
 use crate::list_memory::read_elements;
-use crate::names::shown_vector;
+use crate::names::{shown_vector, stored_vector};
 use crate::payload::ShownPayload;
 use crate::vectors::{NamedVectors, ShownVectors};
 
@@ -112,6 +112,8 @@ pub(crate) struct Selection {
     payload: WithPayload,
     vectors: WithVectors,
     order: Option<OrderField>,
+    /// The stored names of the vectors that a response contains with the length 1.
+    unit_vectors: Vec<String>,
 }
 
 /// The field that determines the order of the points.
@@ -137,7 +139,25 @@ impl Selection {
             payload: payload.unwrap_or(WithPayload::All(is_payload_default)),
             vectors: vectors.unwrap_or(WithVectors::All(false)),
             order: None,
+            unit_vectors: Vec::new(),
         }
+    }
+
+    /// Applies the selection to the vectors of a collection. Rejects unknown names.
+    pub(crate) fn in_collection(mut self, spec: &CollectionSpec) -> Result<Selection, Failure> {
+        if let WithVectors::Named(names) = &self.vectors
+            && let Some(name) = names.iter().find(|name| !spec.vectors.contains_key(&*stored_vector(name)))
+        {
+            return Err(Failure::no_vector(name));
+        }
+        if self.needs_vectors() {
+            // Qdrant does not scale `uint8` vectors, and the schema does not distinguish them from `float16`.
+            let scaled = spec.vectors.iter().filter(|(_, vector)| {
+                vector.distance == Distance::Cosine && vector.form.datatype() == Datatype::F32
+            });
+            self.unit_vectors = scaled.map(|(name, _)| name.clone()).collect();
+        }
+        Ok(self)
     }
 
     /// Adds the value of this field to each point.
@@ -193,6 +213,13 @@ impl Selection {
         let numbers: usize = record.vectors.values().map(Vector::value_count).sum();
         RequestAccount::reserve_for_response(encoded.len() + NUMBER_TEXT_BYTES * numbers)
             .map_err(Status::from)?;
+        for name in &self.unit_vectors {
+            match record.vectors.get_mut(name) {
+                Some(Vector::Dense(values)) => scale_to_unit_length(values),
+                Some(Vector::Multi(rows)) => rows.iter_mut().for_each(|row| scale_to_unit_length(row)),
+                Some(Vector::Sparse(_)) | None => {}
+            }
+        }
         let order_value = self.order.as_ref().map_or(Ok(None), |field| field.value_of(&record))?;
         match &self.payload {
             WithPayload::Exclude(paths) => {
@@ -204,6 +231,14 @@ impl Selection {
             WithPayload::All(false) => record.payload.clear(),
         }
         Ok(ShownPoint { record, selection: self, score: None, order_value })
+    }
+}
+
+/// Keeps a vector that already has the length 1 up to rounding, so that copies of a point are equal.
+fn scale_to_unit_length(values: &mut [f32]) {
+    let length = values.iter().map(|value| f64::from(*value).powi(2)).sum::<f64>().sqrt();
+    if length > 0.0 && (length - 1.0).abs() > 5e-7 {
+        values.iter_mut().for_each(|value| *value = (f64::from(*value) / length) as f32);
     }
 }
 

@@ -1,5 +1,6 @@
 //! The collection of a request, and its vectors.
 
+use std::fmt::Display;
 use std::ops::Deref;
 
 use flotilla_model::Violation;
@@ -67,8 +68,7 @@ impl Deref for TargetCollection {
 fn vector_field<'a>(spec: &'a CollectionSpec, using: &str) -> Result<VectorField<'a>, Failure> {
     let only = spec.vectors.first_key_value().filter(|_| using.is_empty() && spec.vectors.len() == 1);
     let found = spec.vectors.get_key_value(&*stored_vector(using)).or(only);
-    let (stored, spec) =
-        found.ok_or_else(|| Failure::bad_input(format!("Not existing vector name error: {using}")))?;
+    let (stored, spec) = found.ok_or_else(|| Failure::no_vector(using))?;
     Ok(VectorField { stored, spec })
 }
 
@@ -108,8 +108,29 @@ impl VectorField<'_> {
         self.spec.check_vector(location, vector).map_err(Failure::bad_input)
     }
 
-    /// Checks the number of dimensions.
-    pub(crate) fn check_dimensions(&self, vector: &Vector) -> Result<(), Failure> {
+    /// Converts a plain vector for a multivector to one row, and checks the shape. `location` is its position in the request.
+    pub(crate) fn fit(&self, location: impl Display, vector: &mut Vector) -> Result<(), Failure> {
+        let reason = match vector {
+            Vector::Dense(values) if matches!(self.spec.form, VectorForm::Multi(_)) => {
+                *vector = Vector::Multi(vec![std::mem::take(values)]);
+                None
+            }
+            Vector::Multi(rows) if rows.iter().any(Vec::is_empty) => {
+                Some("all vectors must be non-empty".to_owned())
+            }
+            Vector::Multi(rows) => rows.iter().map(Vec::len).find(|len| *len != rows[0].len()).map(|len| {
+                format!("all vectors must have the same dimension, found vector with dimension {len}")
+            }),
+            _ => None,
+        };
+        match reason {
+            // The path has the form of Qdrant's errors.
+            Some(reason) => Err(Failure::invalid(&format!("{location}.?.data"), reason)),
+            None => self.check_dimensions(vector),
+        }
+    }
+
+    fn check_dimensions(&self, vector: &Vector) -> Result<(), Failure> {
         let expected = self.spec.dims as usize;
         let wrong = match (self.spec.form, vector) {
             (VectorForm::Dense(_), Vector::Dense(values)) => {

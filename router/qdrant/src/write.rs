@@ -54,7 +54,7 @@ pub(crate) enum PointWrite {
     },
     DeleteVectors {
         target: Target,
-        /// The stored names.
+        /// The stored names, at least one.
         names: BTreeSet<String>,
     },
 }
@@ -127,9 +127,7 @@ impl PointWrite {
                 Ok(())
             }
             PointWrite::DeleteVectors { target, names } => {
-                // Without names, an empty change still checks that the points exist.
-                let payload = names.is_empty().then(|| change_to_wire(&PayloadChange::Remove(Vec::new())));
-                let change = PointChange { payload, unset_vectors: names.into_iter().collect() };
+                let change = PointChange { payload: None, unset_vectors: names.into_iter().collect() };
                 writer.change(target, &change, BATCH_MAX).await
             }
         }

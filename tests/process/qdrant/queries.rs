@@ -108,7 +108,7 @@ fn prefetches_are_combined_as_in_qdrant() {
         // A formula sees distances, and the constant scores of other queries.
         (
             json!({
-                "prefetch": [{"query": [0, 0], "using": "e", "limit": 2}, {"query": {"sample": "random"}}, {"limit": 0}],
+                "prefetch": [{"query": [0, 0], "using": "e", "limit": 2}, {"query": {"sample": "random"}}, {"filter": {"must": {"has_id": []}}}],
                 "query": {"formula": {"sum": ["$score", "$score[1]", "$score[2]"]}},
                 "limit": 3,
             }),

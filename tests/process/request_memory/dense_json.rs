@@ -37,7 +37,7 @@ const BODIES: &[(&str, &str, &[&str])] = &[
     ("PUT /collections/{name}/points/vectors", r#"{"points":[@]}"#, &[r#"{"id":2,"vector":[1,1]}"#]),
     ("POST /collections/{name}/points", r#"{"ids":[@]}"#, NUMBER),
     ("POST /collections/{name}/points/delete", r#"{"filter":{"must":[@]}}"#, EMPTY),
-    ("POST /collections/{name}/points/vectors/delete", r#"{"points":[],"vector":[@]}"#, &[r#""""#]),
+    ("POST /collections/{name}/points/vectors/delete", r#"{"points":[2],"vector":[@]}"#, &[r#""""#]),
     ("POST /collections/{name}/points/payload", r#"{"points":[2],"key":"a","payload":{"a":[@]}}"#, ANY),
     ("PUT /collections/{name}/points/payload", r#"{"points":[2],"payload":{"a":[@]}}"#, MAP),
     ("POST /collections/{name}/points/payload/delete", r#"{"points":[2],"keys":[@]}"#, PATH),
@@ -48,7 +48,7 @@ const BODIES: &[(&str, &str, &[&str])] = &[
         &[
             r#"{"delete":{"points":[1]}}"#,
             r#"{"upsert":{"points":[{"id":1,"vector":{}}]}}"#,
-            r#"{"set_payload":{"points":[],"payload":{"":{"":{"":0}}}}}"#,
+            r#"{"set_payload":{"points":[2],"payload":{"":{"":{"":0}}}}}"#,
         ],
     ),
     ("POST /collections/{name}/points/count", r#"{"filter":{"must":[{"has_id":[@]}]}}"#, NUMBER),

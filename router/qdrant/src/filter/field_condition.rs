@@ -5,6 +5,7 @@ use std::fmt;
 
 use flotilla_model::aggregate::time_value;
 use flotilla_model::filter::Scalar;
+use flotilla_model::geo::Point;
 use flotilla_model::limits::FILTER_VALUES_MAX;
 use flotilla_model::record::Value;
 use flotilla_model::schema::{FieldType, datetime_text_micros};
@@ -185,17 +186,11 @@ impl FieldTests {
         }
         if let Some(GeoRadius { center: GeoPoint { lat, lon }, radius: radius_m }) = self.geo_radius {
             let within = v1::filter::Within { field: field.path.clone(), lat, lon, radius_m };
-            tests.push(field.test_points(Kind::Within(within)));
+            // The border is outside in Qdrant.
+            tests.push(if radius_m == 0.0 { never() } else { field.test_points(Kind::Within(within)) });
         }
-        if let Some(GeoBox { top_left, bottom_right }) = self.geo_bounding_box {
-            let within = v1::filter::WithinBox {
-                field: field.path.clone(),
-                top: top_left.lat,
-                left: top_left.lon,
-                bottom: bottom_right.lat,
-                right: bottom_right.lon,
-            };
-            tests.push(field.test_points(Kind::WithinBox(within)));
+        if let Some(area) = self.geo_bounding_box {
+            tests.push(area.convert(&field)?);
         }
         if let Some(GeoPolygon { exterior, interiors }) = self.geo_polygon {
             let holes = interiors
@@ -238,6 +233,34 @@ impl FieldTests {
             Some(list) => element(list, None, condition),
             None => condition,
         })
+    }
+}
+
+impl GeoBox {
+    /// Moves each border inwards to the next float, because the borders are outside in Qdrant and inside in Flotilla.
+    fn convert(self, field: &TestedField<'_>) -> Result<v1::Filter, Failure> {
+        let GeoBox { top_left, bottom_right } = self;
+        for corner in [&top_left, &bottom_right] {
+            Point::new(corner.lat, corner.lon)
+                .map_err(|reason| Failure::malformed(format!("geo_bounding_box: {reason}")))?;
+        }
+        let top = top_left.lat.next_down();
+        let bottom = bottom_right.lat.next_up();
+        let left = top_left.lon.next_up();
+        let right = bottom_right.lon.next_down();
+        let crosses_antimeridian = top_left.lon > bottom_right.lon;
+        let has_width = if crosses_antimeridian { left <= 180.0 || right >= -180.0 } else { left <= right };
+        if top < bottom || !has_width {
+            return Ok(never());
+        }
+        let within = v1::filter::WithinBox {
+            field: field.path.clone(),
+            top,
+            left: left.min(180.0),
+            bottom,
+            right: right.max(-180.0),
+        };
+        Ok(field.test_points(Kind::WithinBox(within)))
     }
 }
 

@@ -77,7 +77,7 @@ impl NullValue {
         }
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct VectorParams {
     /// number of dimensions
     #[prost(uint64, tag = "1")]
@@ -142,14 +142,14 @@ pub struct HnswConfigDiff {
     #[prost(uint64, optional, tag = "3")]
     pub full_scan_threshold: ::core::option::Option<u64>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct QuantizationConfig {
     #[prost(oneof = "quantization_config::Quantization", tags = "1, 2, 3, 4")]
     pub quantization: ::core::option::Option<quantization_config::Quantization>,
 }
 /// Nested message and enum types in `QuantizationConfig`.
 pub mod quantization_config {
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, Copy, PartialEq, ::prost::Oneof)]
     pub enum Quantization {
         #[prost(message, tag = "1")]
         Scalar(super::ScalarQuantization),
@@ -161,8 +161,11 @@ pub mod quantization_config {
         Turboquant(super::TurboQuantization),
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ScalarQuantization {}
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct ScalarQuantization {
+    #[prost(float, optional, tag = "2")]
+    pub quantile: ::core::option::Option<f32>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProductQuantization {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -175,6 +178,10 @@ pub struct CreateCollection {
     pub collection_name: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "4")]
     pub hnsw_config: ::core::option::Option<HnswConfigDiff>,
+    #[prost(message, optional, tag = "5")]
+    pub wal_config: ::core::option::Option<WalConfigDiff>,
+    #[prost(message, optional, tag = "6")]
+    pub optimizers_config: ::core::option::Option<OptimizersConfigDiff>,
     #[prost(uint32, optional, tag = "7")]
     pub shard_number: ::core::option::Option<u32>,
     /// in seconds, as in all requests
@@ -184,6 +191,8 @@ pub struct CreateCollection {
     pub vectors_config: ::core::option::Option<VectorsConfig>,
     #[prost(uint32, optional, tag = "11")]
     pub replication_factor: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "12")]
+    pub write_consistency_factor: ::core::option::Option<u32>,
     #[prost(message, optional, tag = "14")]
     pub quantization_config: ::core::option::Option<QuantizationConfig>,
     #[prost(enumeration = "ShardingMethod", optional, tag = "15")]
@@ -207,8 +216,16 @@ pub struct StrictModeConfig {
 pub struct UpdateCollection {
     #[prost(string, tag = "1")]
     pub collection_name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub optimizers_config: ::core::option::Option<OptimizersConfigDiff>,
     #[prost(uint64, optional, tag = "3")]
     pub timeout: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "4")]
+    pub params: ::core::option::Option<CollectionParamsDiff>,
+    #[prost(message, optional, tag = "5")]
+    pub hnsw_config: ::core::option::Option<HnswConfigDiff>,
+    #[prost(message, optional, tag = "6")]
+    pub vectors_config: ::core::option::Option<VectorsConfigDiff>,
     #[prost(message, optional, tag = "8")]
     pub sparse_vectors_config: ::core::option::Option<SparseVectorConfig>,
     #[prost(message, optional, tag = "9")]
@@ -217,6 +234,42 @@ pub struct UpdateCollection {
     pub metadata: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
         Value,
+    >,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CollectionParamsDiff {
+    #[prost(uint32, optional, tag = "1")]
+    pub replication_factor: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "2")]
+    pub write_consistency_factor: ::core::option::Option<u32>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VectorsConfigDiff {
+    #[prost(oneof = "vectors_config_diff::Config", tags = "1, 2")]
+    pub config: ::core::option::Option<vectors_config_diff::Config>,
+}
+/// Nested message and enum types in `VectorsConfigDiff`.
+pub mod vectors_config_diff {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Config {
+        /// of the vector without a name
+        #[prost(message, tag = "1")]
+        Params(super::VectorParamsDiff),
+        #[prost(message, tag = "2")]
+        ParamsMap(super::VectorParamsDiffMap),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VectorParamsDiff {
+    #[prost(message, optional, tag = "1")]
+    pub hnsw_config: ::core::option::Option<HnswConfigDiff>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VectorParamsDiffMap {
+    #[prost(btree_map = "string, message", tag = "1")]
+    pub map: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        VectorParamsDiff,
     >,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -402,6 +455,8 @@ pub struct OptimizersConfigDiff {
     pub vacuum_min_vector_number: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "3")]
     pub default_segment_number: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "4")]
+    pub max_segment_size: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "7")]
     pub flush_interval_sec: ::core::option::Option<u64>,
 }
@@ -508,7 +563,12 @@ pub struct SnowballParams {
     pub language: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct IntegerIndexParams {}
+pub struct IntegerIndexParams {
+    #[prost(bool, optional, tag = "1")]
+    pub lookup: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "2")]
+    pub range: ::core::option::Option<bool>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeywordIndexParams {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1261,6 +1321,8 @@ pub struct SearchParams {
     pub exact: ::core::option::Option<bool>,
     #[prost(message, optional, tag = "3")]
     pub quantization: ::core::option::Option<QuantizationSearchParams>,
+    #[prost(message, optional, tag = "5")]
+    pub acorn: ::core::option::Option<AcornSearchParams>,
     #[prost(message, optional, tag = "6")]
     pub idf: ::core::option::Option<IdfParams>,
 }
@@ -1268,6 +1330,11 @@ pub struct SearchParams {
 pub struct QuantizationSearchParams {
     #[prost(double, optional, tag = "3")]
     pub oversampling: ::core::option::Option<f64>,
+}
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct AcornSearchParams {
+    #[prost(double, optional, tag = "2")]
+    pub max_selectivity: ::core::option::Option<f64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct IdfParams {
@@ -1402,6 +1469,43 @@ pub struct Mmr {
 pub struct RelevanceFeedbackInput {
     #[prost(message, optional, tag = "1")]
     pub target: ::core::option::Option<VectorInput>,
+    #[prost(message, repeated, tag = "2")]
+    pub feedback: ::prost::alloc::vec::Vec<FeedbackItem>,
+    #[prost(message, optional, tag = "3")]
+    pub strategy: ::core::option::Option<FeedbackStrategy>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FeedbackItem {
+    #[prost(message, optional, tag = "1")]
+    pub example: ::core::option::Option<VectorInput>,
+    /// larger is more relevant
+    #[prost(float, tag = "2")]
+    pub score: f32,
+}
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct FeedbackStrategy {
+    #[prost(oneof = "feedback_strategy::Variant", tags = "1")]
+    pub variant: ::core::option::Option<feedback_strategy::Variant>,
+}
+/// Nested message and enum types in `FeedbackStrategy`.
+pub mod feedback_strategy {
+    #[derive(Clone, Copy, PartialEq, ::prost::Oneof)]
+    pub enum Variant {
+        #[prost(message, tag = "1")]
+        Naive(super::NaiveFeedbackStrategy),
+    }
+}
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct NaiveFeedbackStrategy {
+    /// weight of the target
+    #[prost(float, tag = "1")]
+    pub a: f32,
+    /// exponent for the difference of two scores
+    #[prost(float, tag = "2")]
+    pub b: f32,
+    /// weight of the examples
+    #[prost(float, tag = "3")]
+    pub c: f32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TextQuery {

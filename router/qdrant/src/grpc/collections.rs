@@ -7,6 +7,9 @@ use serde_json::{Map, Value};
 
 use super::request::{EndpointRequest, RequestMessage, enum_name};
 use super::response::{ResponseMessage, enum_number};
+use super::settings::{
+    changed_params, changed_vectors, hnsw_config, optimizers_config, quantization_config, wal_config,
+};
 use super::text_index::{text_index_message, text_index_schema};
 use super::values::payload;
 use crate::body_value::BodyValue;
@@ -14,7 +17,6 @@ use crate::call::Parameters;
 use crate::messages::alias_operations::Action;
 use crate::messages::create_vector_name_request::VectorConfig as NewVectorConfig;
 use crate::messages::payload_index_params::IndexParams;
-use crate::messages::quantization_config::Quantization;
 use crate::messages::vectors_config::Config;
 use crate::messages::{
     AliasDescription, ChangeAliases, CollectionConfig, CollectionDescription, CollectionExists,
@@ -24,8 +26,8 @@ use crate::messages::{
     GetCollectionInfoRequest, GetCollectionInfoResponse, HnswConfigDiff, ListAliasesRequest,
     ListAliasesResponse, ListCollectionAliasesRequest, ListCollectionsRequest, ListCollectionsResponse,
     MultiVectorConfig, OptimizerStatus, OptimizersConfigDiff, PayloadIndexParams, PayloadSchemaInfo,
-    QuantizationConfig, SparseVectorConfig, SparseVectorParams, StrictModeConfig, UpdateCollection,
-    VectorParams, VectorParamsMap, VectorsConfig, WalConfigDiff,
+    SparseVectorConfig, SparseVectorParams, StrictModeConfig, UpdateCollection, VectorParams,
+    VectorParamsMap, VectorsConfig, WalConfigDiff,
 };
 
 /// The names of the enums' values, by number.
@@ -49,6 +51,9 @@ impl RequestMessage for CreateCollection {
             ("shard_number", self.shard_number.map(BodyValue::from)),
             ("sharding_method", sharding_method),
             ("replication_factor", self.replication_factor.map(BodyValue::from)),
+            ("write_consistency_factor", self.write_consistency_factor.map(BodyValue::from)),
+            ("wal_config", self.wal_config.map(wal_config)),
+            ("optimizers_config", self.optimizers_config.map(optimizers_config)),
             ("hnsw_config", self.hnsw_config.map(hnsw_config)),
             ("quantization_config", self.quantization_config.map(quantization_config)),
             ("strict_mode_config", self.strict_mode_config.map(strict_mode)),
@@ -81,25 +86,13 @@ fn vector_params(params: VectorParams) -> BodyValue {
     ])
 }
 
-fn hnsw_config(config: HnswConfigDiff) -> BodyValue {
-    let ef_construct = config.ef_construct.map(BodyValue::from);
-    BodyValue::object([("m", config.m.map(BodyValue::from)), ("ef_construct", ef_construct)])
-}
-
-fn quantization_config(config: QuantizationConfig) -> BodyValue {
-    let kind = match config.quantization {
-        Some(Quantization::Scalar(_)) => "scalar",
-        Some(Quantization::Product(_)) => "product",
-        Some(Quantization::Binary(_)) => "binary",
-        Some(Quantization::Turboquant(_)) => "turboquant",
-        None => return BodyValue::Null,
-    };
-    BodyValue::member(kind, BodyValue::object([]))
-}
-
 impl RequestMessage for UpdateCollection {
     fn into_request(self) -> EndpointRequest {
         let body = BodyValue::object([
+            ("optimizers_config", self.optimizers_config.map(optimizers_config)),
+            ("params", self.params.map(changed_params)),
+            ("hnsw_config", self.hnsw_config.map(hnsw_config)),
+            ("vectors", self.vectors_config.and_then(changed_vectors)),
             ("sparse_vectors", self.sparse_vectors_config.map(sparse_vectors)),
             ("strict_mode_config", self.strict_mode_config.map(strict_mode)),
             ("metadata", Some(payload(self.metadata))),
@@ -219,7 +212,13 @@ impl RequestMessage for CreateFieldIndexCollection {
 fn index_schema(params: PayloadIndexParams) -> Option<BodyValue> {
     let kind = match params.index_params? {
         IndexParams::KeywordIndexParams(_) => "keyword",
-        IndexParams::IntegerIndexParams(_) => "integer",
+        IndexParams::IntegerIndexParams(params) => {
+            return Some(BodyValue::object([
+                ("type", Some("integer".into())),
+                ("lookup", params.lookup.map(BodyValue::from)),
+                ("range", params.range.map(BodyValue::from)),
+            ]));
+        }
         IndexParams::FloatIndexParams(_) => "float",
         IndexParams::GeoIndexParams(_) => "geo",
         IndexParams::BoolIndexParams(_) => "bool",
@@ -329,6 +328,7 @@ fn collection_info(result: &Value) -> CollectionInfo {
             .and_then(Value::as_f64),
         vacuum_min_vector_number: u64_at(result, "/config/optimizer_config/vacuum_min_vector_number"),
         default_segment_number: u64_at(result, "/config/optimizer_config/default_segment_number"),
+        max_segment_size: None,
         flush_interval_sec: u64_at(result, "/config/optimizer_config/flush_interval_sec"),
     };
     let wal_config = WalConfigDiff {

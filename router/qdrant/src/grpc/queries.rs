@@ -6,13 +6,14 @@ use super::selection::{with_payload, with_vectors};
 use super::values::{payload, vector_input};
 use crate::body_value::{BodyValue, Member};
 use crate::messages::expression::Variant as Operation;
+use crate::messages::feedback_strategy::Variant::Naive;
 use crate::messages::query::Variant as QueryKind;
 use crate::messages::start_from::Value as FirstValue;
 use crate::messages::text_query::Scoring;
 use crate::messages::{
     ContextInput, ContextInputPair, DecayParamsExpression, DivExpression, Expression, Formula,
     LookupLocation, OrderBy, PowExpression, PrefetchQuery, Query, QueryBatchPoints, QueryPointGroups,
-    QueryPoints, RecommendInput, SearchParams, TextQuery, WithLookup,
+    QueryPoints, RecommendInput, RelevanceFeedbackInput, SearchParams, TextQuery, WithLookup,
 };
 
 impl RequestMessage for QueryPoints {
@@ -107,11 +108,13 @@ fn prefetch(message: PrefetchQuery) -> BodyValue {
 pub(super) fn search_params(message: SearchParams) -> BodyValue {
     let oversampling = message.quantization.and_then(|quantization| quantization.oversampling);
     let quantization = oversampling.map(|times| BodyValue::member("oversampling", times));
+    let selectivity = message.acorn.and_then(|acorn| acorn.max_selectivity);
     let idf = message.idf.map(|idf| BodyValue::object([("corpus", idf.corpus.map(filter))]));
     BodyValue::object([
         ("hnsw_ef", message.hnsw_ef.map(BodyValue::from)),
         ("exact", message.exact.map(BodyValue::from)),
         ("quantization", quantization),
+        ("acorn", selectivity.map(|share| BodyValue::member("max_selectivity", share))),
         ("idf", idf),
     ])
 }
@@ -168,10 +171,7 @@ fn query(message: Query) -> BodyValue {
             let members = [("k", rrf.k.map(BodyValue::from)), ("weights", weights.map(BodyValue::from))];
             BodyValue::member("rrf", BodyValue::object(members))
         }
-        QueryKind::RelevanceFeedback(feedback) => {
-            let target = feedback.target.map(vector_input);
-            BodyValue::member("relevance_feedback", BodyValue::object([("target", target)]))
-        }
+        QueryKind::RelevanceFeedback(input) => BodyValue::member("relevance_feedback", feedback(input)),
         QueryKind::Text(text) => BodyValue::member("text", text_query(text)),
     }
 }
@@ -195,6 +195,22 @@ fn context(message: ContextInput) -> BodyValue {
             ("negative", negative.map(vector_input)),
         ])
     })
+}
+
+fn feedback(message: RelevanceFeedbackInput) -> BodyValue {
+    let examples = BodyValue::list(message.feedback, |item| {
+        BodyValue::object([("example", item.example.map(vector_input)), ("score", Some(item.score.into()))])
+    });
+    let strategy = message.strategy.and_then(|strategy| strategy.variant).map(|Naive(naive)| {
+        let weights =
+            [("a", naive.a), ("b", naive.b), ("c", naive.c)].map(|(name, value)| (name, Some(value.into())));
+        BodyValue::member("naive", BodyValue::object(weights))
+    });
+    BodyValue::object([
+        ("target", message.target.map(vector_input)),
+        ("feedback", Some(examples)),
+        ("strategy", strategy),
+    ])
 }
 
 fn text_query(message: TextQuery) -> BodyValue {

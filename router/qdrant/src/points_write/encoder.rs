@@ -28,6 +28,7 @@ const BATCH_BYTES: usize = 8 << 20;
 #[derive(Debug, Deserialize)]
 struct PointJson {
     id: PointId,
+    #[serde(alias = "vectors")]
     vector: NamedVectors,
     payload: Option<PayloadJson>,
 }
@@ -140,6 +141,9 @@ impl<'de> Visitor<'de> for UpsertSeed {
         if !has_points {
             return Err(A::Error::missing_field("points"));
         }
+        if encoder.count == 0 {
+            encoder.failure.get_or_insert_with(Failure::empty_update);
+        }
         let mode = match mode {
             UpdateMode::Upsert => WriteMode::Upsert,
             UpdateMode::InsertOnly => WriteMode::InsertOnly,
@@ -221,9 +225,9 @@ impl PointEncoder {
 
     fn encode(&self, PointJson { id, vector, payload }: PointJson) -> Result<Vec<u8>, Failure> {
         let mut record = Record::new(id.0);
-        for (name, vector) in vector.0 {
+        for (name, mut vector) in vector.0 {
             let field = self.collection.vector(&name)?;
-            field.check_dimensions(&vector)?;
+            field.fit(format_args!("points[{}].vector", self.count), &mut vector)?;
             if !field.is_left_out(&vector) {
                 record.vectors.insert(field.stored.to_owned(), vector);
             }

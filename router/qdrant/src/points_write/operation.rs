@@ -58,6 +58,7 @@ pub(super) struct DeletePayloadJson {
 #[derive(Debug, Deserialize)]
 pub(super) struct DeleteVectorsJson {
     /// Names of vectors.
+    #[serde(alias = "vectors")]
     vector: Vec<String>,
     points: Option<Vec<PointId>>,
     filter: Option<FilterJson>,
@@ -76,6 +77,7 @@ pub(super) struct UpdateVectorsJson {
 #[derive(Debug, Deserialize)]
 struct PointVectors {
     id: PointId,
+    #[serde(alias = "vectors")]
     vector: NamedVectors,
 }
 
@@ -90,6 +92,7 @@ fn target(
     collection: &TargetCollection,
 ) -> Result<Target, Failure> {
     match (points, filter) {
+        (Some(ids), _) if ids.is_empty() => Err(Failure::empty_update()),
         (Some(ids), _) => Ok(Target::Ids(ids)),
         (None, Some(filter)) => {
             Ok(Target::Filter(filter.convert(collection)?.unwrap_or_else(|| all(Vec::new()))))
@@ -151,6 +154,9 @@ impl DeletePayloadJson {
 
 impl DeleteVectorsJson {
     pub(super) fn prepare(self, collection: &TargetCollection) -> Result<PointWrite, Failure> {
+        if self.vector.is_empty() {
+            return Err(Failure::invalid("vector", "must specify vector names to delete"));
+        }
         let target = target(self.points, self.filter, collection)?;
         let stored =
             self.vector.iter().map(|name| collection.vector(name).map(|field| field.stored.to_owned()));
@@ -161,14 +167,20 @@ impl DeleteVectorsJson {
 
 impl UpdateVectorsJson {
     pub(super) fn prepare(self, collection: &TargetCollection) -> Result<PointWrite, Failure> {
+        if self.points.is_empty() {
+            return Err(Failure::invalid("points", "must specify points to update"));
+        }
         let condition = self.update_filter.unwrap_or_default().convert(collection)?;
         let mut patches = Vec::with_capacity(self.points.len());
-        for PointVectors { id, vector } in self.points.into_iter().filter(|point| !point.vector.0.is_empty())
-        {
+        for (index, PointVectors { id, vector }) in self.points.into_iter().enumerate() {
+            if vector.0.values().all(|vector| matches!(vector.dense(), Some([]))) {
+                let reason = "must specify vectors to update for point";
+                return Err(Failure::invalid(&format!("points[{index}].vector"), reason));
+            }
             let mut patch = v1::Patch { key: Some(id.to_wire()), ..Default::default() };
-            for (name, vector) in vector.0 {
+            for (name, mut vector) in vector.0 {
                 let field = collection.vector(&name)?;
-                field.check_dimensions(&vector)?;
+                field.fit(format_args!("points[{index}].vector"), &mut vector)?;
                 // If a point has a vector several times, the last one counts.
                 patch.vectors.remove(field.stored);
                 patch.unset_vectors.retain(|name| name != field.stored);

@@ -50,9 +50,9 @@ pub(super) enum ExampleKind {
 /// Another collection, which contains the vectors of examples.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct LookupLocation {
-    collection: String,
-    /// Name of the vector there.
-    vector: Option<String>,
+    pub(super) collection: String,
+    /// Name of the vector there. Default: `using`.
+    pub(super) vector: Option<String>,
     #[serde(default, rename = "shard_key")]
     _shard_key: NoShardKey,
 }
@@ -83,14 +83,11 @@ impl ExampleQuery {
 
     /// Returns the ids of the examples that are points.
     pub(super) fn points(&self) -> impl Iterator<Item = &PointId> {
-        self.examples.iter().filter_map(|example| match example {
-            Example::Point(id) => Some(id),
-            Example::Vector(_) => None,
-        })
+        self.examples.iter().filter_map(Example::point)
     }
 
-    /// Checks the number of examples, and their vectors.
-    pub(super) fn check(&self, field: VectorField<'_>) -> Result<(), Failure> {
+    /// Checks the number of examples, and [fits](VectorField::fit) their vectors to the field.
+    pub(super) fn fit(&mut self, field: VectorField<'_>) -> Result<(), Failure> {
         match self.examples.len() {
             _ if self.averaged() == Some(0) => {
                 return Err(Failure::bad_input(
@@ -106,8 +103,8 @@ impl ExampleQuery {
                 ));
             }
         }
-        self.examples.iter().try_for_each(|example| match example {
-            Example::Vector(vector) => field.check("query", vector),
+        self.examples.iter_mut().try_for_each(|example| match example {
+            Example::Vector(vector) => field.fit("query", vector).and_then(|()| field.check("query", vector)),
             Example::Point(_) => Ok(()),
         })
     }
@@ -187,13 +184,22 @@ impl LookupLocation {
     ) -> Result<BTreeMap<Key, Vector>, Failure> {
         let collection = TargetCollection::open(backend, &self.collection).await?;
         let field = collection.vector(self.vector.as_deref().unwrap_or_default())?;
-        let vectors = RecordReader { backend, collection: &collection }.vectors(field.stored, keys).await?;
-        vectors.values().try_for_each(|vector| searched.check("lookup_from", vector))?;
+        let mut vectors =
+            RecordReader { backend, collection: &collection }.vectors(field.stored, keys).await?;
+        for vector in vectors.values_mut() {
+            normalize(field.spec.distance, vector);
+            searched.fit("lookup_from", vector)?;
+            searched.check("lookup_from", vector)?;
+        }
         Ok(vectors)
     }
 }
 
 impl Example {
+    pub(super) fn point(&self) -> Option<&PointId> {
+        if let Example::Point(id) = self { Some(id) } else { None }
+    }
+
     fn into_wire(self) -> v1::Example {
         let kind = match self {
             Example::Vector(vector) => v1::example::Kind::Vector(vector_to_wire(vector)),

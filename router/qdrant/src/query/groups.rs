@@ -11,11 +11,11 @@ use flotilla_proto::v1;
 
 use super::plan::run_query;
 use super::reader::RecordReader;
-use super::request::{QueryRequest, WithLookup};
+use super::request::{QueryRequest, WithLookup, check_lookups};
 use crate::answer::Answer;
 use crate::backend::Backend;
 use crate::call::RestCall;
-use crate::failure::Failure;
+use crate::failure::{Failure, at_least};
 use crate::ids::PointId;
 use crate::payload::ShownValue;
 use crate::selection::{Selection, ShownGroup};
@@ -31,10 +31,8 @@ pub(super) async fn answer(
     let field = path
         .dotted()
         .ok_or_else(|| Failure::bad_input(format!("`group_by` does not support the path `{path}`")))?;
-    let size = request.group_size.unwrap_or(GROUP_SIZE_DEFAULT);
-    if size == 0 {
-        return Err(Failure::invalid("group_size", "value 0 invalid, must be 1 or larger"));
-    }
+    let size = at_least("group_size", request.group_size.unwrap_or(GROUP_SIZE_DEFAULT), 1)?;
+    check_lookups(&call.backend, std::slice::from_ref(&request)).await?;
     let lookup = request.with_lookup.take();
     // Groups have no offset, as in Qdrant.
     request.offset = None;
@@ -98,7 +96,7 @@ impl WithLookup {
             }
         };
         let collection = TargetCollection::open(backend, &name).await?;
-        let selection = Selection::new(payload, vectors, true);
+        let selection = Selection::new(payload, vectors, true).in_collection(&collection)?;
         let keys: Vec<Key> = values.iter().filter_map(group_id).map(|id| id.0).collect();
         let reader = RecordReader { backend, collection: &collection };
         let (with_payload, fields) = selection.payload_request()?;

@@ -10,11 +10,13 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use super::examples::{Example, ExampleKind, ExampleQuery};
+use super::feedback::FeedbackInput;
 use super::text::TextInput;
 use crate::bm25_model::{Bm25Model, TextRole, is_bm25};
-use crate::failure::Failure;
+use crate::failure::{Failure, INVALID_BODY};
 use crate::filter::OneOrMany;
 use crate::ids::PointId;
+use crate::metered::MeteredBox;
 use crate::payload::PayloadJson;
 use crate::scroll::OrderBy;
 use crate::text_or_object::TextOrObject;
@@ -32,6 +34,7 @@ pub(super) enum QueryInput {
     /// The vector of this point, without the point itself.
     Point(PointId),
     Examples(ExampleQuery),
+    Feedback(Box<FeedbackInput>),
     Text(TextInput),
     OrderBy(OrderBy),
     /// Random points.
@@ -43,6 +46,18 @@ pub(super) enum QueryInput {
     },
     /// A kind of query that Flotilla does not have. Contains the start of a sentence.
     Unsupported(&'static str),
+}
+
+impl QueryInput {
+    /// Returns the ids of the examples that are points.
+    pub(super) fn points(&self) -> Vec<&PointId> {
+        match self {
+            QueryInput::Point(id) | QueryInput::Diverse(Example::Point(id), _) => vec![id],
+            QueryInput::Examples(query) => query.points().collect(),
+            QueryInput::Feedback(input) => input.examples().filter_map(Example::point).collect(),
+            _ => Vec::new(),
+        }
+    }
 }
 
 /// The parameters of `mmr`.
@@ -92,7 +107,7 @@ struct QueryObject {
     formula: Option<Value>,
     defaults: Option<PayloadJson>,
     sample: Option<SampleName>,
-    relevance_feedback: Option<IgnoredAny>,
+    relevance_feedback: Option<MeteredBox<FeedbackInput>>,
     /// With `model`, the source of a vector. Otherwise a query in a text index.
     text: Option<TextOrObject<TextInput>>,
     model: Option<String>,
@@ -183,11 +198,7 @@ impl From<DiscoverInput> for QueryInput {
 impl QueryObject {
     /// Returns the kind of query that Flotilla does not have, if it is one.
     fn unsupported(&self) -> Option<&'static str> {
-        let kinds = [
-            (&self.relevance_feedback, "The query `relevance_feedback` is"),
-            (&self.image, "The query by `image` is"),
-            (&self.object, "The query by `object` is"),
-        ];
+        let kinds = [(&self.image, "The query by `image` is"), (&self.object, "The query by `object` is")];
         kinds.into_iter().find(|(member, _)| member.is_some()).map(|(_, feature)| feature)
     }
 
@@ -212,7 +223,15 @@ impl QueryObject {
                 }
                 options.unwrap_or_default().embed(&text, TextRole::Query).map(QueryInput::Vector)
             }
-            QueryObject { recommend: Some(input), .. } => Ok(input.into()),
+            QueryObject { recommend: Some(input), .. } => match input.into() {
+                QueryInput::Examples(query) if query.examples.is_empty() => Err(format!(
+                    "{INVALID_BODY}[query.recommend: At least one positive or negative vector/id must be provided]"
+                )),
+                query => Ok(query),
+            },
+            QueryObject { relevance_feedback: Some(input), .. } => {
+                Ok(QueryInput::Feedback(input.into_inner().into()))
+            }
             QueryObject { discover: Some(input), .. } => Ok(input.into()),
             QueryObject { context, .. } if context.is_some() => {
                 Ok(DiscoverInput { target: None, context }.into())

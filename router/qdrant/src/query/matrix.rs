@@ -12,7 +12,7 @@ use super::reader::RecordReader;
 use super::stage::ScoreForm;
 use crate::answer::Answer;
 use crate::call::{NoMisnamedFilter, NoShardKey, RestCall};
-use crate::failure::Failure;
+use crate::failure::{Failure, at_least, in_range};
 use crate::filter::{FilterJson, has_vector, keys, restricted};
 use crate::ids::ShownId;
 
@@ -77,17 +77,8 @@ pub(crate) async fn matrix_offsets(call: RestCall) -> Result<Answer, Failure> {
 async fn nearest_points(mut call: RestCall) -> Result<NearestPoints, Failure> {
     let collection = call.collection().await?;
     let request: MatrixRequest = call.json().await?;
-    let sample = request.sample.unwrap_or(SAMPLE_DEFAULT);
-    let limit = request.limit.unwrap_or(LIMIT_DEFAULT);
-    if !(2..=SAMPLE_MAX).contains(&sample) {
-        return Err(Failure::invalid(
-            "sample",
-            format!("value {sample} invalid, must be from 2 to {SAMPLE_MAX}"),
-        ));
-    }
-    if limit == 0 {
-        return Err(Failure::invalid("limit", "value 0 invalid, must be 1 or larger"));
-    }
+    let sample = in_range("sample", request.sample.unwrap_or(SAMPLE_DEFAULT), 2, SAMPLE_MAX)?;
+    let limit = at_least("limit", request.limit.unwrap_or(LIMIT_DEFAULT), 1)?;
     let filter = request.filter.unwrap_or_default().convert(&collection)?;
     let using = request.using.unwrap_or_default();
     let field = collection.vector(&using)?;

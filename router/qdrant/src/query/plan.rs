@@ -1,5 +1,7 @@
 //! Selects the call of Flotilla's services that answers a query, and runs it.
 
+use std::ops::Range;
+
 use flotilla_model::limits::LIMIT_MAX;
 use flotilla_proto::v1::query_stage::Kind;
 use flotilla_proto::v1::source::Kind as SourceKind;
@@ -10,7 +12,7 @@ use super::request::QueryRequest;
 use super::stage::{ScoreForm, Stage};
 use crate::failure::Failure;
 use crate::pages::ListOptions;
-use crate::scroll::scan_request;
+use crate::scroll::{LIMIT_DEFAULT, scan_request};
 use crate::selection::Selection;
 use crate::target::TargetCollection;
 
@@ -28,6 +30,8 @@ pub(super) enum PlannedCall<'a> {
     Search(Box<v1::SearchRequest>),
     /// Points by id or by the value of a field. They are read page by page, so their number has no limit.
     List(Box<v1::ScanRequest>, ListOptions),
+    /// A page that ends behind the highest limit. It exists only if the query has fewer matches than that.
+    AllMatches(Box<Stage<'a>>, Range<usize>),
     /// Any other query, with its offset.
     Query(Box<Stage<'a>>, u32),
 }
@@ -35,6 +39,7 @@ pub(super) enum PlannedCall<'a> {
 impl QueryRequest {
     pub(super) fn plan(self, collection: &TargetCollection) -> Result<QueryPlan<'_>, Failure> {
         let offset = self.offset.unwrap_or(0);
+        let end = offset.saturating_add(self.limit.unwrap_or(LIMIT_DEFAULT));
         let (stage, selection) = self.translate(collection)?;
         let (with_payload, fields) = selection.payload_request()?;
         let scores = stage.scores;
@@ -55,6 +60,7 @@ impl QueryRequest {
                     options,
                 )
             }
+            _ if end > LIMIT_MAX as usize => PlannedCall::AllMatches(Box::new(stage), offset..end),
             Some(Kind::Source(v1::Source { kind: Some(SourceKind::Nearest(nearest)) })) => {
                 let effort = nearest.effort.and_then(|effort| effort.kind);
                 let candidates = match effort {
@@ -68,7 +74,7 @@ impl QueryRequest {
                     filter: stage.wire.filter,
                     statistics_filter: stage.wire.statistics_filter,
                     limit: Some(limit),
-                    offset: u32::try_from(offset).unwrap_or(u32::MAX),
+                    offset: offset as u32,
                     score_threshold: stage.wire.score_threshold,
                     ef: candidates.ef,
                     oversampling: candidates.oversampling,
@@ -79,15 +85,30 @@ impl QueryRequest {
                     ..Default::default()
                 }))
             }
-            _ if offset.saturating_add(limit as usize) > LIMIT_MAX as usize => {
-                let reason =
-                    format!("value {limit} invalid, must be at most {LIMIT_MAX} together with `offset`");
-                return Err(Failure::invalid("limit", reason));
-            }
             _ => PlannedCall::Query(Box::new(stage), offset as u32),
         };
         Ok(QueryPlan { call, scores, selection })
     }
+}
+
+/// Returns a page of all matches of a query. Fails if there can be more matches than a query returns.
+pub(super) async fn page_of_all_matches(
+    reader: RecordReader<'_>,
+    stage: Stage<'_>,
+    page: Range<usize>,
+    selection: &Selection,
+) -> Result<Vec<passed::Hit>, Failure> {
+    let capacity = stage.capacity;
+    let stage = stage.with_limit(LIMIT_MAX as usize);
+    let hits = run_query(reader, stage, v1::query_request::Page::Offset(0), selection).await?.hits;
+    if hits.len() >= capacity {
+        let reason = format!(
+            "value {} invalid, must be at most {LIMIT_MAX} together with `offset`, unless fewer than {capacity} points match",
+            page.len()
+        );
+        return Err(Failure::invalid("limit", reason));
+    }
+    Ok(hits.into_iter().skip(page.start).collect())
 }
 
 /// Runs a query tree. The scores of the response are those of Flotilla.

@@ -1,16 +1,20 @@
 //! The bodies of queries, and of the older searches, which only differ in their form.
 
+use std::collections::BTreeSet;
+
 use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::v1;
 use serde::Deserialize;
 
 use super::examples::LookupLocation;
 use super::input::{DiscoverInput, QueryInput, RecommendInput, SearchedVector};
+use crate::backend::Backend;
 use crate::call::{NoMisnamedFilter, NoShardKey};
-use crate::failure::Failure;
+use crate::failure::{Failure, at_least, in_range};
 use crate::filter::{FilterJson, OneOrMany};
 use crate::json_path::JsonPath;
 use crate::selection::{WithPayload, WithVectors};
+use crate::target::TargetCollection;
 use crate::text_or_object::TextOrObject;
 
 /// A query, or a prefetch of one.
@@ -41,6 +45,61 @@ pub(super) struct QueryRequest {
     pub(super) _shard_key: NoShardKey,
 }
 
+impl QueryRequest {
+    /// Checks the members of this query that do not depend on the collection, but not its prefetches.
+    pub(super) fn check(&self) -> Result<(), Failure> {
+        // The path has the form of Qdrant's errors.
+        at_least("internal.limit", self.limit.unwrap_or(1), 1)?;
+        self.params.as_ref().map_or(Ok(()), SearchParams::check)?;
+        let reason = match &self.query {
+            None if !self.prefetches().is_empty() => {
+                "A query is needed to merge the prefetches. Can't have prefetches without defining a query."
+            }
+            None if self.score_threshold.is_some() => {
+                "A query is needed to use the score_threshold. Can't have score_threshold without defining a query."
+            }
+            Some(QueryInput::OrderBy(_)) if self.score_threshold.is_some() => {
+                "Can't use score_threshold with an order_by query."
+            }
+            Some(QueryInput::Fusion(_)) if self.using.as_ref().is_some_and(|name| !name.is_empty()) => {
+                "Fusion queries cannot be combined with the 'using' field."
+            }
+            _ => return Ok(()),
+        };
+        Err(Failure::bad_request(reason))
+    }
+
+    pub(super) fn prefetches(&self) -> &[QueryRequest] {
+        self.prefetch.as_ref().map_or(&[], |prefetches| &prefetches.0)
+    }
+
+    /// Calls `visit` with this query and with its prefetches on all levels.
+    pub(super) fn visit<'a>(&'a self, visit: &mut impl FnMut(&'a QueryRequest)) {
+        visit(self);
+        self.prefetches().iter().for_each(|prefetch| prefetch.visit(visit));
+    }
+
+    /// Completes an older request. Its `lookup_from` defaults to the vector without a name, not to `using`.
+    fn with_examples(mut self, examples: QueryInput) -> QueryRequest {
+        if let Some(lookup) = &mut self.lookup_from {
+            lookup.vector.get_or_insert_default();
+        }
+        QueryRequest { query: Some(examples), ..self }
+    }
+}
+
+/// Checks that each collection in `lookup_from` exists, also if a query reads no point from it.
+pub(super) async fn check_lookups(backend: &Backend, queries: &[QueryRequest]) -> Result<(), Failure> {
+    let mut names: BTreeSet<&String> = BTreeSet::new();
+    for query in queries {
+        query.visit(&mut |part| names.extend(part.lookup_from.as_ref().map(|lookup| &lookup.collection)));
+    }
+    for name in names {
+        TargetCollection::open(backend, name).await?;
+    }
+    Ok(())
+}
+
 /// Parameters of a search. All others are hints for Qdrant's index.
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct SearchParams {
@@ -48,6 +107,25 @@ pub(super) struct SearchParams {
     pub(super) exact: Option<bool>,
     pub(super) quantization: Option<QuantizationParams>,
     pub(super) idf: Option<Box<IdfScope>>,
+    acorn: Option<AcornParams>,
+}
+
+#[derive(Debug, Deserialize)]
+struct AcornParams {
+    max_selectivity: Option<f32>,
+}
+
+impl SearchParams {
+    fn check(&self) -> Result<(), Failure> {
+        at_least("params.hnsw_ef", self.hnsw_ef.unwrap_or(1), 1)?;
+        if let Some(QuantizationParams { oversampling: Some(times) }) = self.quantization {
+            at_least("params.quantization.oversampling", times, 1.0)?;
+        }
+        if let Some(AcornParams { max_selectivity: Some(share) }) = self.acorn {
+            in_range("params.acorn.max_selectivity", share, 0.0, 1.0)?;
+        }
+        Ok(())
+    }
 }
 
 /// The points that count for the weights of terms: `global`, or those that match a filter.
@@ -149,13 +227,13 @@ impl From<SearchRequest> for QueryRequest {
 
 impl From<RecommendRequest> for QueryRequest {
     fn from(RecommendRequest { examples, query }: RecommendRequest) -> QueryRequest {
-        QueryRequest { query: Some(examples.into()), ..query }
+        query.with_examples(examples.into())
     }
 }
 
 impl From<DiscoverRequest> for QueryRequest {
     fn from(DiscoverRequest { examples, query }: DiscoverRequest) -> QueryRequest {
-        QueryRequest { query: Some(examples.into()), ..query }
+        query.with_examples(examples.into())
     }
 }
 

@@ -1,9 +1,11 @@
 //! A translated part of a query: a stage of Flotilla's query tree, and how its scores relate to those of Qdrant.
 
+use flotilla_model::limits::LIMIT_MAX;
 use flotilla_proto::v1::query_stage::Kind;
 use flotilla_proto::{passed, v1};
+use prost::Message as _;
 
-use super::examples::{ExampleQuery, LookupLocation};
+use super::examples::{Example, ExampleQuery, LookupLocation};
 use super::reader::RecordReader;
 use crate::failure::Failure;
 use crate::target::VectorField;
@@ -43,6 +45,8 @@ impl ScoreForm {
 pub(super) struct Stage<'a> {
     pub(super) wire: v1::QueryStage,
     pub(super) scores: ScoreForm,
+    /// With the highest limit, a result with fewer hits than this contains all matches.
+    pub(super) capacity: usize,
     /// The sources of this stage and of its inputs that still lack their examples.
     pub(super) pending: Vec<PendingExamples<'a>>,
 }
@@ -71,7 +75,12 @@ impl<'a> Stage<'a> {
             pending.append(&mut input.pending);
             wires.push(input.wire);
         }
-        Stage { wire: v1::QueryStage { kind: Some(kind(wires)), ..Default::default() }, scores, pending }
+        Stage {
+            wire: v1::QueryStage { kind: Some(kind(wires)), ..Default::default() },
+            scores,
+            capacity: LIMIT_MAX as usize,
+            pending,
+        }
     }
 
     /// Creates a stage that scores the points of the collection.
@@ -82,6 +91,14 @@ impl<'a> Stage<'a> {
     pub(super) fn with_limit(mut self, limit: usize) -> Stage<'a> {
         self.wire.limit = Some(u32::try_from(limit).unwrap_or(u32::MAX));
         self
+    }
+
+    /// Returns the size of the encoded stage and of its pending vectors.
+    pub(super) fn encoded_bytes(&self) -> usize {
+        let examples = self.pending.iter().flat_map(|pending| &pending.query.examples);
+        let values = examples
+            .map(|example| if let Example::Vector(vector) = example { vector.value_count() } else { 1 });
+        self.wire.encoded_len() + values.sum::<usize>() * size_of::<f32>()
     }
 
     /// Reads the pending examples, and returns the complete stage.

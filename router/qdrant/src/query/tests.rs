@@ -72,7 +72,7 @@ fn all_forms_of_a_query_are_read() {
     let boost = request(r#"{"query": {"formula": {"sum": ["$score", 1]}, "defaults": {"a": 1}}}"#).query;
     assert!(matches!(boost, Some(QueryInput::Formula { defaults: Some(_), .. })));
     assert!(matches!(request(r#"{"query": {"sample": "random"}}"#).query, Some(QueryInput::Sample)));
-    for kind in ["relevance_feedback", "image"] {
+    for kind in ["object", "image"] {
         let query = request(&format!(r#"{{"query": {{"{kind}": {{"x": 1}}}}}}"#)).query;
         assert!(matches!(query, Some(QueryInput::Unsupported(feature)) if feature.contains(kind)), "{kind}");
     }

@@ -6,18 +6,20 @@ use flotilla_model::limits::{
     DIVERSIFIED_HITS_MAX, EF_MAX, FUSION_WEIGHT_MAX, LIMIT_MAX, OVERSAMPLING_MAX, QUERY_DEPTH_MAX,
 };
 use flotilla_model::record::Vector;
+use flotilla_model::schema::VectorForm;
 use flotilla_proto::convert::vector_to_wire;
 use flotilla_proto::v1;
 use flotilla_proto::v1::query_stage::Kind;
 use flotilla_proto::v1::source::Kind as SourceKind;
 use prost::Message;
 
-use super::examples::{Example, ExampleQuery, LookupLocation};
+use super::examples::{Example, ExampleKind, ExampleQuery, LookupLocation};
+use super::feedback::{FeedbackInput, SCORE_MIN};
 use super::formula;
 use super::input::{Diversity, Fusion, QueryInput};
 use super::request::{QueryRequest, SearchParams};
 use super::stage::{PendingExamples, ScoreForm, Stage};
-use crate::failure::Failure;
+use crate::failure::{Failure, in_range};
 use crate::filter::{all, any, keys, not, restricted};
 use crate::ids::PointId;
 use crate::list_memory::{ListMemory, take_memory};
@@ -29,6 +31,8 @@ use crate::target::{TargetCollection, VectorField};
 const PREFETCHES_MAX: usize = 64;
 /// Maximum number of points that all prefetches of a query can find.
 const PREFETCHED_POINTS_MAX: usize = 100_000;
+/// Approximate ratio between the memory of a stage with filters and its encoded size.
+const DECODED_FACTOR: usize = 16;
 
 impl QueryRequest {
     /// Returns the last stage, and the parts of points that the result shows. The limit of the stage can be 0 or above the maximum.
@@ -37,11 +41,29 @@ impl QueryRequest {
         collection: &TargetCollection,
     ) -> Result<(Stage<'_>, Selection), Failure> {
         let _memory = ListMemory::limit();
-        let mut selection = Selection::new(self.with_payload.take(), self.with_vector.take(), false);
+        let mut selection = Selection::new(self.with_payload.take(), self.with_vector.take(), false)
+            .in_collection(collection)?;
+        let examples = self.excluded_points(collection);
         let mut translator = Translator { collection, path: Vec::new(), prefetches: 0, prefetched_points: 0 };
-        let stage =
+        let mut stage =
             translator.stage(self, 0, &mut selection).map_err(|failure| translator.with_path(failure))?;
+        if !examples.is_empty() {
+            stage.wire.filter = restricted(stage.wire.filter, not(keys(examples)));
+        }
         Ok((stage, selection))
+    }
+
+    /// Returns the examples of all stages: Qdrant excludes them from the whole query. A single stage excludes them without a filter.
+    fn excluded_points(&self, collection: &TargetCollection) -> Vec<v1::Key> {
+        let mut points = Vec::new();
+        if !self.prefetches().is_empty() || matches!(self.query, Some(QueryInput::Feedback(_))) {
+            self.visit(&mut |part| {
+                if !part.lookup_from.as_ref().is_some_and(|lookup| lookup.is_outside(collection)) {
+                    points.extend(part.query.iter().flat_map(QueryInput::points).map(PointId::to_wire));
+                }
+            });
+        }
+        points
     }
 }
 
@@ -55,6 +77,7 @@ struct Translator<'a> {
 }
 
 /// The members of a query that describe a search by vector.
+#[derive(Clone)]
 struct VectorOptions<'a> {
     field: VectorField<'a>,
     effort: v1::Effort,
@@ -90,15 +113,21 @@ impl<'a> Translator<'a> {
         inherited_bytes: usize,
         selection: &mut Selection,
     ) -> Result<Stage<'a>, Failure> {
+        request.check()?;
         let QueryRequest { query, prefetch, using, lookup_from, params, score_threshold: threshold, .. } =
             request;
         let limit = request.limit.unwrap_or(LIMIT_DEFAULT);
         let end = request.offset.unwrap_or(0).saturating_add(limit);
         let mut filter = request.filter.unwrap_or_default().convert(self.collection)?;
         let filter_bytes = inherited_bytes + filter.as_ref().map_or(0, Message::encoded_len);
+        let earlier_prefetches = self.prefetches;
         let inputs =
             self.prefetches(prefetch.map_or_else(Vec::new, |prefetches| prefetches.0), filter_bytes)?;
         let mut params = params.unwrap_or_default();
+        if end > LIMIT_MAX as usize {
+            // Only an exact search shows that no further point matches.
+            params.exact = Some(true);
+        }
         let scoring = ScoringOptions {
             threshold,
             needs_idf: params.idf.is_some(),
@@ -107,9 +136,6 @@ impl<'a> Translator<'a> {
         let options =
             VectorOptions::new(self.collection, using.as_deref(), params, lookup_from, scoring.clone());
         let mut stage = match query {
-            None if !inputs.is_empty() => {
-                return Err(Failure::bad_input("cannot have prefetches without a query"));
-            }
             None => all_points(1.0),
             Some(QueryInput::OrderBy(order_by)) => {
                 let (scan, ordered) = ordered_scan(self.collection, None, selection.clone(), order_by)?;
@@ -133,9 +159,9 @@ impl<'a> Translator<'a> {
                     FilterPlace::InInputs,
                 )
             }
-            Some(QueryInput::Vector(vector)) => {
+            Some(QueryInput::Vector(mut vector)) => {
                 let options = options?;
-                options.field.check_dimensions(&vector)?;
+                options.field.fit("query", &mut vector)?;
                 if options.field.is_left_out(&vector) {
                     // All points have the score 0 for a vector without direction. An empty sparse vector finds no points.
                     if threshold.is_some_and(|threshold| threshold >= 0.0)
@@ -158,6 +184,11 @@ impl<'a> Translator<'a> {
             }
             Some(QueryInput::Examples(query)) => {
                 among(inputs, options?.examples(query, self.collection)?, end, FilterPlace::InInputs)
+            }
+            Some(QueryInput::Feedback(input)) => {
+                // Each example needs a search among its own copy of the prefetches.
+                self.count_prefetches(input.feedback.0.len() * (1 + self.prefetches - earlier_prefetches))?;
+                with_feedback(inputs, options?, *input, end, self.collection)?
             }
             Some(QueryInput::Diverse(example, diversity)) => {
                 diverse(inputs, options?, example, diversity, end, self.collection)?
@@ -183,6 +214,16 @@ impl<'a> Translator<'a> {
         Ok(stage.with_limit(limit))
     }
 
+    fn count_prefetches(&mut self, count: usize) -> Result<(), Failure> {
+        self.prefetches += count;
+        if self.prefetches > PREFETCHES_MAX {
+            let reason =
+                format!("a query has at most {PREFETCHES_MAX} prefetches, including those for feedback");
+            return Err(Failure::invalid("prefetch", reason));
+        }
+        Ok(())
+    }
+
     fn prefetches(
         &mut self,
         requests: Vec<QueryRequest>,
@@ -194,13 +235,7 @@ impl<'a> Translator<'a> {
             if self.path.len() >= QUERY_DEPTH_MAX {
                 return Err(Failure::bad_input(format!("a query has at most {QUERY_DEPTH_MAX} levels")));
             }
-            self.prefetches += 1;
-            if self.prefetches > PREFETCHES_MAX {
-                return Err(Failure::invalid(
-                    "prefetch",
-                    format!("a query has at most {PREFETCHES_MAX} prefetches"),
-                ));
-            }
+            self.count_prefetches(1)?;
             // The router sends a copy of the filter for each prefetch.
             if !take_memory(filter_bytes) {
                 return Err(Failure::invalid("filter", "too large for a query with so many prefetches"));
@@ -233,7 +268,7 @@ impl<'a> VectorOptions<'a> {
         collection: &'a TargetCollection,
         using: Option<&str>,
         params: SearchParams,
-        lookup: Option<LookupLocation>,
+        mut lookup: Option<LookupLocation>,
         scoring: ScoringOptions,
     ) -> Result<VectorOptions<'a>, Failure> {
         let field = collection.vector(using.unwrap_or_default())?;
@@ -243,8 +278,8 @@ impl<'a> VectorOptions<'a> {
                 "search param `idf` requires a sparse vector with the `idf` modifier",
             ));
         }
-        if hnsw_ef == Some(0) {
-            return Err(Failure::invalid("params.hnsw_ef", "value 0 invalid, must be 1 or larger"));
+        if let Some(lookup) = &mut lookup {
+            lookup.vector.get_or_insert_with(|| using.unwrap_or_default().to_owned());
         }
         let oversampling = quantization.and_then(|quantization| quantization.oversampling);
         let oversampling = oversampling.filter(|_| field.spec.index.quantization().is_some());
@@ -252,7 +287,7 @@ impl<'a> VectorOptions<'a> {
             Some(true) => v1::effort::Kind::Exact(true),
             _ => v1::effort::Kind::Candidates(v1::effort::Candidates {
                 ef: hnsw_ef.unwrap_or(0).min(EF_MAX),
-                oversampling: oversampling.map(|times| times.clamp(1.0, OVERSAMPLING_MAX)),
+                oversampling: oversampling.map(|times| times.min(OVERSAMPLING_MAX)),
             }),
         };
         Ok(VectorOptions { field, effort: v1::Effort { kind: Some(kind) }, lookup, scoring })
@@ -275,18 +310,20 @@ impl<'a> VectorOptions<'a> {
                 pairs.push((u32::MAX, 0.0));
             }
         }
-        query.check(self.field)?;
+        query.fit(self.field)?;
         let scores = if query.averaged().is_some() { ScoreForm::of(self.field) } else { ScoreForm::Same };
         let examples = v1::Examples {
             vector_name: self.field.stored.to_owned(),
             effort: Some(self.effort),
             objective: None,
         };
+        // The searches for candidates share the highest limit.
+        let capacity = LIMIT_MAX as usize / query.averaged().map_or(query.examples.len() + 1, |_| 1);
         if self.lookup.is_none() && !query.depends_on_lengths(self.field) {
             let examples = v1::Examples { objective: Some(query.into_wire()), ..examples };
-            return Ok(self.scoring.source(SourceKind::Examples(examples), scores));
+            return Ok(Stage { capacity, ..self.scoring.source(SourceKind::Examples(examples), scores) });
         }
-        let mut stage = self.scoring.source(SourceKind::Examples(examples), scores);
+        let mut stage = Stage { capacity, ..self.scoring.source(SourceKind::Examples(examples), scores) };
         // Flotilla receives only vectors, so it cannot exclude their points.
         let points: Vec<v1::Key> = query.points().map(PointId::to_wire).collect();
         if !points.is_empty() && !self.lookup.as_ref().is_some_and(|lookup| lookup.is_outside(collection)) {
@@ -368,6 +405,7 @@ fn among<'a>(
         Kind::Rescore(v1::Rescore { inputs, by: Some(by), filter })
     });
     stage.wire = v1::QueryStage { kind: stage.wire.kind, ..source.wire };
+    stage.capacity = source.capacity;
     stage.pending.append(&mut source.pending);
     stage
 }
@@ -381,12 +419,7 @@ fn diverse<'a>(
     count: usize,
     collection: &TargetCollection,
 ) -> Result<Stage<'a>, Failure> {
-    if let Some(diversity) = diversity.filter(|diversity| !(0.0..=1.0).contains(diversity)) {
-        return Err(Failure::invalid(
-            "query.mmr.diversity",
-            format!("value {diversity} invalid, must be from 0 to 1"),
-        ));
-    }
+    in_range("query.mmr.diversity", diversity.unwrap_or(0.0), 0.0, 1.0)?;
     let count = candidates_limit.unwrap_or(count);
     if count > DIVERSIFIED_HITS_MAX {
         let reason = format!("value {count} invalid, must be at most {DIVERSIFIED_HITS_MAX}");
@@ -397,7 +430,10 @@ fn diverse<'a>(
         Example::Vector(vector @ Vector::Sparse(_)) if options.field.is_left_out(&vector) => {
             return Ok(no_points());
         }
-        Example::Vector(vector) => options.nearest(vector)?,
+        Example::Vector(mut vector) => {
+            options.field.fit("query", &mut vector)?;
+            options.nearest(vector)?
+        }
         point => options.examples(ExampleQuery::nearest(point), collection)?,
     };
     let scores = source.scores;
@@ -409,6 +445,41 @@ fn diverse<'a>(
     Ok(Stage::new(vec![input], scores, |mut inputs| {
         Kind::Diversify(Box::new(v1::Diversify { input: inputs.pop().map(Box::new), vector_name, diversity }))
     }))
+}
+
+/// Translates a query with [feedback](super::feedback). `count` is the number of points that it needs.
+fn with_feedback<'a>(
+    prefetches: Vec<Stage<'a>>,
+    mut options: VectorOptions<'a>,
+    input: FeedbackInput,
+    count: usize,
+    collection: &TargetCollection,
+) -> Result<Stage<'a>, Failure> {
+    let formula = input.formula(options.field.spec)?;
+    let limit = input.candidate_count(count);
+    let threshold =
+        options.scoring.threshold.take().unwrap_or(SCORE_MIN).next_up().clamp(SCORE_MIN, f32::MAX);
+    let mut target = ExampleQuery::nearest(input.target);
+    if options.field.spec.form == VectorForm::Sparse {
+        // It has the same scores, but also finds the points without a common index.
+        target.kind = ExampleKind::Recommend(v1::RecommendStrategy::SumScores, 1);
+    }
+    let candidates =
+        among(prefetches, options.clone().examples(target, collection)?, limit, FilterPlace::InInputs)
+            .with_limit(limit);
+    let copy_bytes = DECODED_FACTOR * candidates.encoded_bytes() + 2 * size_of::<Stage<'_>>();
+    if !take_memory(copy_bytes * input.feedback.0.len()) {
+        return Err(Failure::invalid("query", "too large for feedback with so many examples"));
+    }
+    let capacity = candidates.capacity.min(limit);
+    let mut inputs = vec![candidates];
+    for rated in input.feedback.0 {
+        let source = options.clone().examples(ExampleQuery::nearest(rated.example), collection)?;
+        inputs.push(among(inputs[..1].to_vec(), source, limit, FilterPlace::AfterInputs).with_limit(limit));
+    }
+    let stage =
+        Stage::new(inputs, ScoreForm::Same, |inputs| Kind::Formula(v1::Formula { inputs, ..formula }));
+    Ok(with_threshold(Stage { capacity, ..stage }, Some(threshold)))
 }
 
 /// Checks the prefetches of a query that needs the score of each point.

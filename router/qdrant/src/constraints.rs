@@ -1,0 +1,165 @@
+//! The constraints of Qdrant's OpenAPI description on the settings of collections. They also apply to settings without an effect in
+//! Flotilla. A wrong type has the status 400, and a value outside its range 422. Unknown and null members are valid.
+
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use self::Constraint::{Boolean, Each, Fraction, Integer, Members, Name, OrText, Vectors};
+use crate::failure::{Failure, at_least, in_range};
+
+#[derive(Clone, Copy)]
+pub(crate) enum Constraint {
+    Boolean,
+    /// With this minimum.
+    Integer(u64),
+    /// From this minimum to 1.
+    Fraction(f64),
+    /// The valid names, and the other names of the same type.
+    Name(&'static [&'static str], &'static [&'static str]),
+    Members(&'static [(&'static str, Constraint)]),
+    /// An object with any names.
+    Each(&'static Constraint),
+    OrText(&'static Constraint, &'static str),
+    /// One vector without a name, or vectors by name.
+    Vectors,
+}
+
+pub(crate) const COLLECTION: Constraint = Members(&[
+    ("vectors", Vectors),
+    ("sparse_vectors", Each(&SPARSE_VECTOR)),
+    ("shard_number", Integer(1)),
+    ("sharding_method", Name(&["auto", "custom"], &[])),
+    ("replication_factor", Integer(1)),
+    ("write_consistency_factor", Integer(1)),
+    ("on_disk_payload", Boolean),
+    ("payload", PAYLOAD),
+    ("params", CHANGED_PARAMETERS),
+    ("hnsw_config", GRAPH),
+    ("quantization_config", QUANTIZATION),
+    ("optimizers_config", OPTIMIZERS),
+    ("optimizer_config", OPTIMIZERS),
+    ("wal_config", LOG),
+    ("metadata", Members(&[])),
+]);
+
+pub(crate) const ADDED_VECTOR: Constraint =
+    Members(&[("dense", DENSE_VECTOR), ("sparse", Members(&[("datatype", SPARSE_DATATYPE)]))]);
+
+const MEMORY: Constraint = Name(&["cold", "cached", "pinned"], &[]);
+const UNPINNED_MEMORY: Constraint = Name(&["cold", "cached"], &["pinned"]);
+const SPARSE_DATATYPE: Constraint = Name(&["float32", "float16", "uint8"], &["turbo4", "turbo8", "turbo16"]);
+const PAYLOAD: Constraint = Members(&[("memory", UNPINNED_MEMORY)]);
+
+const CHANGED_PARAMETERS: Constraint = Members(&[
+    ("replication_factor", Integer(1)),
+    ("write_consistency_factor", Integer(1)),
+    ("read_fan_out_factor", Integer(0)),
+    ("read_fan_out_delay_ms", Integer(0)),
+    ("on_disk_payload", Boolean),
+    ("payload", PAYLOAD),
+]);
+
+const DENSE_VECTOR: Constraint = Members(&[
+    ("hnsw_config", GRAPH),
+    ("quantization_config", QUANTIZATION),
+    ("on_disk", Boolean),
+    ("memory", UNPINNED_MEMORY),
+    ("multivector_config", Members(&[("comparator", Name(&["max_sim"], &[]))])),
+]);
+
+const SPARSE_VECTOR: Constraint = Members(&[("index", SPARSE_INDEX)]);
+const SPARSE_INDEX: Constraint = Members(&[
+    ("full_scan_threshold", Integer(0)),
+    ("on_disk", Boolean),
+    ("memory", MEMORY),
+    ("datatype", SPARSE_DATATYPE),
+]);
+
+const GRAPH: Constraint = Members(&[
+    ("m", Integer(0)),
+    ("ef_construct", Integer(4)),
+    ("full_scan_threshold", Integer(10)),
+    ("max_indexing_threads", Integer(0)),
+    ("payload_m", Integer(0)),
+    ("on_disk", Boolean),
+    ("inline_storage", Boolean),
+    ("memory", MEMORY),
+]);
+
+const QUANTIZATION: Constraint = OrText(&Each(&CODES), "Disabled");
+/// The settings of all kinds of quantization.
+const CODES: Constraint = Members(&[
+    ("type", Name(&["int8"], &[])),
+    ("quantile", Fraction(0.5)),
+    ("compression", Name(&["x4", "x8", "x16", "x32", "x64"], &[])),
+    ("encoding", Name(&["one_bit", "two_bits", "one_and_half_bits"], &[])),
+    ("query_encoding", Name(&["default", "binary", "scalar4bits", "scalar8bits"], &[])),
+    ("bits", Name(&["bits1", "bits1_5", "bits2", "bits4", "bits8"], &[])),
+    ("always_ram", Boolean),
+    ("memory", MEMORY),
+]);
+
+const OPTIMIZERS: Constraint = Members(&[
+    ("deleted_threshold", Fraction(0.0)),
+    ("vacuum_min_vector_number", Integer(100)),
+    ("default_segment_number", Integer(0)),
+    ("max_segment_size", Integer(1)),
+    ("memmap_threshold", Integer(0)),
+    ("indexing_threshold", Integer(0)),
+    ("flush_interval_sec", Integer(0)),
+    ("max_optimization_threads", OrText(&Integer(0), "auto")),
+    ("prevent_unoptimized", Boolean),
+]);
+
+const LOG: Constraint = Members(&[
+    ("wal_capacity_mb", Integer(1)),
+    ("wal_segments_ahead", Integer(0)),
+    ("wal_retain_closed", Integer(0)),
+]);
+
+impl Constraint {
+    /// Checks a body, and converts it to the settings that Flotilla uses.
+    pub(crate) fn parse<T: DeserializeOwned>(self, body: Value) -> Result<T, Failure> {
+        self.check("", &body)?;
+        Ok(serde_json::from_value(body)?)
+    }
+
+    fn check(self, path: &str, value: &Value) -> Result<(), Failure> {
+        let expected = |kind: &str| {
+            let member = if path.is_empty() { "body" } else { path };
+            Failure::malformed(format!("{member}: expected {kind}, got {:.100}", value.to_string()))
+        };
+        match self {
+            _ if value.is_null() => Ok(()),
+            Boolean => value.as_bool().map(drop).ok_or_else(|| expected("a boolean")),
+            Integer(min) => {
+                at_least(path, value.as_u64().ok_or_else(|| expected("an unsigned integer"))?, min).map(drop)
+            }
+            Fraction(min) => {
+                in_range(path, value.as_f64().ok_or_else(|| expected("a number"))?, min, 1.0).map(drop)
+            }
+            Name(valid, _) if valid.iter().any(|name| value == name) => Ok(()),
+            Name(valid, others) if others.iter().any(|name| value == name) => {
+                Err(Failure::invalid(path, format!("value {value} invalid, must be one of {valid:?}")))
+            }
+            Name(valid, _) => Err(expected(&format!("one of {valid:?}"))),
+            Members(_) if !value.is_object() => Err(expected("an object")),
+            Members(members) => {
+                members.iter().try_for_each(|(name, member)| member.check(&joined(path, name), &value[name]))
+            }
+            Each(member) => {
+                let members = value.as_object().ok_or_else(|| expected("an object"))?;
+                members.iter().try_for_each(|(name, value)| member.check(&joined(path, name), value))
+            }
+            OrText(_, text) if value == text => Ok(()),
+            OrText(other, _) => other.check(path, value),
+            Vectors if value["size"].is_number() => DENSE_VECTOR.check(path, value),
+            Vectors => Each(&DENSE_VECTOR).check(path, value),
+        }
+    }
+}
+
+/// Returns the path of a member for errors. It shortens long names, which each nested member would copy.
+fn joined(path: &str, name: &str) -> String {
+    if path.is_empty() { name.to_owned() } else { format!("{path}.{name:.200}") }
+}
