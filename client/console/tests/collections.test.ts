@@ -84,4 +84,11 @@ consoleTest("a collection is created, gets a record and is deleted", async ({ pa
   await page.waitForURL(/#\/collections$/);
   await page.goBack();
   await waitForText(page, "This collection does not exist");
+
+  // Another client deletes the collection while its page is open.
+  await db.call("collections/create", { spec: { name: "notes", partitions: 1 } });
+  await page.reload();
+  await waitForText(page, "Delete collection");
+  await db.call("collections/delete", { name: "notes" });
+  await waitForText(page, "This collection does not exist");
 });

@@ -53,6 +53,9 @@ export function Chart({ label, height = 180, data, options, deps = [] }: ChartPr
   );
 }
 
+/** With uPlot's steps of 1 and 5 minutes, a narrow chart often has only one label. */
+const TICK_SECONDS = [10, 15, 30, 60, 120, 180, 300, 600, 1_800, 3_600];
+
 function themedAxis(hasGrid: boolean): uPlot.Axis {
   return {
     stroke: resolveColor("var(--text-muted)"),
@@ -92,7 +95,7 @@ export function TimeChart({ label, times, series, format }: TimeChartProps) {
         y: { range: (_plot, _min, max) => uPlot.rangeNum(0, max || 1, 0.1, true) },
       },
       axes: [
-        { size: 24, space: 90, values: (_, ticks) => ticks.map(formatClock) },
+        { size: 24, space: 70, incrs: TICK_SECONDS, values: (_, ticks) => ticks.map(formatClock) },
         { size: axisWidth, space: 32, values: (_, ticks) => ticks.map(format) },
       ],
       series: [{}, ...colors.map(resolveColor).map(line)],

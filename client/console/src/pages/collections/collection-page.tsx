@@ -41,15 +41,19 @@ export function CollectionPage({ name, tab }: { name: string; tab: string }) {
   const isPartial = Boolean(status?.coverage?.missing.length);
   useEffect(() => setChanging(progress < 1 || isPartial), [progress, isPartial]);
   const canWrite = useRight("write");
-  const isMissing = !collection && load.error instanceof FlotillaError && load.error.code === "not_found";
+  const isMissing = load.error instanceof FlotillaError && load.error.code === "not_found";
+  const mayHaveEdits = collection && tab === "records";
   return (
     <>
       <PageHeader
         title={name}
         crumbs={[{ label: "Collections", href: href("/collections") }]}
-        badge={status && <StateBadge progress={progress} isPartial={isPartial} />}
-        description={status && `${plural(status.records, "record")} · ${formatBytes(status.stored_bytes)}`}
+        badge={!isMissing && status && <StateBadge progress={progress} isPartial={isPartial} />}
+        description={
+          !isMissing && status && `${plural(status.records, "record")} · ${formatBytes(status.stored_bytes)}`
+        }
         actions={
+          !isMissing &&
           collection &&
           canWrite && (
             <Button icon={Upload} href={href("/import", { collection: name })}>
@@ -58,7 +62,7 @@ export function CollectionPage({ name, tab }: { name: string; tab: string }) {
           )
         }
       />
-      {isMissing ? (
+      {isMissing && !mayHaveEdits ? (
         <EmptyState
           icon={Database}
           title="This collection does not exist"

@@ -141,28 +141,28 @@ export function FilterInput({
         ) : (
           draft && <IconButton small icon={X} label="Clear" onClick={() => apply("")} />
         )}
-        <ul
-          id={id}
-          role="listbox"
-          aria-label="Suggestions"
-          tabIndex={-1}
-          hidden={!isOpen}
-          onMouseDown={(event) => event.preventDefault()}
-        >
-          {suggestions.map(({ text, hint }, index) => (
-            <li
-              key={text}
-              id={`${id}-${index}`}
-              role="option"
-              aria-selected={index === active}
-              onClick={() => accept(text)}
-            >
-              <span class="mono truncate">{text}</span> <span class="small muted">{hint}</span>
-            </li>
-          ))}
-        </ul>
       </div>
       {hasError && <FilterError id={`${id}-error`} filter={value} error={error as FlotillaError} />}
+      <ul
+        id={id}
+        role="listbox"
+        aria-label="Suggestions"
+        tabIndex={-1}
+        hidden={!isOpen}
+        onMouseDown={(event) => event.preventDefault()}
+      >
+        {suggestions.map(({ text, hint }, index) => (
+          <li
+            key={text}
+            id={`${id}-${index}`}
+            role="option"
+            aria-selected={index === active}
+            onClick={() => accept(text)}
+          >
+            <span class="mono truncate">{text}</span> <span class="small muted">{hint}</span>
+          </li>
+        ))}
+      </ul>
     </div>
   );
 }

@@ -12,6 +12,7 @@ import {
   formatPercent,
   plural,
   Progress,
+  Prose,
   Stat,
   Stats,
   Table,
@@ -116,7 +117,15 @@ export function ImportProgress({
 
 const REJECT_COLUMNS: Column<Reject>[] = [
   { id: "line", header: "Line", cell: ({ line }) => line },
-  { id: "reason", header: "Reason", cell: ({ reason }) => reason },
+  {
+    id: "reason",
+    header: "Reason",
+    cell: ({ reason }) => (
+      <p class="import-reason">
+        <Prose text={reason} />
+      </p>
+    ),
+  },
   { id: "text", header: "Row", cell: ({ text }) => <span class="mono muted">{text}</span> },
 ];
 
