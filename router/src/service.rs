@@ -25,6 +25,19 @@ use crate::nodes::placement::PinnedPlacement;
 pub struct PublicApi(pub(crate) Arc<Router>);
 
 impl PublicApi {
+    /// Returns the highest memory use among the nodes with replicas of a collection, in percent of the node's limit. Ignores nodes
+    /// that do not answer.
+    pub async fn memory_percent(&self, collection: &PinnedPlacement) -> u64 {
+        let Some(map) = self.0.placement.map() else { return 0 };
+        let reports = self.0.reports.nodes(&map, self.0.deadline(&Default::default())).await;
+        let nodes = collection.partitions.iter().flat_map(|partition| partition.replica_nodes());
+        let percents = nodes.filter_map(|node| {
+            let resources = reports.of(node).ok()?.resources.as_ref()?;
+            resources.memory_bytes.saturating_mul(100).checked_div(resources.memory_limit_bytes)
+        });
+        percents.max().unwrap_or(0)
+    }
+
     /// Returns the schema and the partitions of a collection from the placement map. Calls no node, and does not count as a request
     /// of the caller's tenant.
     ///

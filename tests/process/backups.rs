@@ -136,6 +136,7 @@ async fn fill(client: &Client, count: u64) {
     let change = CollectionChange {
         add_fields,
         text_settings,
+        annotations: [("owner".into(), "ops".into())].into(),
         add_vectors,
         drop_vectors,
         target_recalls,
@@ -238,6 +239,7 @@ async fn restore_has_the_same_records_in_any_shape() {
     assert_eq!(spec.target_recall("added", 0), 0.9);
     assert_eq!(spec.fields["source"].name(), "text/code");
     assert_eq!(spec.text_settings["source"].k1, Some(2.0));
+    assert_eq!(spec.annotations["owner"], "ops");
     let verified = run(command(crate::binary(), &["verify", "--deep", "--to", &target.url()])).unwrap();
     assert_eq!(verified.code, Some(0), "{verified:?}");
 }

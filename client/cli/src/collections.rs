@@ -256,6 +256,7 @@ impl CreateArgs {
             fields: self.fields.into_iter().collect(),
             partitions: self.partitions.unwrap_or(SERVER_DEFAULT_PARTITIONS),
             text_settings: self.text_settings.load()?,
+            annotations: BTreeMap::new(),
             strict: self.strict,
             replication_factor: self.replicas.unwrap_or(DEFAULT_REPLICAS),
         };
@@ -286,6 +287,7 @@ impl UpdateArgs {
         let change = flotilla_client::CollectionChange {
             add_fields: self.fields.into_iter().collect(),
             text_settings: self.text_settings.load()?,
+            annotations: BTreeMap::new(),
             is_lenient: self.lenient,
             drop_fields: self.drop_fields,
             add_vectors: self.vectors.into_iter().collect(),

@@ -295,8 +295,9 @@ impl Change {
 
     /// Returns the first command set that applies the whole change.
     pub fn command_set(&self) -> u32 {
-        let (target_recalls, text_settings) = self.extension();
+        let (target_recalls, text_settings, annotations) = self.extension();
         match self {
+            _ if !annotations.is_empty() => ANNOTATIONS_COMMAND_SET,
             _ if !text_settings.is_empty() => TEXT_COMMAND_SET,
             Change::Create { spec: CollectionSpec { fields, .. }, .. }
             | Change::Restore(restore::RestoredCollection { spec: CollectionSpec { fields, .. }, .. })
@@ -314,6 +315,8 @@ impl Change {
 
 /// The first command set with the current text rules, and with text settings.
 pub(crate) const TEXT_COMMAND_SET: u32 = 5;
+/// The first command set with annotations.
+pub(crate) const ANNOTATIONS_COMMAND_SET: u32 = 6;
 
 /// Returns whether a field has a type that requires [`TEXT_COMMAND_SET`].
 pub(crate) fn has_current_text_rules(fields: &BTreeMap<String, FieldType>) -> bool {

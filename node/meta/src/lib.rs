@@ -43,7 +43,8 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use self::catalogue::{
-    Catalogue, Change, Outcome, Owner, TEXT_COMMAND_SET, has_current_text_rules, replica_placement,
+    ANNOTATIONS_COMMAND_SET, Catalogue, Change, Outcome, Owner, TEXT_COMMAND_SET, has_current_text_rules,
+    replica_placement,
 };
 pub use self::leader_report::LeaderReport;
 use self::leases::{LeaseGrant, RequestLeases};
@@ -53,11 +54,13 @@ use self::machine::{MetaMachine, PublishedCatalogue};
 const CHECKPOINT_EVERY: u64 = 1_000;
 /// How long [`MetaGroup::create`] waits until the leader hears from enough nodes.
 const NODE_CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a change with text options waits for the first response of a node, which contains its version.
+/// How long a change with text options or annotations waits for the first response of a node, which contains its version.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Precedes a submitted change until the leader checks the versions of the nodes. An older leader appends it to
 /// the log unchecked. Then no node can decode the change, and all of them reject it.
 const NEEDS_CHECK: &[u8] = &[0xff];
+/// The same for a change with annotations. A leader with [`TEXT_COMMAND_SET`] cannot decode it either.
+const NEEDS_ANNOTATIONS_CHECK: &[u8] = &[0xfe];
 /// Pause between two attempts to reach the leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -259,7 +262,7 @@ impl MetaGroup {
         // A new leader, or a node that has just joined, needs a moment for the first response.
         let deadline = clock::now() + VERSION_TIMEOUT;
         while command_set >= TEXT_COMMAND_SET
-            && let Some(node) = self.find_node_of_unknown_version()
+            && let Some(node) = self.find_node_of_unknown_version(command_set)
         {
             let group = self.group();
             if !group.is_leader() {
@@ -268,7 +271,7 @@ impl MetaGroup {
             }
             if clock::now() >= deadline {
                 return Err(ApiError::Unavailable(format!(
-                    "node {node} does not respond, and may run a version without text options: start or remove the node"
+                    "node {node} does not respond, and may run a version without text options or annotations: start or remove the node"
                 )));
             }
             clock::sleep(RETRY_PAUSE).await;
@@ -281,13 +284,15 @@ impl MetaGroup {
         }
     }
 
-    /// Returns a node that has never responded to this one, unless existing text options prove its upgrade.
-    fn find_node_of_unknown_version(&self) -> Option<NodeId> {
+    /// Returns a node that has never responded to this one, unless existing collections prove that it has `command_set`.
+    fn find_node_of_unknown_version(&self, command_set: u32) -> Option<NodeId> {
         let peers = &self.node_context.peers;
         let mut nodes = self.group().replica_nodes().into_iter();
         let node = nodes.find(|node| *node != peers.node() && peers.command_set(*node).is_none())?;
         let is_upgraded = self.map().collections.iter().any(|collection| {
-            has_current_text_rules(&collection.spec.fields) || !collection.spec.text_settings.is_empty()
+            let spec = &collection.spec;
+            let has_text_options = has_current_text_rules(&spec.fields) || !spec.text_settings.is_empty();
+            !spec.annotations.is_empty() || (has_text_options && command_set <= TEXT_COMMAND_SET)
         });
         (!is_upgraded).then_some(node)
     }
@@ -368,8 +373,9 @@ impl MetaGroup {
     /// Proposes an encoded change and returns the encoded outcome. Rejects a change that a node may not decode:
     /// that node would skip it, and the catalogues would diverge.
     pub async fn propose(&self, command: Bytes) -> Result<Vec<u8>, ApiError> {
-        let command =
-            if command.starts_with(NEEDS_CHECK) { command.slice(NEEDS_CHECK.len()..) } else { command };
+        let prefix =
+            [NEEDS_CHECK, NEEDS_ANNOTATIONS_CHECK].into_iter().find(|prefix| command.starts_with(prefix));
+        let command = command.slice(prefix.unwrap_or_default().len()..);
         let change = Change::decode(&command).map_err(ApiError::Unavailable)?;
         self.check_command_set(change.command_set()).await?;
         let outcome = match self.group().propose(command).await? {
@@ -384,7 +390,9 @@ impl MetaGroup {
     /// must be idempotent.
     pub async fn submit(&self, change: Change, timeout: Duration) -> Result<Outcome, ApiError> {
         let mut command = change.encode().map_err(|e| ApiError::Internal(e.to_string()))?;
-        if change.command_set() >= TEXT_COMMAND_SET {
+        if change.command_set() >= ANNOTATIONS_COMMAND_SET {
+            command = [NEEDS_ANNOTATIONS_CHECK, &command].concat().into();
+        } else if change.command_set() >= TEXT_COMMAND_SET {
             command = [NEEDS_CHECK, &command].concat().into();
         }
         let deadline = clock::now() + timeout;

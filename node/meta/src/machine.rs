@@ -18,13 +18,15 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::catalogue::encoding::{self, Extended};
-use super::catalogue::{Catalogue, Change, TEXT_COMMAND_SET};
+use super::catalogue::{ANNOTATIONS_COMMAND_SET, Catalogue, Change, TEXT_COMMAND_SET};
 use super::derived::{self, DerivedStore};
 
 /// Format of the file `CATALOGUE` after the first change with [`TEXT_COMMAND_SET`]. Older versions would skip such a change in the
 /// log, and then remove the partitions of its collection. They reject this format instead.
-const FORMAT: u32 = 9;
-/// The format until then, with the same layout. Files with any other format are rejected.
+const TEXT_FORMAT: u32 = 9;
+/// The format after the first change with [`ANNOTATIONS_COMMAND_SET`], which older versions would apply without its annotations.
+const FORMAT: u32 = 10;
+/// The format before both, with the same layout. Files with any other format are rejected.
 const COMPATIBLE_FORMAT: u32 = 8;
 const MAGIC: &[u8; 8] = b"FLOTCATA";
 const STATE: &str = "catalogue";
@@ -38,9 +40,9 @@ struct CatalogueState {
     applied: LogIndex,
     mark: Vec<u8>,
     catalogue: Catalogue,
-    /// Whether the file has [`FORMAT`].
+    /// The format of the file; 0: [`COMPATIBLE_FORMAT`].
     #[serde(skip)]
-    excludes_older_versions: bool,
+    format: u32,
 }
 
 impl Extended for CatalogueState {
@@ -132,7 +134,7 @@ impl MetaMachine {
         let durable_mark = from_file.as_ref().map(|state| state.mark.clone()).unwrap_or_default();
         let state = match (from_derived, from_file) {
             (Some(derived), Some(file)) if derived.applied >= file.applied => {
-                CatalogueState { excludes_older_versions: file.excludes_older_versions, ..derived }
+                CatalogueState { format: file.format, ..derived }
             }
             (_, Some(file)) => file,
             (Some(derived), None) => derived,
@@ -162,7 +164,7 @@ fn read_file(file: &Path) -> Result<Option<CatalogueState>, Fault> {
     }
     let (format, rest) = rest.split_first_chunk::<4>().ok_or_else(|| damaged(8, "too short"))?;
     let found = u32::from_le_bytes(*format);
-    if found != FORMAT && found != COMPATIBLE_FORMAT {
+    if !(COMPATIBLE_FORMAT..=FORMAT).contains(&found) {
         return Err(Fault::other_format(file, found, FORMAT));
     }
     let (crc, body) = rest.split_first_chunk::<4>().ok_or_else(|| damaged(12, "too short"))?;
@@ -170,12 +172,12 @@ fn read_file(file: &Path) -> Result<Option<CatalogueState>, Fault> {
         return Err(damaged(16, "the checksum does not match"));
     }
     let state = encoding::decode(body).map_err(|e| damaged(16, &e.to_string()))?;
-    Ok(Some(CatalogueState { excludes_older_versions: found == FORMAT, ..state }))
+    Ok(Some(CatalogueState { format: found, ..state }))
 }
 
 fn write_file(file: &Path, state: &CatalogueState) -> Result<(), Fault> {
     let body = encode(state)?;
-    let format = if state.excludes_older_versions { FORMAT } else { COMPATIBLE_FORMAT };
+    let format = state.format.max(COMPATIBLE_FORMAT);
     let bytes = [&MAGIC[..], &format.to_le_bytes(), &crc32fast::hash(&body).to_le_bytes(), &body].concat();
     fs::write_atomic(file, &bytes).map_err(|e| io_fault(file, &e))
 }
@@ -195,13 +197,16 @@ impl Machine for MetaMachine {
     }
 
     fn apply(&mut self, _index: LogIndex, command: &Bytes) -> Result<Reply, Fault> {
-        if !self.state.excludes_older_versions
-            && Change::decode(command).is_ok_and(|change| change.command_set() >= TEXT_COMMAND_SET)
-        {
+        let format = match Change::decode(command).map(|change| change.command_set()) {
+            Ok(ANNOTATIONS_COMMAND_SET..) => FORMAT,
+            Ok(TEXT_COMMAND_SET) => TEXT_FORMAT,
+            _ => self.state.format,
+        };
+        if format > self.state.format {
             // The file keeps its content, because the current state can be ahead of the durable log.
             let stored = read_file(&self.file)?.unwrap_or_default();
-            write_file(&self.file, &CatalogueState { excludes_older_versions: true, ..stored })?;
-            self.state.excludes_older_versions = true;
+            write_file(&self.file, &CatalogueState { format, ..stored })?;
+            self.state.format = format;
         }
         let reply = self.state.catalogue.apply(command).map_err(|e| Fault::Io {
             file: "catalogue".into(),
@@ -300,12 +305,16 @@ mod tests {
         let change =
             CollectionChange { add_fields: [("t".to_owned(), FieldType::TEXT)].into(), ..Default::default() };
         machine.apply(3, &Change::Update { name: "c".into(), change }.encode().unwrap()).unwrap();
-        assert_eq!(stored_format(), FORMAT);
+        assert_eq!(stored_format(), TEXT_FORMAT);
         machine.derived.flush().unwrap();
         drop(machine);
         let mut reopened = MetaMachine::open(folder.path(), Some(3), PublishedCatalogue::default()).unwrap();
         assert_eq!((reopened.boot_mark(), reopened.durable_mark()), (vec![2], vec![1]));
         reopened.checkpoint().unwrap();
+        assert_eq!(stored_format(), TEXT_FORMAT);
+        let change =
+            CollectionChange { annotations: [("a".into(), "b".into())].into(), ..Default::default() };
+        reopened.apply(3, &Change::Update { name: "c".into(), change }.encode().unwrap()).unwrap();
         assert_eq!(stored_format(), FORMAT);
     }
 

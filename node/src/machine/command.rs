@@ -9,10 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use flotilla_model::filter::Filter;
 use flotilla_model::ids::{CollectionId, LogIndex};
+use flotilla_model::limits::{FILTER_VALUES_MAX, SMALL_FILTER_NODES_MAX};
 use flotilla_model::patch::PayloadEdit;
 use flotilla_model::payload_change::PatchOptions;
 use flotilla_model::record::Key;
-use flotilla_model::schema::{FieldType, VectorSlot};
+use flotilla_model::schema::{FieldType, VectorSlot, datetime_period};
 use flotilla_storage::row::{StoredRow, StoredVector};
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +28,9 @@ const VERSION_WITH_LONG_WORDS: u8 = 5;
 /// Identifies the operations that this version can apply. Increases with each new operation: see [`Operation::command_set`].
 /// Set 2 adds target recalls to the changes of the catalogue. Set 3 adds changes of replication factors and of preferred leaders.
 /// Set 4 adds patterns that ignore case, and patches by filter in steps. Set 5 adds text types and text settings to the catalogue.
-pub const COMMAND_SET: u32 = 5;
+/// Set 6 adds annotations to the catalogue.
+/// In filters, set 6 adds slices and higher limits.
+pub const COMMAND_SET: u32 = 6;
 
 /// A command in a partition's log.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -173,13 +176,12 @@ pub enum PatchStep {
 impl Operation {
     /// Returns the first [`COMMAND_SET`] with this operation. A replica with an older one would skip the command.
     pub fn command_set(&self) -> u32 {
-        if matches!(self, Operation::PatchInSteps(..))
-            || self.filter().or(self.condition()).is_some_and(has_pattern_ignoring_case)
-        {
-            return 4;
+        if let Operation::PatchInSteps(patch, _) = self {
+            return filter_command_set(&patch.filter).max(4);
         }
         let is_new = matches!(self, Operation::Change { .. } | Operation::UpsertMatching { .. });
-        u32::from(is_new || self.has_long_words())
+        let for_filter = self.filter().or(self.condition()).map_or(0, filter_command_set);
+        for_filter.max(u32::from(is_new || self.has_long_words()))
     }
 
     fn has_long_words(&self) -> bool {
@@ -215,14 +217,27 @@ impl Operation {
     }
 }
 
-fn has_pattern_ignoring_case(filter: &Filter) -> bool {
-    match filter {
-        Filter::All(parts) | Filter::Any(parts) | Filter::AtLeast(_, parts) => {
-            parts.iter().any(has_pattern_ignoring_case)
+/// Returns the first [`COMMAND_SET`] that accepts the filter.
+fn filter_command_set(filter: &Filter) -> u32 {
+    let mut command_set = 0;
+    let mut conditions = 0;
+    let mut remaining = vec![filter];
+    while let Some(filter) = remaining.pop() {
+        conditions += 1;
+        match filter {
+            Filter::Slice(_) => return 6,
+            Filter::Except(_, values) if values.len() > FILTER_VALUES_MAX => return 6,
+            Filter::GlobIgnoringCase(..) => command_set = 4,
+            // In a datetime field, each date without a time is a condition, and the other values form one more.
+            Filter::In(_, values) => {
+                let periods = values.iter().filter_map(datetime_period);
+                let dates = periods.filter(|period| period.start() != period.end()).count();
+                conditions += dates + usize::from(dates > 0);
+            }
+            _ => remaining.extend(filter.parts()),
         }
-        Filter::Not(part) | Filter::Element { filter: part, .. } => has_pattern_ignoring_case(part),
-        other => matches!(other, Filter::GlobIgnoringCase(..)),
     }
+    if conditions > SMALL_FILTER_NODES_MAX { 6 } else { command_set }
 }
 
 /// Rows of a write with a record limit.
@@ -350,8 +365,16 @@ mod tests {
     }
 
     #[test]
-    fn patterns_that_ignore_case_wait_for_upgraded_replicas() {
-        for (text, expected) in [("a = 1 and b !~ '*x'", [0, 1, 1]), ("a = 1 and b !~* '*x'", [4, 4, 4])] {
+    fn newer_filters_wait_for_upgraded_replicas() {
+        assert_eq!(filter_command_set(&Filter::Except("a".into(), vec![1.into(); 10_001])), 6);
+        assert_eq!(filter_command_set(&Filter::In("a".into(), vec!["2026-01-31".into(); 1_024])), 6);
+        let wide = vec!["a = 1"; SMALL_FILTER_NODES_MAX].join(" or ");
+        for (text, expected) in [
+            ("a = 1 and b !~ '*x'", [0, 1, 1]),
+            ("a = 1 and b !~* '*x'", [4, 4, 4]),
+            ("not slice(0, 2)", [6, 6, 6]),
+            (&wide, [6, 6, 6]),
+        ] {
             let filter = flotilla_model::filter::text::parse(text).unwrap();
             let options = PatchOptions { condition: Some(filter.clone()), change: None };
             let operations = [

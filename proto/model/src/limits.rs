@@ -99,7 +99,11 @@ pub const M_RANGE: (u32, u32) = (2, 256);
 /// Maximum nesting depth of a filter.
 pub const FILTER_DEPTH_MAX: usize = 32;
 /// Maximum number of conditions in a filter.
-pub const FILTER_NODES_MAX: usize = 1_024;
+pub const FILTER_NODES_MAX: usize = 65_000;
+/// Number of conditions that all versions accept in a filter, independent of their size.
+pub const SMALL_FILTER_NODES_MAX: usize = 1_024;
+/// Maximum number of values in an `except` condition. Unlike `in`, it cannot be split into several conditions.
+pub const EXCEPT_VALUES_MAX: usize = 100_000;
 /// Maximum number of values in an `in` condition.
 pub const FILTER_VALUES_MAX: usize = 10_000;
 /// Maximum number of undeclared fields per request that the partitions search for, to warn about misspelled names.
@@ -134,6 +138,14 @@ pub const COLLECTION_LISTS_BYTES_MAX: usize = 1 << 20;
 pub const TENANT_LISTS_BYTES_MAX: usize = 2 << 20;
 /// Maximum size of all such lists of a cluster, in bytes. The placement map contains them, and must fit into one message.
 pub const CLUSTER_LISTS_BYTES_MAX: usize = 16 << 20;
+/// The bytes that an annotation counts in addition to its key and its value. This limits the number of short annotations.
+pub const ANNOTATION_OVERHEAD_BYTES: usize = 16;
+/// Maximum size of the annotations of a collection, in bytes.
+pub const COLLECTION_ANNOTATIONS_BYTES_MAX: usize = 128 << 10;
+/// Maximum size of the annotations of a tenant, in bytes.
+pub const TENANT_ANNOTATIONS_BYTES_MAX: usize = 2 << 20;
+/// Maximum size of the annotations of a cluster, in bytes. The placement map contains them.
+pub const CLUSTER_ANNOTATIONS_BYTES_MAX: usize = 16 << 20;
 /// Maximum BM25 parameter `k1` of a field.
 pub const FIELD_K1_MAX: f64 = 100.0;
 /// Maximum size of a text for which a call returns the tokens, in bytes.

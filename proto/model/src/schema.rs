@@ -3,6 +3,7 @@
 //! The router runs the checks first, so that a batch with one invalid record writes nothing. The node repeats them, because it
 //! does not trust its callers.
 
+mod annotations;
 mod change;
 mod datetime;
 mod field;
@@ -13,6 +14,7 @@ mod vector;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use annotations::{AnnotationSubject, Annotations, annotation_bytes, check_annotation_bytes};
 pub use change::{CollectionChange, VectorSlot};
 pub use datetime::{datetime_micros, datetime_period, datetime_text_micros, implausible_millis};
 pub use field::{FieldType, uuid_of, uuid_text};
@@ -232,6 +234,9 @@ pub struct CollectionSpec {
     /// The settings of text fields that differ from the defaults, by dotted path. Binary serialization omits this field.
     #[serde(default, with = "readable_only", skip_serializing_if = "BTreeMap::is_empty")]
     pub text_settings: BTreeMap<String, TextSettings>,
+    /// Texts that nodes do not interpret: see [`AnnotationSubject`]. Binary serialization omits this field.
+    #[serde(default, with = "readable_only", skip_serializing_if = "BTreeMap::is_empty")]
+    pub annotations: Annotations,
 }
 
 /// How keys are assigned to slots. Each slot belongs to one partition.
@@ -375,6 +380,7 @@ impl CollectionSpec {
         }
         self.check_target_recalls()?;
         self.check_text_settings()?;
+        self.check_annotations()?;
         self.check_fields()
     }
 

@@ -52,6 +52,7 @@ pub fn spec_from_wire(spec: v1::CollectionSpec) -> Result<CollectionSpec, Violat
         vector_slots: Vec::new(),
         target_recalls,
         text_settings: text_settings_from_wire(spec.text_settings)?,
+        annotations: spec.annotations,
     })
 }
 
@@ -281,6 +282,7 @@ pub fn spec_to_wire(spec: &CollectionSpec) -> v1::CollectionSpec {
         languages,
         analyzers,
         text_settings: text_settings_to_wire(&spec.text_settings),
+        annotations: spec.annotations.clone(),
         partitions: spec.partitions,
         strict: spec.strict,
         replication_factor: spec.replication_factor,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use flotilla_model::Violation;
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::placement::AliasChange;
-use flotilla_model::schema::{CollectionChange, TargetRecall, check_max};
+use flotilla_model::schema::{CollectionChange, TargetRecall, check_annotation_bytes, check_max};
 use flotilla_model::tenant::check_collection;
 
 use super::collection::{target_recalls_from_wire, vector_from_wire, vector_to_wire};
@@ -19,6 +19,7 @@ use crate::v1::alias_change::Action;
 pub fn collection_change_from_wire(
     request: v1::UpdateCollectionRequest,
 ) -> Result<CollectionChange, Violation> {
+    check_annotation_bytes(&request.annotations)?;
     let target_recalls = target_changes_from_wire(&request)?;
     let mut idf = request.idf;
     let mut add_vectors = BTreeMap::new();
@@ -31,6 +32,7 @@ pub fn collection_change_from_wire(
     Ok(CollectionChange {
         add_fields: fields_from_wire("add_fields", fields)?,
         text_settings: text_settings_from_wire(request.text_settings)?,
+        annotations: request.annotations,
         is_lenient: request.lenient,
         drop_fields: request.drop_fields,
         add_vectors,
@@ -75,6 +77,7 @@ pub fn collection_change_to_wire(name: &str, change: &CollectionChange) -> v1::U
         languages,
         analyzers,
         text_settings: text_settings_to_wire(&change.text_settings),
+        annotations: change.annotations.clone(),
         lenient: change.is_lenient,
         drop_fields: change.drop_fields.clone(),
         add_vectors: add_vectors.collect(),

@@ -250,6 +250,9 @@ pub struct SearchRequest {
     /// Instead of search.vector: the partition multiplies its values by their inverse document frequencies, counted in the same way.
     #[prost(message, optional, tag = "9")]
     pub unweighted: ::core::option::Option<crate::vector_message::VectorMessage>,
+    /// Instead of search.vector, so that older nodes reject it: a Euclidean multi-vector of a query with `sum_squares`.
+    #[prost(message, optional, tag = "10")]
+    pub sum_squares: ::core::option::Option<crate::vector_message::VectorMessage>,
 }
 /// Up to 8 searches of the same partition, which use the same view. If one of them fails, the call fails.
 #[derive(Clone, PartialEq, ::prost::Message)]

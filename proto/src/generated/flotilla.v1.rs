@@ -97,12 +97,12 @@ pub struct Record {
 }
 /// A condition on records. `field` is a dotted path into the payload. It steps through maps by name and fans out over lists: a
 /// condition holds if any value at the path satisfies it. Missing and null values satisfy no condition on a field.
-/// A filter has at most 32 levels and 1,024 conditions. Filters on declared fields use an index; others read the payloads.
+/// A filter has at most 32 levels and 65,000 conditions. Filters on declared fields use an index; others read the payloads.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Filter {
     #[prost(
         oneof = "filter::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25"
     )]
     pub kind: ::core::option::Option<filter::Kind>,
 }
@@ -235,7 +235,7 @@ pub mod filter {
         #[prost(double, repeated, tag = "1")]
         pub degrees: ::prost::alloc::vec::Vec<f64>,
     }
-    /// The field has a value that equals none of `values`, at most 10,000. Unlike `not in`, it holds for \["a", "b"\] except "a", and
+    /// The field has a value that equals none of `values`, at most 100,000. Unlike `not in`, it holds for \["a", "b"\] except "a", and
     /// does not hold for a missing field.
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Except {
@@ -284,6 +284,14 @@ pub mod filter {
     pub struct HasVector {
         #[prost(string, tag = "1")]
         pub name: ::prost::alloc::string::String,
+    }
+    /// The key belongs to slice `index`, from 0, of `total` slices of about equal size. The slice depends only on the key.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Slice {
+        #[prost(uint32, tag = "1")]
+        pub index: u32,
+        #[prost(uint32, tag = "2")]
+        pub total: u32,
     }
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Kind {
@@ -342,6 +350,8 @@ pub mod filter {
         /// like glob, but upper and lower case of each character are equal
         #[prost(message, tag = "24")]
         GlobIgnoringCase(Glob),
+        #[prost(message, tag = "25")]
+        Slice(Slice),
     }
 }
 /// Which partitions contributed to a response, and which are missing. Also contains warnings.
@@ -704,6 +714,13 @@ pub struct CollectionSpec {
         ::prost::alloc::string::String,
         TextSettings,
     >,
+    /// Texts that the server stores with the collection, at most 128 KiB. The keys vector:LABEL:NAME and field:LABEL:PATH are removed
+    /// with their vector or field. Keys and labels that start with "qdrant." contain the settings of the Qdrant API.
+    #[prost(btree_map = "string, string", tag = "14")]
+    pub annotations: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Collection {
@@ -862,6 +879,12 @@ pub struct UpdateCollectionRequest {
     pub text_settings: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
         TextSettings,
+    >,
+    /// keys of CollectionSpec.annotations to set; an empty value removes the key
+    #[prost(btree_map = "string, string", tag = "15")]
+    pub annotations: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
     >,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3150,6 +3173,10 @@ pub struct QueryRequest {
     pub explain: bool,
     #[prost(message, optional, tag = "13")]
     pub read: ::core::option::Option<ReadOptions>,
+    /// For multi-vectors with the Euclidean distance, in all stages: use the root of the sum of the squared distances of the query's
+    /// vectors, as Qdrant does, instead of the sum of the distances.
+    #[prost(bool, tag = "14")]
+    pub sum_squares: bool,
     /// absent: the first hits
     #[prost(oneof = "query_request::Page", tags = "3, 4")]
     pub page: ::core::option::Option<query_request::Page>,

@@ -7,7 +7,9 @@ use flotilla_model::Violation;
 use flotilla_model::fulltext::Tokenizer;
 use flotilla_model::ids::Epoch;
 use flotilla_model::limits::{ANALYZED_BYTES_MAX, EF_MAX, NAME_BYTES_MAX};
-use flotilla_model::schema::{FieldType, TextField, TextSettings, check_max, check_name, check_path};
+use flotilla_model::schema::{
+    Annotations, FieldType, TextField, TextSettings, check_max, check_name, check_path,
+};
 use flotilla_proto::api_error::invalid;
 use flotilla_proto::convert::{
     alias_changes_from_wire, collection_change_from_wire, collection_to_wire, spec_from_wire,
@@ -40,6 +42,7 @@ pub(crate) async fn create(
     let response: v1::CreateCollectionResponse =
         router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(create)).await?;
     check_text_options_applied(&spec.fields, spec.text_settings, response.collection.as_ref())?;
+    check_annotations_applied(&spec.annotations, response.collection.as_ref())?;
     router.placement.wait_for(epoch(response.collection.as_ref()), deadline).await?;
     Ok(response)
 }
@@ -58,6 +61,19 @@ fn check_text_options_applied(
     if has_options && spec.is_some_and(|spec| spec.analyzers.is_empty() && spec.text_settings.is_empty()) {
         return Err(Status::failed_precondition(
             "a node of an older version applied the request without its text options: upgrade all nodes, then set them again",
+        ));
+    }
+    Ok(())
+}
+
+/// Reports requested annotations that a leader of an older version has skipped.
+fn check_annotations_applied(requested: &Annotations, result: Option<&v1::Collection>) -> Result<(), Status> {
+    let spec = result.and_then(|collection| collection.spec.as_ref());
+    if requested.values().any(|value| !value.is_empty())
+        && spec.is_some_and(|spec| spec.annotations.is_empty())
+    {
+        return Err(Status::failed_precondition(
+            "a node of an older version applied the request without its annotations: upgrade all nodes, then set them again",
         ));
     }
     Ok(())
@@ -121,6 +137,7 @@ pub(crate) async fn update(
     let response: v1::UpdateCollectionResponse =
         router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(update)).await?;
     check_text_options_applied(&change.add_fields, change.text_settings, response.collection.as_ref())?;
+    check_annotations_applied(&change.annotations, response.collection.as_ref())?;
     router.placement.wait_for(epoch(response.collection.as_ref()), deadline).await?;
     Ok(response)
 }

@@ -218,6 +218,8 @@ class CollectionSpec(Struct):
     analyzers: dict[str, dict[str, Any]] = {}
     """Further options of text fields: the message `TextAnalyzer`."""
     text_settings: dict[str, TextSettings] = {}
+    annotations: dict[str, str] = {}
+    """Texts that are stored with the collection, such as the settings of the Qdrant API."""
 
 
 class CollectionInfo(Struct):

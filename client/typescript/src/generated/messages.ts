@@ -539,6 +539,13 @@ export type CollectionSpec = {
   analyzers: {
     [key: string]: TextAnalyzer;
   };
+  /**
+   * Texts that the server stores with the collection, at most 128 KiB. The keys vector:LABEL:NAME and field:LABEL:PATH are removed
+   * with their vector or field. Keys and labels that start with "qdrant." contain the settings of the Qdrant API.
+   */
+  annotations: {
+    [key: string]: string;
+  };
   /** declared payload fields, by dotted path; at most 256 */
   fields: {
     [key: string]: FieldType;
@@ -584,6 +591,13 @@ export type CollectionSpecInput = {
   /** options of declared text fields, by dotted path */
   analyzers?: {
     [key: string]: TextAnalyzerInput;
+  };
+  /**
+   * Texts that the server stores with the collection, at most 128 KiB. The keys vector:LABEL:NAME and field:LABEL:PATH are removed
+   * with their vector or field. Keys and labels that start with "qdrant." contain the settings of the Qdrant API.
+   */
+  annotations?: {
+    [key: string]: string;
   };
   /** declared payload fields, by dotted path; at most 256 */
   fields?: {
@@ -1072,82 +1086,84 @@ export type FilePiece = {
 
 /** A condition on records. `field` is a dotted path into the payload. It steps through maps by name and fans out over lists: a
  * condition holds if any value at the path satisfies it. Missing and null values satisfy no condition on a field.
- * A filter has at most 32 levels and 1,024 conditions. Filters on declared fields use an index; others read the payloads. */
+ * A filter has at most 32 levels and 65,000 conditions. Filters on declared fields use an index; others read the payloads. */
 export type Filter =
   | string
   | {
       /**
        * every condition holds; an empty list is true
        *
-       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case.
+       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice.
        */
       all?: FilterList;
       /**
        * at least one condition holds; an empty list is false
        *
-       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case.
+       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice.
        */
       any?: FilterList;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
       at_least?: FilterAtLeast;
       /**
        * like range, but compares datetimes even if the field is not declared as datetime
        *
-       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case.
+       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice.
        */
       datetime_range?: FilterRange;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
       element?: FilterElement;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
       equal?: FilterEqual;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
       except?: FilterExcept;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
       exists?: FilterExists;
       /**
        * A filter in the text form of the commands, such as `cpu >= 8 and name ~ "web*"`. The server parses it, and its levels and
        * conditions count for the whole filter. All expressions of a request have at most 1 MiB together.
        *
-       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case.
+       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice.
        */
       expression?: string;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
       glob?: FilterGlob;
       /**
        * like glob, but upper and lower case of each character are equal
        *
-       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case.
+       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice.
        */
       glob_ignoring_case?: FilterGlob;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
       has_null?: FilterHasNull;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
       has_vector?: FilterHasVector;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
       in?: FilterIn;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
       keys?: FilterKeys;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
       match?: FilterMatch;
       /**
        * the condition does not hold
        *
-       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case.
+       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice.
        */
       not?: Filter;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
       phrase?: FilterPhrase;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
       prefix?: FilterPrefix;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
       range?: FilterRange;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
+      slice?: FilterSlice;
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
       value_count?: FilterValueCount;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
       within?: FilterWithin;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
       within_box?: FilterWithinBox;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
       within_polygon?: FilterWithinPolygon;
     };
 
@@ -1171,7 +1187,7 @@ export type FilterEqual = {
   value?: ValueInput;
 };
 
-/** The field has a value that equals none of `values`, at most 10,000. Unlike `not in`, it holds for ["a", "b"] except "a", and
+/** The field has a value that equals none of `values`, at most 100,000. Unlike `not in`, it holds for ["a", "b"] except "a", and
  * does not hold for a missing field. */
 export type FilterExcept = {
   field?: string;
@@ -1243,6 +1259,12 @@ export type FilterRange = {
 
 /** The corners of a closed line, at least 3: the latitude and the longitude of each, in degrees. */
 export type FilterRing = number[];
+
+/** The key belongs to slice `index`, from 0, of `total` slices of about equal size. The slice depends only on the key. */
+export type FilterSlice = {
+  index?: number;
+  total?: number;
+};
 
 /** The field has `min` to `max` values. A list counts its elements; null and a missing field have 0, and other values 1. */
 export type FilterValueCount = {
@@ -2387,6 +2409,11 @@ export type QueryRequest = {
   read?: ReadOptions;
   /** the last stage; its hits are the result */
   stage?: QueryStage;
+  /**
+   * For multi-vectors with the Euclidean distance, in all stages: use the root of the sum of the squared distances of the query's
+   * vectors, as Qdrant does, instead of the sum of the distances.
+   */
+  sum_squares?: boolean;
   /** return the whole payload of each hit */
   with_payload?: boolean;
   /** return the number of all matches */
@@ -3541,6 +3568,10 @@ export type UpdateCollectionRequest = {
   /** options of text fields in add_fields, by dotted path */
   analyzers?: {
     [key: string]: TextAnalyzerInput;
+  };
+  /** keys of CollectionSpec.annotations to set; an empty value removes the key */
+  annotations?: {
+    [key: string]: string;
   };
   /** declarations to remove, before add_fields applies; the values remain */
   drop_fields?: string[];

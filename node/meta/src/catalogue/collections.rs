@@ -4,15 +4,42 @@ use std::collections::BTreeMap;
 
 use flotilla_model::ids::{CollectionId, NodeId, PartitionId};
 use flotilla_model::limits::{
-    CLUSTER_LISTS_BYTES_MAX, COLLECTIONS_MAX, PARTITIONS_MAX, TENANT_LISTS_BYTES_MAX,
+    CLUSTER_ANNOTATIONS_BYTES_MAX, CLUSTER_LISTS_BYTES_MAX, COLLECTIONS_MAX, PARTITIONS_MAX,
+    TENANT_ANNOTATIONS_BYTES_MAX, TENANT_LISTS_BYTES_MAX,
 };
 use flotilla_model::placement::{CollectionPlacement, NodeKind, Partition, initial_slots};
 use flotilla_model::record::Key;
-use flotilla_model::schema::{CollectionChange, CollectionSpec, Strategy, check_max};
+use flotilla_model::schema::{CollectionChange, CollectionSpec, Strategy, annotation_bytes, check_max};
 use flotilla_model::tenant::Tenancy;
 
 use super::moves::MoveKind;
 use super::{Catalogue, ChangeError, Outcome, Owner, replica_placement};
+
+/// A limit on a part of the descriptions of all collections, because the placement map must fit into one message.
+struct SpecQuota {
+    field: &'static str,
+    items: &'static str,
+    bytes_of: fn(&CollectionSpec) -> usize,
+    tenant_bytes_max: usize,
+    cluster_bytes_max: usize,
+}
+
+const QUOTAS: [SpecQuota; 2] = [
+    SpecQuota {
+        field: "text_settings",
+        items: "bytes of stop words and synonyms",
+        bytes_of: CollectionSpec::word_list_bytes,
+        tenant_bytes_max: TENANT_LISTS_BYTES_MAX,
+        cluster_bytes_max: CLUSTER_LISTS_BYTES_MAX,
+    },
+    SpecQuota {
+        field: "annotations",
+        items: "bytes",
+        bytes_of: |spec| annotation_bytes(&spec.annotations),
+        tenant_bytes_max: TENANT_ANNOTATIONS_BYTES_MAX,
+        cluster_bytes_max: CLUSTER_ANNOTATIONS_BYTES_MAX,
+    },
+];
 
 impl Catalogue {
     pub(super) fn create(
@@ -32,7 +59,7 @@ impl Catalogue {
         }
         spec.check()?;
         let tenancy = self.tenancy(&spec.name, owner)?;
-        self.check_word_lists(&spec, tenancy.as_ref())?;
+        self.check_quotas(&spec, tenancy.as_ref())?;
         let partitions = self.new_partitions(spec.partitions, spec.replication_factor, alive)?;
         let slots = initial_slots(&spec);
         let epoch = self.next_epoch();
@@ -45,28 +72,26 @@ impl Catalogue {
         Ok(Outcome::Placement(placement))
     }
 
-    /// Rejects a new description if the word lists of its tenant or of the cluster would exceed their limit.
-    fn check_word_lists(&self, spec: &CollectionSpec, tenancy: Option<&Tenancy>) -> Result<(), ChangeError> {
-        let mut cluster_bytes = spec.word_list_bytes();
-        if cluster_bytes == 0 {
-            return Ok(());
-        }
-        let mut tenant_bytes = cluster_bytes;
-        for other in self.map.collections.iter().filter(|other| other.spec.name != spec.name) {
-            let bytes = other.spec.word_list_bytes();
-            cluster_bytes += bytes;
-            if tenancy.zip(other.tenancy.as_ref()).is_some_and(|(own, other)| own.tenant == other.tenant) {
-                tenant_bytes += bytes;
+    /// Rejects a new description if its tenant or the cluster would exceed one of the [`QUOTAS`].
+    fn check_quotas(&self, spec: &CollectionSpec, tenancy: Option<&Tenancy>) -> Result<(), ChangeError> {
+        for SpecQuota { field, items, bytes_of, tenant_bytes_max, cluster_bytes_max } in QUOTAS {
+            let mut cluster_bytes = bytes_of(spec);
+            if cluster_bytes == 0 {
+                continue;
             }
+            let mut tenant_bytes = cluster_bytes;
+            for other in self.map.collections.iter().filter(|other| other.spec.name != spec.name) {
+                let bytes = bytes_of(&other.spec);
+                cluster_bytes += bytes;
+                if tenancy.zip(other.tenancy.as_ref()).is_some_and(|(own, other)| own.tenant == other.tenant)
+                {
+                    tenant_bytes += bytes;
+                }
+            }
+            check_max(field, &format!("{items} of the tenant"), tenant_bytes_max, tenant_bytes)?;
+            check_max(field, &format!("{items} in the cluster"), cluster_bytes_max, cluster_bytes)?;
         }
-        let items = "bytes of stop words and synonyms";
-        check_max("text_settings", &format!("{items} of the tenant"), TENANT_LISTS_BYTES_MAX, tenant_bytes)?;
-        Ok(check_max(
-            "text_settings",
-            &format!("{items} in the cluster"),
-            CLUSTER_LISTS_BYTES_MAX,
-            cluster_bytes,
-        )?)
+        Ok(())
     }
 
     /// Creates `count` partitions and places their replicas on reachable nodes.
@@ -105,7 +130,7 @@ impl Catalogue {
     pub(super) fn update(&mut self, name: &str, change: CollectionChange) -> Result<Outcome, ChangeError> {
         let index = self.position(name)?;
         let spec = self.map.collections[index].spec.changed(change)?;
-        self.check_word_lists(&spec, self.map.collections[index].tenancy.as_ref())?;
+        self.check_quotas(&spec, self.map.collections[index].tenancy.as_ref())?;
         let epoch = self.next_epoch();
         let placement = &mut *self.map.collections[index];
         placement.spec = spec;

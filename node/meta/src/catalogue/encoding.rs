@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use flotilla_model::ids::CollectionId;
-use flotilla_model::schema::{CollectionSpec, TargetRecall, TextSettings};
+use flotilla_model::schema::{Annotations, CollectionSpec, TargetRecall, TextSettings};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -16,7 +16,7 @@ use super::{Catalogue, Change, ChangeError, Outcome};
 
 /// A value with settings that its own serialization omits.
 pub trait Extended: Serialize + DeserializeOwned {
-    /// The omitted settings: a map with target recalls, and one with text settings. The default means that there are none.
+    /// The omitted settings: maps with target recalls, text settings and annotations. The default means that there are none.
     type Extension: Default + PartialEq + Serialize + DeserializeOwned;
 
     /// Returns a copy of the omitted settings.
@@ -37,8 +37,8 @@ pub fn encode<T: Extended>(value: &T, bytes: Vec<u8>) -> Result<Vec<u8>, postcar
 pub fn decode<T: Extended>(bytes: &[u8]) -> Result<T, postcard::Error> {
     let (mut value, rest) = postcard::take_from_bytes::<T>(bytes)?;
     if !rest.is_empty() {
-        // Extensions before command set 5 end after the first map. The byte 0 is an empty second map, and is ignored otherwise.
-        value.set_extension(postcard::from_bytes(&[rest, &[0]].concat())?);
+        // Older extensions end after the first or the second map. Each byte 0 is an empty further map, and is ignored otherwise.
+        value.set_extension(postcard::from_bytes(&[rest, &[0, 0]].concat())?);
     }
     Ok(value)
 }
@@ -47,30 +47,34 @@ type TargetRecalls = BTreeMap<String, TargetRecall>;
 type FieldSettings = BTreeMap<String, TextSettings>;
 
 impl Extended for Change {
-    type Extension = (BTreeMap<String, Option<TargetRecall>>, FieldSettings);
+    type Extension = (BTreeMap<String, Option<TargetRecall>>, FieldSettings, Annotations);
 
     fn extension(&self) -> Self::Extension {
         match self {
             Change::Create { spec, .. } | Change::Restore(RestoredCollection { spec, .. }) => {
                 let targets =
                     spec.target_recalls.iter().map(|(vector, target)| (vector.clone(), Some(*target)));
-                (targets.collect(), spec.text_settings.clone())
+                (targets.collect(), spec.text_settings.clone(), spec.annotations.clone())
             }
-            Change::Update { change, .. } => (change.target_recalls.clone(), change.text_settings.clone()),
+            Change::Update { change, .. } => {
+                (change.target_recalls.clone(), change.text_settings.clone(), change.annotations.clone())
+            }
             _ => Default::default(),
         }
     }
 
-    fn set_extension(&mut self, (targets, text_settings): Self::Extension) {
+    fn set_extension(&mut self, (targets, text_settings, annotations): Self::Extension) {
         match self {
             Change::Create { spec, .. } | Change::Restore(RestoredCollection { spec, .. }) => {
                 spec.target_recalls =
                     targets.into_iter().filter_map(|(vector, target)| Some((vector, target?))).collect();
                 spec.text_settings = text_settings;
+                spec.annotations = annotations;
             }
             Change::Update { change, .. } => {
                 change.target_recalls = targets;
                 change.text_settings = text_settings;
+                change.annotations = annotations;
             }
             _ => {}
         }
@@ -78,36 +82,47 @@ impl Extended for Change {
 }
 
 impl Extended for Result<Outcome, ChangeError> {
-    type Extension = (TargetRecalls, FieldSettings);
+    type Extension = (TargetRecalls, FieldSettings, Annotations);
 
     fn extension(&self) -> Self::Extension {
         match self {
             Ok(Outcome::Placement(placement)) => {
-                (placement.spec.target_recalls.clone(), placement.spec.text_settings.clone())
+                let spec = &placement.spec;
+                (spec.target_recalls.clone(), spec.text_settings.clone(), spec.annotations.clone())
             }
             _ => Default::default(),
         }
     }
 
-    fn set_extension(&mut self, (targets, text_settings): Self::Extension) {
+    fn set_extension(&mut self, (targets, text_settings, annotations): Self::Extension) {
         if let Ok(Outcome::Placement(placement)) = self {
             placement.spec.target_recalls = targets;
             placement.spec.text_settings = text_settings;
+            placement.spec.annotations = annotations;
         }
     }
 }
 
 impl Extended for Catalogue {
-    type Extension = (BTreeMap<CollectionId, TargetRecalls>, BTreeMap<CollectionId, FieldSettings>);
+    type Extension = (
+        BTreeMap<CollectionId, TargetRecalls>,
+        BTreeMap<CollectionId, FieldSettings>,
+        BTreeMap<CollectionId, Annotations>,
+    );
 
     fn extension(&self) -> Self::Extension {
-        (by_collection(self, |spec| &spec.target_recalls), by_collection(self, |spec| &spec.text_settings))
+        (
+            by_collection(self, |spec| &spec.target_recalls),
+            by_collection(self, |spec| &spec.text_settings),
+            by_collection(self, |spec| &spec.annotations),
+        )
     }
 
-    fn set_extension(&mut self, (mut targets, mut text_settings): Self::Extension) {
+    fn set_extension(&mut self, (mut targets, mut text_settings, mut annotations): Self::Extension) {
         for collection in &mut self.map.collections {
             collection.spec.target_recalls = targets.remove(&collection.id).unwrap_or_default();
             collection.spec.text_settings = text_settings.remove(&collection.id).unwrap_or_default();
+            collection.spec.annotations = annotations.remove(&collection.id).unwrap_or_default();
         }
     }
 }
@@ -179,6 +194,21 @@ mod tests {
             assert_eq!(placement.spec.text_settings, text_settings);
             assert_eq!(decode(&encode(&catalogue, Vec::new()).unwrap()), Ok(catalogue.clone()));
         }
+    }
+
+    #[test]
+    fn annotations_wait_for_upgraded_nodes_and_survive_encoding() {
+        let mut catalogue = Catalogue::default();
+        catalogue.add_node(Node::new(NodeId(0), Uuid::nil(), "h:1")).unwrap();
+        catalogue.apply_change(create(BTreeMap::new())).unwrap();
+        let annotations = Annotations::from([("vector:model:v".into(), "small".into())]);
+        let change = CollectionChange { annotations: annotations.clone(), ..Default::default() };
+        let change = Change::Update { name: "c".into(), change };
+        assert_eq!(change.command_set(), 6);
+        let reply = catalogue.apply(&change.encode().unwrap()).unwrap();
+        let Ok(Ok(Outcome::Placement(placement))) = decode_outcome(&reply) else { panic!("{reply:?}") };
+        assert_eq!(placement.spec.annotations, annotations);
+        assert_eq!(decode(&encode(&catalogue, Vec::new()).unwrap()), Ok(catalogue));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{CollectionSpec, FieldType, TargetRecall, TextSettings, VectorSpec};
+use super::{Annotations, CollectionSpec, FieldType, TargetRecall, TextSettings, VectorSpec};
 use crate::Violation;
 use crate::limits::VECTOR_SLOTS_MAX;
 
@@ -59,6 +59,9 @@ pub struct CollectionChange {
     /// Settings of text fields, by dotted path. Absent parts keep their values. Serialization omits this field.
     #[serde(skip)]
     pub text_settings: BTreeMap<String, TextSettings>,
+    /// Annotations to set. An empty value removes the key. Serialization omits this field.
+    #[serde(skip)]
+    pub annotations: Annotations,
     /// New number of voting replicas of each partition: 1, 2, 3 or 5. The cluster adds or removes them in the background. Serialization
     /// omits this field, and [`CollectionSpec::changed`] ignores it.
     #[serde(skip)]
@@ -106,6 +109,7 @@ impl CollectionSpec {
         let mut spec = self.clone();
         spec.change_fields(&change)?;
         spec.change_vectors(&change)?;
+        spec.change_annotations(&change);
         for (vector, ef) in change.ef_search {
             let Some(hnsw) = spec.vectors.get_mut(&vector).and_then(|vector| vector.index.hnsw_mut()) else {
                 let reason =
