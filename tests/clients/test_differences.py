@@ -99,14 +99,16 @@ def test_text_id_with_only_digits_is_the_number(create):
         qdrant.retrieve({"ids": ["1"]})
 
 
-def test_path_without_brackets_enters_lists(create):
+def test_indexed_path_without_brackets_enters_lists(create):
     flotilla, qdrant = create(with_payloads({"offers": [{"shop": "north"}]}, {"offers": {"shop": "north"}}))
+    flotilla.create_index("offers.shop", "keyword")
     assert matching(flotilla, equals("offers.shop", "north")) == [1, 2]
     assert matching(qdrant, equals("offers.shop", "north")) == [2]
 
 
-def test_path_with_brackets_also_finds_a_single_value(create):
+def test_indexed_path_with_brackets_also_finds_a_single_value(create):
     flotilla, qdrant = create(with_payloads({"offers": [{"shop": "north"}]}, {"offers": {"shop": "north"}}))
+    flotilla.create_index("offers[].shop", "keyword")
     assert matching(flotilla, equals("offers[].shop", "north")) == [1, 2]
     assert matching(qdrant, equals("offers[].shop", "north")) == [1]
 
@@ -117,8 +119,9 @@ def test_integer_matches_an_equal_float(create):
     assert matching(qdrant, equals("size", 5)) == [1]
 
 
-def test_list_of_nulls_is_empty(create):
+def test_list_of_nulls_is_empty_in_an_index(create):
     flotilla, qdrant = create(with_payloads({"tags": []}, {"tags": [None]}))
+    flotilla.create_index("tags", "keyword")
     assert matching(flotilla, {"is_empty": {"key": "tags"}}) == [1, 2]
     assert matching(qdrant, {"is_empty": {"key": "tags"}}) == [1]
 
@@ -200,37 +203,11 @@ def test_groups_only_use_values_that_fit_a_uuid_index(create):
     assert ids(flotilla.groups({"query": NEAREST, "group_by": "team"})) == []
 
 
-def test_order_contains_a_point_with_several_values_once(create):
-    flotilla, qdrant = create(with_payloads({"rank": [1, 3]}, {"rank": 2}))
-    qdrant.create_index("rank", "integer")
-    assert ids(flotilla.scroll({"order_by": {"key": "rank"}})[0]) == [1, 2]
-    assert ids(qdrant.scroll({"order_by": {"key": "rank"}})[0]) == [1, 2, 1]
-
-
-def test_float16_cosine_vectors_keep_their_length(create):
-    flotilla, qdrant = create(with_vectors([3.0, 4.0]), {"": {"size": 2, "distance": "Cosine", "datatype": "float16"}})
-    assert stored_vectors(flotilla)[""] == approx([3.0, 4.0])
-    assert stored_vectors(qdrant)[""] == approx([0.6, 0.8], abs=1e-3)
-
-
 def test_zero_cosine_vector_and_empty_sparse_vector_are_not_stored(create):
     vectors = {"": {"size": 2, "distance": "Cosine"}, "words": {}}
     flotilla, qdrant = create(with_vectors({"": [0.0, 0.0], "words": sparse()}), vectors)
     assert (stored_vectors(flotilla), scores(flotilla, {"query": NEAREST})) == ({}, {})
     assert (stored_vectors(qdrant), scores(qdrant, {"query": NEAREST})) == ({"": [0.0, 0.0], "words": {}}, {1: 0.0})
-
-
-def test_uint8_vectors_are_stored_as_floats(create):
-    flotilla, qdrant = create(with_vectors([255.0, 1.5]), {"": {"size": 2, "distance": "Dot", "datatype": "uint8"}})
-    assert stored_vectors(flotilla)[""] == [255.0, 1.5]
-    assert stored_vectors(qdrant)[""] == [255.0, 1.0]
-
-
-def test_graph_without_edges_gets_the_default_parameters(create):
-    flotilla, qdrant = create(with_vectors([1.0, 0.0]), {"": {**DOT[""], "hnsw_config": {"m": 0}}}, in_process=True)
-    config = flotilla.client.get_collection(flotilla.name).config
-    assert (config.params.vectors.hnsw_config or config.hnsw_config).m > 0
-    assert qdrant.client.get_collection(qdrant.name).config.params.vectors[""].hnsw_config.m == 0
 
 
 @pytest.mark.parametrize("distance", ["Euclid", "Manhattan"])
@@ -239,30 +216,6 @@ def test_dbsf_prefers_near_points(create, distance):
     request = {"prefetch": [{"query": NEAREST}], "query": {"fusion": "dbsf"}}
     assert ids(flotilla.query(request)) == [1, 2, 3]
     assert ids(qdrant.query(request)) == [3, 2, 1]
-
-
-def test_euclidean_multivectors_sum_the_distances(create):
-    vectors = {"": {"size": 1, "distance": "Euclid", "multivector_config": {"comparator": "max_sim"}}}
-    flotilla, qdrant = create(with_vectors([[0.0], [5.0]], [[3.0], [7.0]]), vectors)
-    request = {"query": {"nearest": [[0.0], [10.0]]}}
-    assert scores(flotilla, request) == approx({1: 5.0, 2: 6.0})
-    assert scores(qdrant, request) == approx({1: 5.0, 2: math.hypot(3, 3)})
-
-
-def test_formula_rejects_a_path_to_one_element(create):
-    flotilla, qdrant = create(with_payloads({"prices": [3, 4]}))
-    request = {"prefetch": [{"query": NEAREST}], "query": {"formula": "prices[1]"}}
-    with pytest.raises(UnexpectedResponse, match="400"):
-        flotilla.query(request)
-    assert scores(qdrant, request) == {1: 4.0}
-
-
-def test_formula_rejects_has_vector(create):
-    flotilla, qdrant = create(with_payloads({}))
-    request = {"prefetch": [{"query": NEAREST}], "query": {"formula": {"has_vector": ""}}}
-    with pytest.raises(UnexpectedResponse, match="400"):
-        flotilla.query(request)
-    assert scores(qdrant, request) == {1: 1.0}
 
 
 def test_idf_does_not_count_deleted_points(create):
@@ -312,11 +265,10 @@ def test_recommendation_scores_only_the_points_near_the_positive_examples(create
     "query",
     [
         {"prefetch": [{"query": NEAREST}] * 65, "query": NEAREST},
-        {"prefetch": [{"query": NEAREST, "limit": 10_001}], "query": NEAREST},
         {"query": {"recommend": {"positive": [[1.0, 0.0]] * 101, "negative": [], "strategy": "best_score"}}},
         {"query": NEAREST, "with_payload": [f"field_{n}" for n in range(65)]},
     ],
-    ids=["prefetches", "prefetch limit", "examples", "payload paths"],
+    ids=["prefetches", "examples", "payload paths"],
 )
 def test_query_above_a_limit_is_rejected(create, query):
     flotilla, qdrant = create(with_payloads({}))
@@ -328,11 +280,9 @@ def test_query_above_a_limit_is_rejected(create, query):
 @pytest.mark.parametrize(
     ("feature", "method", "path", "body"),
     [
-        ("slice", "POST", "/points/count", {"filter": {"must": [{"slice": {"total": 2, "index": 0}}]}}),
         ("shard key", "PUT", "/shards", {"shard_key": "north"}),
-        ("snapshot", "POST", "/snapshots", None),
+        ("snapshot", "POST", "/shards/1/snapshots", None),
         ("metadata", "PATCH", "", {"metadata": {"owner": "north"}}),
-        ("optimizations", "GET", "/optimizations", None),
         ("text", "POST", "/points/query", {"query": {"text": "disks", "model": "small"}}),
     ],
 )

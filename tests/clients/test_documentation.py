@@ -14,6 +14,8 @@ URL = "http://127.0.0.1:6333"
     [
         ("qdrant-frameworks.md", "LangChain"),
         ("qdrant-frameworks.md", "LlamaIndex"),
+        ("qdrant-snapshots.md", "Snapshots"),
+        ("qdrant-settings.md", "Example"),
         ("qdrant-text.md", "The query `text`"),
         ("qdrant-text.md", "The model `Qdrant/bm25`"),
     ],

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue};
-use flotilla_proto::access::{Authenticator, AuthorizedCall, Caller, Rights, check_port};
+use flotilla_proto::access::{Authenticator, AuthorizedCall, Caller, Right, Rights, check_port};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::passed::records_server::Records;
 use flotilla_proto::passed::search_server::Search;
@@ -40,8 +40,9 @@ pub(crate) struct Identity {
 /// Flotilla's services, as the caller of one request may use them.
 #[derive(Clone, Debug)]
 pub(crate) struct Backend {
-    api: PublicApi,
-    identity: Option<Identity>,
+    /// Direct calls have all rights.
+    pub(crate) api: PublicApi,
+    pub(crate) identity: Option<Identity>,
     /// The deadline for the whole request. `None`: each call has the default timeout of the router.
     deadline: Option<Instant>,
     coverage: Arc<LastCoverage>,
@@ -116,6 +117,8 @@ impl_calls! {
     delete_collection = Collections::delete, "flotilla.v1.Collections/Delete",
         v1::DeleteCollectionRequest => v1::DeleteCollectionResponse;
     describe_cluster = Cluster::describe, "flotilla.v1.Cluster/Describe", v1::DescribeRequest => v1::DescribeResponse;
+    summary = Cluster::summary, "flotilla.v1.Cluster/Summary", v1::SummaryRequest => v1::SummaryResponse;
+    partitions = Cluster::partitions, "flotilla.v1.Cluster/Partitions", v1::PartitionsRequest => v1::PartitionsResponse;
     upsert = Records::upsert, "flotilla.v1.Records/Upsert", passed::UpsertRequest => v1::UpsertResponse, coverage;
     get = Records::get, "flotilla.v1.Records/Get", v1::GetRequest => passed::GetResponse, coverage;
     delete = Records::delete, "flotilla.v1.Records/Delete", v1::DeleteRequest => v1::DeleteResponse, coverage;
@@ -173,10 +176,26 @@ impl Backend {
         }
     }
 
+    /// Adds a warning to the response, unless it already has one.
+    pub(crate) fn warn(&self, text: &str) {
+        self.coverage.1.get_or_init(|| text.to_owned());
+    }
+
     /// Returns the schema of a collection with this stored name. Calls no node.
     pub(crate) async fn collection(&self, stored_name: &str) -> Result<PinnedPlacement, Failure> {
         let message = v1::GetCollectionRequest { name: stored_name.to_owned() };
         Ok(self.api.collection(self.request("flotilla.v1.Collections/Get", message)?).await?)
+    }
+
+    /// Whether the caller has the right on all collections, and no tenant.
+    pub(crate) fn has_right_on_cluster(&self, right: Right) -> bool {
+        let caller = self.identity.as_ref().map(|identity| &identity.caller);
+        caller.is_none_or(|caller| caller.tenant.is_none() && caller.has_right_on_all(right))
+    }
+
+    /// Returns the highest memory use among the nodes of a collection, in percent.
+    pub(crate) async fn memory_percent(&self, collection: &PinnedPlacement) -> u64 {
+        self.api.memory_percent(collection).await
     }
 
     fn request<M>(&self, method: &str, message: M) -> Result<Request<M>, Status> {

@@ -1,7 +1,7 @@
 //! A call of the REST API: its path, its parameters and its body. The gRPC API makes the same calls.
 
 use std::marker::PhantomData;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
@@ -10,6 +10,7 @@ use flotilla_port::budget::RequestAccount;
 use flotilla_port::decoded_size::CATALOGUE_CHANGE_COPIES;
 use flotilla_proto::access::Right;
 use flotilla_proto::passed;
+use percent_encoding::percent_decode_str;
 use serde::de::{DeserializeOwned, DeserializeSeed, Error, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -17,16 +18,24 @@ use crate::backend::Backend;
 use crate::body::BodyReader;
 use crate::body_value::BodyValue;
 use crate::failure::Failure;
+use crate::filter::FilterJson;
 use crate::metered::{Metered, limit_memory};
 use crate::selection::{Selection, ShownGroup};
+use crate::state::SharedState;
+use crate::strict_mode::check_limit;
 use crate::target::TargetCollection;
+use crate::usage::UsageTracker;
 
 /// A call of an identified caller that may use the endpoint.
 pub(crate) struct RestCall {
     pub(crate) backend: Backend,
+    pub(crate) usage: Arc<UsageTracker>,
     /// The variable parts of the path, for example the name of the collection.
     pub(crate) path: Vec<String>,
     pub(crate) parameters: Parameters,
+    /// All parameters, as in the URL.
+    pub(crate) query: String,
+    pub(crate) state: Arc<SharedState>,
     pub(crate) headers: HeaderMap,
     /// In a mutex, because other threads must not share a body. Nothing waits for it.
     pub(crate) body: Mutex<CallBody>,
@@ -69,9 +78,29 @@ impl RestCall {
         self.path.get(index).map_or("", String::as_str)
     }
 
+    /// Returns the decoded value of a parameter that only some endpoints have.
+    pub(crate) fn parameter(&self, name: &str) -> Option<String> {
+        let value = self.query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?;
+        Some(percent_decode_str(value).decode_utf8_lossy().into_owned())
+    }
+
     /// Opens the collection that the path names.
     pub(crate) async fn collection(&self) -> Result<TargetCollection, Failure> {
-        TargetCollection::open(&self.backend, self.path_part(0)).await
+        let collection = TargetCollection::open(&self.backend, self.path_part(0)).await?;
+        if self.right != Right::Admin {
+            check_limit("timeout", self.parameters.timeout, collection.strict_mode.max_timeout)?;
+        }
+        Ok(collection)
+    }
+
+    /// Applies the strict mode to a read with this filter and limit.
+    pub(crate) fn admit_read(
+        &self,
+        collection: &TargetCollection,
+        filter: Option<&FilterJson>,
+        limit: Option<usize>,
+    ) -> Result<(), Failure> {
+        self.usage.charge_read(collection, collection.strict_mode.check_read(collection, filter, limit)?)
     }
 
     /// Reads and parses the body of a call that writes no vectors.
@@ -107,7 +136,7 @@ impl RestCall {
         }
     }
 
-    fn take_body(&mut self) -> CallBody {
+    pub(crate) fn take_body(&mut self) -> CallBody {
         let body = self.body.get_mut().unwrap_or_else(PoisonError::into_inner);
         std::mem::replace(body, CallBody::Message(BodyValue::Null, MessageSize::default()))
     }
@@ -202,7 +231,7 @@ impl Parameters {
     }
 }
 
-fn invalid_parameter(name: &str, value: &str, expected: &str) -> Failure {
+pub(crate) fn invalid_parameter(name: &str, value: &str, expected: &str) -> Failure {
     let text = format!("Deserialize error in query parameters: {name}: expected {expected}, got {value:?}");
     Failure::new(StatusCode::BAD_REQUEST, text)
 }

@@ -1,11 +1,12 @@
-//! Collections: list, create, describe, update and delete; add and remove vectors.
+//! Collections: list, create, update and delete; add and remove vectors.
 //!
-//! Flotilla chooses the storage, the optimization and the number of replicas itself. Settings for them are accepted without an effect.
+//! Flotilla chooses the storage, the optimization and the number of replicas itself. It only [stores](settings) settings for them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use flotilla_model::limits::{DIMS_MAX, EF_MAX, M_RANGE};
-use flotilla_model::schema::{Datatype, Distance, FieldType, VectorForm, VectorSpec};
+use flotilla_model::schema::AnnotationSubject::{Collection, Vector};
+use flotilla_model::schema::{Annotations, VectorForm, check_values};
 use flotilla_proto::convert::spec_to_wire;
 use flotilla_proto::v1;
 use serde::de::IgnoredAny;
@@ -16,9 +17,10 @@ use crate::answer::Answer;
 use crate::call::RestCall;
 use crate::constraints::{ADDED_VECTOR, COLLECTION};
 use crate::failure::{Failure, in_range};
-use crate::names::{check_vector_name, shown_collection, shown_vector, stored_vector};
+use crate::names::{check_vector_name, shown_collection, stored_vector};
+use crate::payload::PayloadJson;
+use crate::settings;
 use crate::target::collection_name;
-use crate::text_options::shown_options;
 
 /// The description of a new collection.
 #[derive(Debug, Default, Deserialize)]
@@ -30,8 +32,6 @@ pub(crate) struct NewCollection {
     replication_factor: Option<u32>,
     hnsw_config: Option<HnswConfig>,
     quantization_config: Option<Value>,
-    strict_mode_config: Option<StrictMode>,
-    metadata: Option<Value>,
 }
 
 /// One vector without a name, or vectors by name.
@@ -52,7 +52,7 @@ struct VectorConfig {
     multivector_config: Option<Value>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 enum DistanceName {
     Cosine,
     Euclid,
@@ -66,8 +66,9 @@ enum DatatypeName {
     Float32,
     Uint8,
     Float16,
-    #[serde(alias = "turbo8", alias = "turbo16")]
     Turbo4,
+    Turbo8,
+    Turbo16,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -80,11 +81,6 @@ struct SparseVectorConfig {
 enum Modifier {
     None,
     Idf,
-}
-
-#[derive(Clone, Copy, Debug, Deserialize)]
-struct StrictMode {
-    enabled: Option<bool>,
 }
 
 /// The settings of a graph that Flotilla also has.
@@ -112,51 +108,105 @@ pub(crate) async fn exists(call: RestCall) -> Result<Answer, Failure> {
 
 pub(crate) async fn create(mut call: RestCall) -> Result<Answer, Failure> {
     let name = collection_name(call.path_part(0))?;
-    let mut spec = COLLECTION.parse::<NewCollection>(call.json().await?)?.into_spec(name)?;
+    let (new, given) = COLLECTION.parse::<NewCollection>(call.json().await?)?;
+    let mut spec = new.into_spec(name, given)?;
     let created =
         call.backend.create_collection(v1::CreateCollectionRequest { spec: Some(spec.clone()) }).await;
     match created {
         // Qdrant accepts more replicas than the cluster has nodes.
         Err(failure) if spec.replication_factor > 1 && failure.text.contains("replication_factor") => {
+            let key = settings::key(Collection, "params.replication_factor");
+            spec.annotations.insert(key, spec.replication_factor.to_string());
             spec.replication_factor = 0;
             call.backend.create_collection(v1::CreateCollectionRequest { spec: Some(spec.clone()) }).await?;
+        }
+        Err(failure) if failure.code == axum::http::StatusCode::CONFLICT => {
+            let aliases = call.backend.list_collections(v1::ListCollectionsRequest::default()).await?.aliases;
+            let reason = format!("an alias with the name `{}` already exists", call.path_part(0));
+            return Err(if aliases.contains_key(&spec.name) { Failure::bad_input(reason) } else { failure });
         }
         created => drop(created?),
     }
     Answer::json(&true)
 }
 
-/// Changes the modifiers of sparse vectors. All other settings that this request can change are hints.
+/// Changes the settings that the request contains, and keeps the others.
 pub(crate) async fn update(mut call: RestCall) -> Result<Answer, Failure> {
     #[derive(Deserialize)]
     struct SettingsChange {
         vectors: Option<BTreeMap<String, IgnoredAny>>,
         sparse_vectors: Option<BTreeMap<String, SparseVectorConfig>>,
-        strict_mode_config: Option<StrictMode>,
-        metadata: Option<Value>,
     }
     let collection = call.collection().await?;
-    let SettingsChange { vectors, sparse_vectors, strict_mode_config, metadata } =
-        COLLECTION.parse(call.json().await?)?;
+    let (SettingsChange { vectors, sparse_vectors }, given) = COLLECTION.parse(call.json().await?)?;
+    let mut annotations = collection_annotations(&given)?;
     for name in vectors.unwrap_or_default().keys() {
-        collection.vector(name)?;
+        let field = collection.vector(name)?;
+        if field.spec.form == VectorForm::Sparse {
+            return Err(Failure::no_vector(name));
+        }
+        let vector = &given["vectors"][name];
+        // An empty object restores the graph settings of the collection.
+        if vector["hnsw_config"] == json!({}) {
+            let stored = settings::overlay(&collection, Vector(field.stored), &Value::Null);
+            let graph = settings::to_annotations(
+                Vector(field.stored),
+                &json!({"hnsw_config": stored["hnsw_config"]}),
+            );
+            annotations.extend(graph.into_keys().map(|key| (key, String::new())));
+        }
+        annotations.extend(dense_annotations(field.stored, vector, None));
     }
-    check_supported(strict_mode_config, metadata.as_ref())?;
     let mut idf = BTreeMap::new();
-    for (name, SparseVectorConfig { modifier }) in sparse_vectors.unwrap_or_default() {
-        let stored = collection.vector(&name)?.stored.to_owned();
-        idf.extend(modifier.map(|modifier| (stored, modifier == Modifier::Idf)));
+    for (name, config) in sparse_vectors.unwrap_or_default() {
+        let field = collection.vector(&name)?;
+        if field.spec.form != VectorForm::Sparse {
+            return Err(Failure::no_vector(&name));
+        }
+        annotations.extend(config.annotations(field.stored, &given["sparse_vectors"][&name]["index"]));
+        idf.extend(config.modifier.map(|modifier| (field.stored.to_owned(), modifier == Modifier::Idf)));
     }
-    if !idf.is_empty() {
-        call.backend
-            .update_collection(v1::UpdateCollectionRequest {
-                name: collection.name,
-                idf,
-                ..Default::default()
-            })
-            .await?;
+    mark_removals(&mut annotations);
+    if !idf.is_empty() || !annotations.is_empty() {
+        let request =
+            v1::UpdateCollectionRequest { name: collection.name, idf, annotations, ..Default::default() };
+        call.backend.update_collection(request).await?;
     }
     Answer::json(&true)
+}
+
+/// In an update, null removes a key of the metadata, and `Disabled` removes a quantization.
+fn mark_removals(annotations: &mut Annotations) {
+    let metadata = settings::key(Collection, "metadata.");
+    for (key, value) in annotations {
+        let removal = if key.starts_with(&metadata) { "null" } else { "\"Disabled\"" };
+        if value == removal {
+            value.clear();
+        }
+    }
+}
+
+/// Returns the settings of a checked body that belong to no vector.
+fn collection_annotations(given: &Value) -> Result<Annotations, Failure> {
+    if let Some(PayloadJson(metadata)) = Option::deserialize(&given["metadata"])? {
+        check_values("metadata", &metadata).map_err(Failure::bad_input)?;
+    }
+    let names =
+        ["params", "hnsw_config", "quantization_config", "wal_config", "strict_mode_config", "metadata"];
+    let mut stored = Value::from_iter(names.map(|name| (name, given[name].clone())));
+    stored["optimizer_config"] = given.get("optimizers_config").unwrap_or(&given["optimizer_config"]).clone();
+    // A description has null instead of `auto`.
+    if stored["optimizer_config"]["max_optimization_threads"] == "auto" {
+        stored["optimizer_config"]["max_optimization_threads"] = Value::Null;
+    }
+    Ok(settings::to_annotations(Collection, &stored))
+}
+
+fn dense_annotations(stored_name: &str, given: &Value, datatype: Option<DatatypeName>) -> Annotations {
+    let names = ["hnsw_config", "quantization_config", "on_disk", "memory"];
+    let mut stored = Value::from_iter(names.map(|name| (name, given[name].clone())));
+    stored["datatype"] = json!(datatype);
+    settings::to_annotations(Vector(stored_name), &stored)
 }
 
 /// Adds a vector. Has no effect if the collection has it already, with the same settings.
@@ -169,15 +219,26 @@ pub(crate) async fn create_vector(mut call: RestCall) -> Result<Answer, Failure>
     }
     let collection = call.collection().await?;
     let name = call.path_part(1).to_owned();
-    let params = match ADDED_VECTOR.parse(call.json().await?)? {
-        NewVector::Dense(config) => config.into_params(&name, None, None)?,
-        NewVector::Sparse(config) => config.into_params(&name)?,
-    };
     let stored = stored_vector(&name).into_owned();
+    let (new, given) = ADDED_VECTOR.parse(call.json().await?)?;
+    let is_uint8 = matches!(&new, NewVector::Dense(config) if config.datatype == Some(DatatypeName::Uint8));
+    let (annotations, params) = match new {
+        NewVector::Dense(config) => {
+            let hnsw = HnswConfig::deserialize(settings::section(&collection, "hnsw_config")).ok();
+            let quantization = settings::get(&collection, Collection, "quantization_config");
+            let annotations = dense_annotations(&stored, &given["dense"], config.datatype);
+            (annotations, config.into_params(&name, hnsw, Some(&quantization))?)
+        }
+        NewVector::Sparse(config) => {
+            (config.annotations(&stored, &given["sparse"]), config.into_params(&name)?)
+        }
+    };
+    let datatype = settings::datatype(&collection, &stored);
+    let has_same_range = datatype.is_null() || (datatype == "uint8") == is_uint8;
     let existing = spec_to_wire(&collection).vectors.remove(&stored);
     // An unspecified datatype means 32-bit floats.
     match existing {
-        Some(existing) if vector_settings(&existing) == vector_settings(&params) => {}
+        Some(existing) if has_same_range && vector_settings(&existing) == vector_settings(&params) => {}
         Some(_) => {
             return Err(Failure::bad_input(format!("Vector `{name}` already exists with other settings")));
         }
@@ -187,6 +248,7 @@ pub(crate) async fn create_vector(mut call: RestCall) -> Result<Answer, Failure>
                 .update_collection(v1::UpdateCollectionRequest {
                     name: collection.name,
                     add_vectors,
+                    annotations,
                     ..Default::default()
                 })
                 .await?;
@@ -224,24 +286,20 @@ pub(crate) async fn delete(call: RestCall) -> Result<Answer, Failure> {
     }
 }
 
-/// Rejects the settings of a collection that Flotilla does not have.
-fn check_supported(strict_mode: Option<StrictMode>, metadata: Option<&Value>) -> Result<(), Failure> {
-    if strict_mode.is_some_and(|mode| mode.enabled == Some(true)) {
-        return Err(Failure::unsupported("The strict mode of collections is"));
-    }
-    match metadata {
-        None | Some(Value::Null) => Ok(()),
-        Some(Value::Object(members)) if members.is_empty() => Ok(()),
-        Some(_) => Err(Failure::unsupported("The metadata of collections are")),
-    }
-}
-
 impl NewCollection {
-    fn into_spec(self, name: String) -> Result<v1::CollectionSpec, Failure> {
-        check_supported(self.strict_mode_config, self.metadata.as_ref())?;
+    /// `given` contains the checked settings of the same body.
+    fn into_spec(self, name: String, mut given: Value) -> Result<v1::CollectionSpec, Failure> {
         if self.sharding_method.is_some_and(|method| method != "auto") {
             return Err(Failure::unsupported("Shard keys (`sharding_method`) are"));
         }
+        quantization(self.quantization_config.as_ref())?;
+        let replication_factor = self.replication_factor.filter(|factor| matches!(factor, 1..=3 | 5));
+        let names =
+            ["sharding_method", "write_consistency_factor", "on_disk_payload", "payload", "id_tracker"];
+        // The schema contains a factor that applies.
+        let names = names.into_iter().chain(replication_factor.is_none().then_some("replication_factor"));
+        given["params"] = names.filter_map(|name| Some((name, given.get(name)?.clone()))).collect();
+        let mut annotations = collection_annotations(&given)?;
         let default_hnsw = self.hnsw_config;
         let default_quantization = self.quantization_config;
         let dense = match self.vectors {
@@ -251,10 +309,17 @@ impl NewCollection {
         };
         let mut vectors = BTreeMap::new();
         for (name, config) in dense {
+            annotations.extend(dense_annotations(
+                &stored_vector(&name),
+                &given["vectors"][&name],
+                config.datatype,
+            ));
             let params = config.into_params(&name, default_hnsw, default_quantization.as_ref())?;
             vectors.insert(stored_vector(&name).into_owned(), params);
         }
         for (name, config) in self.sparse_vectors.unwrap_or_default() {
+            annotations
+                .extend(config.annotations(&stored_vector(&name), &given["sparse_vectors"][&name]["index"]));
             if vectors.insert(stored_vector(&name).into_owned(), config.into_params(&name)?).is_some() {
                 return Err(Failure::bad_input(format!("two vectors have the name `{name}`")));
             }
@@ -263,16 +328,20 @@ impl NewCollection {
             name,
             vectors,
             partitions: self.shard_number.unwrap_or(0),
-            replication_factor: self
-                .replication_factor
-                .filter(|factor| matches!(factor, 1..=3 | 5))
-                .unwrap_or(0),
+            replication_factor: replication_factor.unwrap_or(0),
+            annotations,
             ..Default::default()
         })
     }
 }
 
 impl SparseVectorConfig {
+    fn annotations(&self, stored_name: &str, index: &Value) -> Annotations {
+        // The schema contains the modifier `idf`.
+        let modifier = (self.modifier == Some(Modifier::None)).then_some("none");
+        settings::to_annotations(Vector(stored_name), &json!({"index": index, "modifier": modifier}))
+    }
+
     fn into_params(self, name: &str) -> Result<v1::VectorParams, Failure> {
         check_vector_name(name).map_err(|reason| Failure::invalid("vector name", reason))?;
         if name.is_empty() {
@@ -307,7 +376,10 @@ impl VectorConfig {
         };
         let datatype = match self.datatype {
             // The turbo types scale each vector, so 16-bit floats lack their range.
-            None | Some(DatatypeName::Float32 | DatatypeName::Turbo4) => v1::Datatype::F32,
+            None
+            | Some(
+                DatatypeName::Float32 | DatatypeName::Turbo4 | DatatypeName::Turbo8 | DatatypeName::Turbo16,
+            ) => v1::Datatype::F32,
             // 16 bits represent the integers up to 255 exactly.
             Some(DatatypeName::Uint8 | DatatypeName::Float16) => v1::Datatype::F16,
         };
@@ -359,116 +431,13 @@ fn quantization(config: Option<&Value>) -> Result<v1::Quantization, Failure> {
     }
 }
 
-/// Describes a collection. Clients require all members.
-pub(crate) async fn get(call: RestCall) -> Result<Answer, Failure> {
-    let collection = call.collection().await?;
-    let request = v1::GetCollectionRequest { name: collection.name.clone() };
-    let v1::GetCollectionResponse { collection: described, status } =
-        call.backend.collection_status(request).await?;
-    let status = status.unwrap_or_default();
-    let replicas = described.map_or(1, |collection| collection.replicas);
-    let payload_schema: BTreeMap<&String, Value> = collection
-        .fields
-        .iter()
-        // The index of a field covers all records.
-        .map(|(path, kind)| (path, shown_index(kind, status.records)))
-        .collect();
-    let state = match status.coverage.as_ref() {
-        Some(coverage) if coverage.partitions_answered < coverage.partitions_total => "red",
-        _ if status.index_progress < 1.0 || status.replicas_unavailable > 0 => "yellow",
-        _ => "green",
-    };
-    let (dense, sparse): (Vec<_>, Vec<_>) =
-        collection.vectors.iter().partition(|(_, vector)| vector.form != VectorForm::Sparse);
-    let hnsw = dense.iter().find_map(|(_, vector)| vector.index.hnsw().copied()).unwrap_or_default();
-    let vector_count = status.records * dense.len() as u64;
-    Answer::json(&json!({
-        "status": state,
-        "optimizer_status": "ok",
-        "indexed_vectors_count": vector_count.saturating_sub(status.unindexed_vectors),
-        "points_count": status.records,
-        "segments_count": status.segments.max(1),
-        "config": {
-            "params": {
-                "vectors": dense_configs(&dense),
-                "sparse_vectors": sparse_configs(&sparse, &collection.idf_vectors),
-                "shard_number": collection.placement().partitions.len(),
-                "replication_factor": replicas.max(1),
-                "write_consistency_factor": replicas / 2 + 1,
-                "on_disk_payload": true,
-            },
-            "hnsw_config": {
-                "m": hnsw.m,
-                "ef_construct": hnsw.ef_construction,
-                "full_scan_threshold": 10_000,
-                "max_indexing_threads": 0,
-            },
-            "optimizer_config": {
-                "deleted_threshold": 0.2,
-                "vacuum_min_vector_number": 1_000,
-                "default_segment_number": 0,
-                "flush_interval_sec": 5,
-            },
-            "wal_config": {"wal_capacity_mb": 32, "wal_segments_ahead": 0},
-        },
-        "payload_schema": payload_schema,
-    }))
-}
-
-/// Returns the single configuration of a vector without a name, or the configurations by name. Clients distinguish both forms.
-fn dense_configs(dense: &[(&String, &VectorSpec)]) -> Value {
-    match dense {
-        [(stored, spec)] if shown_vector(stored).is_empty() => dense_config(spec),
-        dense => dense
-            .iter()
-            .map(|(stored, spec)| (shown_vector(stored).into_owned(), dense_config(spec)))
-            .collect(),
-    }
-}
-
-fn dense_config(spec: &VectorSpec) -> Value {
-    let distance = match spec.distance {
-        Distance::Cosine => DistanceName::Cosine,
-        Distance::Euclidean => DistanceName::Euclid,
-        Distance::Dot => DistanceName::Dot,
-        // Qdrant has no vectors of bits. Both distances are sums of differences.
-        Distance::Manhattan | Distance::Hamming => DistanceName::Manhattan,
-    };
-    let mut config = json!({"size": spec.dims, "distance": distance});
-    if spec.form.datatype() != Datatype::F32 {
-        config["datatype"] = json!(DatatypeName::Float16);
-    }
-    if matches!(spec.form, VectorForm::Multi(_)) {
-        config["multivector_config"] = json!({"comparator": "max_sim"});
-    }
-    config
-}
-
-fn sparse_configs(sparse: &[(&String, &VectorSpec)], idf_vectors: &BTreeSet<String>) -> Value {
-    let mut configs = serde_json::Map::new();
-    for (stored, _) in sparse {
-        let config = if idf_vectors.contains(*stored) { json!({"modifier": "idf"}) } else { json!({}) };
-        configs.insert(shown_vector(stored).into_owned(), config);
-    }
-    configs.into()
-}
-
-/// Describes the payload index of a field.
-fn shown_index(kind: &FieldType, points: u64) -> Value {
-    let FieldType::Text(analyzer) = kind else { return json!({"data_type": kind.name(), "points": points}) };
-    let mut shown = json!({"data_type": "text", "points": points});
-    if let Some(rules) = analyzer.qdrant() {
-        shown["params"] = shown_options(rules);
-    }
-    shown
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn spec(json: Value) -> Result<v1::CollectionSpec, Failure> {
-        COLLECTION.parse::<NewCollection>(json)?.into_spec("docs".to_owned())
+        let (new, given) = COLLECTION.parse::<NewCollection>(json)?;
+        new.into_spec("docs".to_owned(), given)
     }
 
     #[test]
@@ -508,8 +477,8 @@ mod tests {
                 "hnsw_config.ef_construct",
             ),
             (json!({"vectors": vectors, "sharding_method": "custom"}), 501, "Shard keys"),
-            (json!({"vectors": vectors, "strict_mode_config": {"enabled": true}}), 501, "strict mode"),
-            (json!({"vectors": vectors, "metadata": {"a": 1}}), 501, "metadata"),
+            (json!({"vectors": vectors, "strict_mode_config": {"max_timeout": 0}}), 422, "max_timeout"),
+            (json!({"vectors": vectors, "metadata": [1]}), 400, "metadata"),
             (json!({"vectors": vectors, "quantization_config": {"lattice": {}}}), 400, "quantization"),
             (json!({"vectors": {"a": vectors}, "sparse_vectors": {"a": {}}}), 400, "two vectors"),
         ] {
@@ -517,24 +486,5 @@ mod tests {
             assert_eq!(failure.code.as_u16(), code, "{json}: {failure:?}");
             assert!(failure.text.contains(text), "{json}: {failure:?}");
         }
-    }
-
-    #[test]
-    fn vectors_are_described_as_clients_expect() {
-        let plain = VectorSpec::new(4, Distance::Cosine, Default::default());
-        let unnamed = "default".to_owned();
-        let named = "image".to_owned();
-        let config = json!({"size": 4, "distance": "Cosine"});
-        assert_eq!(dense_configs(&[(&unnamed, &plain)]), config);
-        assert_eq!(dense_configs(&[(&named, &plain)]), json!({"image": config}));
-        assert_eq!(
-            dense_configs(&[(&unnamed, &plain), (&named, &plain)]),
-            json!({"": config, "image": config})
-        );
-        assert_eq!(dense_configs(&[]), json!({}));
-        assert_eq!(
-            sparse_configs(&[(&"bm25".to_owned(), &plain)], &["bm25".to_owned()].into()),
-            json!({"bm25": {"modifier": "idf"}})
-        );
     }
 }

@@ -4,11 +4,19 @@
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use self::Constraint::{Boolean, Each, Fraction, Integer, Members, Name, OrText, Vectors};
+use self::Constraint::{
+    Any, Boolean, Each, Fraction, Integer, Members, Name, Number, OneOf, OrText, Percent, Required, Text,
+    Vectors,
+};
 use crate::failure::{Failure, at_least, in_range};
 
 #[derive(Clone, Copy)]
 pub(crate) enum Constraint {
+    Any,
+    Text,
+    Number,
+    /// An integer from 1 to 100.
+    Percent,
     Boolean,
     /// With this minimum.
     Integer(u64),
@@ -17,6 +25,9 @@ pub(crate) enum Constraint {
     /// The valid names, and the other names of the same type.
     Name(&'static [&'static str], &'static [&'static str]),
     Members(&'static [(&'static str, Constraint)]),
+    /// An object with exactly one of these members.
+    OneOf(&'static [(&'static str, Constraint)]),
+    Required(&'static Constraint),
     /// An object with any names.
     Each(&'static Constraint),
     OrText(&'static Constraint, &'static str),
@@ -33,13 +44,15 @@ pub(crate) const COLLECTION: Constraint = Members(&[
     ("write_consistency_factor", Integer(1)),
     ("on_disk_payload", Boolean),
     ("payload", PAYLOAD),
+    ("id_tracker", ID_TRACKER),
     ("params", CHANGED_PARAMETERS),
     ("hnsw_config", GRAPH),
     ("quantization_config", QUANTIZATION),
     ("optimizers_config", OPTIMIZERS),
     ("optimizer_config", OPTIMIZERS),
     ("wal_config", LOG),
-    ("metadata", Members(&[])),
+    ("strict_mode_config", STRICT_MODE),
+    ("metadata", Each(&Any)),
 ]);
 
 pub(crate) const ADDED_VECTOR: Constraint =
@@ -49,10 +62,12 @@ const MEMORY: Constraint = Name(&["cold", "cached", "pinned"], &[]);
 const UNPINNED_MEMORY: Constraint = Name(&["cold", "cached"], &["pinned"]);
 const SPARSE_DATATYPE: Constraint = Name(&["float32", "float16", "uint8"], &["turbo4", "turbo8", "turbo16"]);
 const PAYLOAD: Constraint = Members(&[("memory", UNPINNED_MEMORY)]);
+const ID_TRACKER: Constraint = Members(&[("memory", MEMORY)]);
 
 const CHANGED_PARAMETERS: Constraint = Members(&[
     ("replication_factor", Integer(1)),
     ("write_consistency_factor", Integer(1)),
+    ("id_tracker", ID_TRACKER),
     ("read_fan_out_factor", Integer(0)),
     ("read_fan_out_delay_ms", Integer(0)),
     ("on_disk_payload", Boolean),
@@ -86,17 +101,73 @@ const GRAPH: Constraint = Members(&[
     ("memory", MEMORY),
 ]);
 
-const QUANTIZATION: Constraint = OrText(&Each(&CODES), "Disabled");
-/// The settings of all kinds of quantization.
-const CODES: Constraint = Members(&[
-    ("type", Name(&["int8"], &[])),
+const QUANTIZATION: Constraint = OrText(
+    &OneOf(&[("scalar", SCALAR), ("product", PRODUCT), ("binary", BINARY), ("turbo", TURBO)]),
+    "Disabled",
+);
+const SCALAR: Constraint = Members(&[
     ("quantile", Fraction(0.5)),
-    ("compression", Name(&["x4", "x8", "x16", "x32", "x64"], &[])),
+    ("type", Required(&Name(&["int8"], &[]))),
+    ("always_ram", Boolean),
+    ("memory", MEMORY),
+]);
+const PRODUCT: Constraint = Members(&[
+    ("compression", Required(&Name(&["x4", "x8", "x16", "x32", "x64"], &[]))),
+    ("always_ram", Boolean),
+    ("memory", MEMORY),
+]);
+const BINARY: Constraint = Members(&[
     ("encoding", Name(&["one_bit", "two_bits", "one_and_half_bits"], &[])),
     ("query_encoding", Name(&["default", "binary", "scalar4bits", "scalar8bits"], &[])),
+    ("always_ram", Boolean),
+    ("memory", MEMORY),
+]);
+const TURBO: Constraint = Members(&[
     ("bits", Name(&["bits1", "bits1_5", "bits2", "bits4", "bits8"], &[])),
     ("always_ram", Boolean),
     ("memory", MEMORY),
+]);
+
+const STRICT_MODE: Constraint = Members(&[
+    ("enabled", Boolean),
+    ("max_query_limit", Integer(1)),
+    ("max_timeout", Integer(1)),
+    ("unindexed_filtering_retrieve", Boolean),
+    ("unindexed_filtering_update", Boolean),
+    ("search_max_hnsw_ef", Integer(0)),
+    ("search_allow_exact", Boolean),
+    ("search_max_oversampling", Number),
+    ("upsert_max_batchsize", Integer(0)),
+    ("search_max_batchsize", Integer(0)),
+    ("max_collection_vector_size_bytes", Integer(0)),
+    ("max_collection_payload_size_bytes", Integer(0)),
+    ("read_rate_limit", Integer(1)),
+    ("write_rate_limit", Integer(1)),
+    ("max_points_count", Integer(1)),
+    ("filter_max_conditions", Integer(0)),
+    ("condition_max_size", Integer(0)),
+    ("multivector_config", Each(&Required(&Members(&[("max_vectors", Integer(1))])))),
+    ("sparse_config", Each(&Required(&Members(&[("max_length", Integer(1))])))),
+    ("max_payload_index_count", Integer(0)),
+    ("max_resident_memory_percent", Percent),
+]);
+
+/// The parameters of all types of payload indexes, except those that the rules of a text field reproduce.
+pub(crate) const PAYLOAD_INDEX: Constraint = Members(&[
+    ("type", Text),
+    ("on_disk", Boolean),
+    ("memory", MEMORY),
+    ("enable_hnsw", Boolean),
+    ("nested", Text),
+    ("is_tenant", Boolean),
+    ("is_principal", Boolean),
+    ("prefix", Boolean),
+    ("lookup", Boolean),
+    ("range", Boolean),
+    ("lowercase", Boolean),
+    ("ascii_folding", Boolean),
+    ("phrase_matching", Boolean),
+    ("stemmer", Members(&[("type", Text)])),
 ]);
 
 const OPTIMIZERS: Constraint = Members(&[
@@ -118,10 +189,32 @@ const LOG: Constraint = Members(&[
 ]);
 
 impl Constraint {
-    /// Checks a body, and converts it to the settings that Flotilla uses.
-    pub(crate) fn parse<T: DeserializeOwned>(self, body: Value) -> Result<T, Failure> {
+    /// Checks a body. Returns the settings that Flotilla uses, and the body with only the members that have a constraint.
+    pub(crate) fn parse<T: DeserializeOwned>(self, mut body: Value) -> Result<(T, Value), Failure> {
         self.check("", &body)?;
-        Ok(serde_json::from_value(body)?)
+        let used = T::deserialize(&body)?;
+        self.retain_known(&mut body);
+        Ok((used, body))
+    }
+
+    /// Removes unknown and null members, because clients reject them in a description. A vector without a name gets the empty one.
+    fn retain_known(self, value: &mut Value) {
+        if matches!(self, Vectors) && value["size"].is_number() {
+            *value = Value::from_iter([("", value.take())]);
+        }
+        match (self, value) {
+            (Members(known) | OneOf(known), Value::Object(members)) => members.retain(|name, value| {
+                let Some((_, member)) = known.iter().find(|(other, _)| other == name) else { return false };
+                member.retain_known(value);
+                !value.is_null()
+            }),
+            (Each(member), Value::Object(members)) => {
+                members.values_mut().for_each(|value| member.retain_known(value))
+            }
+            (OrText(inner, _) | Required(inner), value) => inner.retain_known(value),
+            (Vectors, value) => Each(&DENSE_VECTOR).retain_known(value),
+            _ => {}
+        }
     }
 
     fn check(self, path: &str, value: &Value) -> Result<(), Failure> {
@@ -130,7 +223,14 @@ impl Constraint {
             Failure::malformed(format!("{member}: expected {kind}, got {:.100}", value.to_string()))
         };
         match self {
+            Required(_) if value.is_null() => Err(expected("a value")),
+            Required(inner) => inner.check(path, value),
             _ if value.is_null() => Ok(()),
+            Any => Ok(()),
+            Text => value.as_str().map(drop).ok_or_else(|| expected("a text")),
+            Number => value.as_f64().map(drop).ok_or_else(|| expected("a number")),
+            Percent => in_range(path, value.as_u64().ok_or_else(|| expected("an unsigned integer"))?, 1, 100)
+                .map(drop),
             Boolean => value.as_bool().map(drop).ok_or_else(|| expected("a boolean")),
             Integer(min) => {
                 at_least(path, value.as_u64().ok_or_else(|| expected("an unsigned integer"))?, min).map(drop)
@@ -146,6 +246,13 @@ impl Constraint {
             Members(_) if !value.is_object() => Err(expected("an object")),
             Members(members) => {
                 members.iter().try_for_each(|(name, member)| member.check(&joined(path, name), &value[name]))
+            }
+            OneOf(members) if members.iter().filter(|(name, _)| !value[name].is_null()).count() == 1 => {
+                Members(members).check(path, value)
+            }
+            OneOf(members) => {
+                let names = Vec::from_iter(members.iter().map(|(name, _)| name));
+                Err(expected(&format!("one of the members {names:?}")))
             }
             Each(member) => {
                 let members = value.as_object().ok_or_else(|| expected("an object"))?;

@@ -6,7 +6,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use Right::{Admin, Open, Read, Write};
+use Right::{Admin, Backup, Open, Read, Write};
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
@@ -25,8 +25,11 @@ use crate::backend::{Backend, Identity, LastCoverage};
 use crate::body::BodyReader;
 use crate::call::{CallBody, Parameters, RestCall};
 use crate::failure::Failure;
+use crate::state::SharedState;
+use crate::usage::UsageTracker;
 use crate::{
-    aliases, cluster, collections, facet, payload_index, points_read, points_write, query, scroll, telemetry,
+    aliases, cluster, collections, description, facet, optimizations, payload_index, points_read,
+    points_write, query, scroll, snapshots, telemetry,
 };
 
 /// Longest timeout that a client can set. The router has a lower limit for each call.
@@ -120,7 +123,7 @@ const ENDPOINTS: &[Endpoint] = &[
     }),
     endpoint("GET /collections/{name}/points/{id}", Read, |call| Box::pin(points_read::get(call))),
     endpoint("GET /collections", Read, |call| Box::pin(collections::list(call))),
-    endpoint("GET /collections/{name}", Read, |call| Box::pin(collections::get(call))),
+    endpoint("GET /collections/{name}", Read, |call| Box::pin(description::get(call))),
     endpoint("GET /collections/{name}/exists", Read, |call| Box::pin(collections::exists(call))),
     endpoint("PUT /collections/{name}", Admin, |call| Box::pin(collections::create(call))),
     endpoint("PATCH /collections/{name}", Admin, |call| Box::pin(collections::update(call))),
@@ -137,24 +140,43 @@ const ENDPOINTS: &[Endpoint] = &[
     endpoint("DELETE /collections/{name}/vectors/{vector}", Admin, |call| {
         Box::pin(collections::delete_vector(call))
     }),
+    endpoint("GET /collections/{name}/optimizations", Read, |call| Box::pin(optimizations::report(call))),
+    endpoint("POST /collections/{name}/snapshots/upload", Admin, |call| Box::pin(snapshots::upload(call))),
+    endpoint("PUT /collections/{name}/snapshots/recover", Admin, |call| Box::pin(snapshots::recover(call))),
+    endpoint("POST /collections/{name}/snapshots", Backup, |call| Box::pin(snapshots::create(call))),
+    endpoint("GET /collections/{name}/snapshots", Backup, |call| Box::pin(snapshots::list(call))),
+    endpoint("GET /collections/{name}/snapshots/{snapshot}", Backup, |call| {
+        Box::pin(snapshots::download(call))
+    }),
+    endpoint("DELETE /collections/{name}/snapshots/{snapshot}", Backup, |call| {
+        Box::pin(snapshots::delete(call))
+    }),
+    endpoint("POST /snapshots", Backup, |call| Box::pin(snapshots::create(call))),
+    endpoint("GET /snapshots", Backup, |call| Box::pin(snapshots::list(call))),
+    endpoint("GET /snapshots/{snapshot}", Backup, |call| Box::pin(snapshots::download(call))),
+    endpoint("DELETE /snapshots/{snapshot}", Backup, |call| Box::pin(snapshots::delete(call))),
     endpoint("GET /openapi.json", Open, |_| Box::pin(async { Ok(Answer::Document(OPENAPI)) })),
     endpoint("GET /cluster", Read, |call| Box::pin(cluster::cluster(call))),
+    endpoint("POST /cluster/recover", Admin, |call| Box::pin(cluster::reject_change(call))),
+    endpoint("DELETE /cluster/peer/{id}", Admin, |call| Box::pin(cluster::reject_change(call))),
     endpoint("GET /telemetry", Read, |call| Box::pin(telemetry::telemetry(call))),
-    endpoint("GET /issues", Read, |_| Box::pin(telemetry::issues())),
+    endpoint("GET /issues", Read, |call| Box::pin(telemetry::issues(call))),
     endpoint("DELETE /issues", Admin, |_| Box::pin(async { Answer::json(&true) })),
     endpoint("GET /healthz", Open, |_| Box::pin(async { Ok(Answer::Text("healthz check passed")) })),
 ];
 
 /// Endpoints of Qdrant that Flotilla does not have, each with the reason. Variable parts as in [`ENDPOINTS`]; `*` matches the rest.
 const UNSUPPORTED: &[(&str, &str)] = &[
+    ("* /collections/{name}/shards/{shard}/snapshot*", SHARD_SNAPSHOTS),
     ("* /collections/{name}/shards*", "Shard keys are"),
     ("* /collections/{name}/cluster", "Moves of shards through this API are"),
-    ("* /collections/{name}/snapshots*", "Snapshots are replaced by `flotilla backup`, and are"),
-    ("* /snapshots*", "Snapshots are replaced by `flotilla backup`, and are"),
     ("* /cluster*", "Changes of the cluster through this API are"),
-    ("* /collections/{name}/optimizations", "Reports of optimizations are"),
     ("* /quotas*", "Quotas are"),
 ];
+
+/// For a collection with one shard, another path of its snapshots.
+const ONLY_SHARD_PATH: &str = "/collections/{name}/shards/0/snapshots*";
+const SHARD_SNAPSHOTS: &str = "Snapshots of one of several shards are";
 
 /// The paths that the port passes to the API.
 const ROUTES: &[&str] = &[
@@ -178,6 +200,8 @@ pub(crate) struct RestServer {
     pub(crate) api: PublicApi,
     pub(crate) authenticator: Option<Arc<dyn Authenticator>>,
     pub(crate) reader: BodyReader,
+    pub(crate) usage: Arc<UsageTracker>,
+    pub(crate) state: Arc<SharedState>,
 }
 
 /// Returns the routes of the API.
@@ -193,31 +217,50 @@ impl RestServer {
     async fn answer(&self, request: Request) -> Response {
         let started = Instant::now();
         let coverage = Arc::new(LastCoverage::default());
-        let mut response = match self.run(request, coverage.clone()).await {
+        let (endpoint, path) = match find(request.method(), request.uri().path()) {
+            Ok(found) => found,
+            Err(failure) => return failure.into_response(started),
+        };
+        let mut response = match self.run(endpoint, path, request, coverage.clone()).await {
             Ok(answer) => answer.into_response(started),
             Err(failure) => failure.into_response(started),
         };
         coverage.add_headers(response.headers_mut());
+        self.state.rest.record(endpoint.name, response.status().as_u16(), started.elapsed());
         response
     }
 
-    async fn run(&self, request: Request, coverage: Arc<LastCoverage>) -> Result<Answer, Failure> {
-        let (endpoint, path) = find(request.method(), request.uri().path())?;
+    async fn run(
+        &self,
+        endpoint: &Endpoint,
+        path: Vec<String>,
+        request: Request,
+        coverage: Arc<LastCoverage>,
+    ) -> Result<Answer, Failure> {
         let identity = self.identify(endpoint.name, endpoint.right, &request)?;
         RequestAccount::open(self.owner(identity.as_ref())).map_err(Status::from)?;
         let (head, body) = request.into_parts();
-        let parameters = Parameters::parse(head.uri.query().unwrap_or_default())?;
+        let query = head.uri.query().unwrap_or_default().to_owned();
+        let parameters = Parameters::parse(&query)?;
         let timeout = parameters.timeout.map(Duration::from_secs);
         let call = RestCall {
             backend: self.backend(identity, timeout, coverage),
             path,
             parameters,
+            query,
+            state: self.state.clone(),
             headers: head.headers,
             body: Mutex::new(CallBody::Json(body)),
             reader: self.reader,
+            usage: self.usage.clone(),
             right: endpoint.right,
             hits_encoder: None,
         };
+        if matches_pattern(ONLY_SHARD_PATH, head.uri.path())
+            && call.collection().await?.placement().partitions.len() > 1
+        {
+            return Err(Failure::unsupported(SHARD_SNAPSHOTS));
+        }
         endpoint.call(call, timeout).await
     }
 
@@ -268,6 +311,9 @@ fn find(method: &Method, path: &str) -> Result<(&'static Endpoint, Vec<String>),
     let path = path.strip_suffix('/').unwrap_or(path);
     if let Some(endpoint) = ENDPOINTS.iter().find(|endpoint| is_requested(endpoint.name, method, path)) {
         return Ok((endpoint, variable_parts(endpoint.name, path)));
+    }
+    if matches_pattern(ONLY_SHARD_PATH, path) {
+        return find(method, &path.replacen("/shards/0/snapshots", "/snapshots", 1));
     }
     if let Some((_, feature)) = UNSUPPORTED.iter().find(|(name, _)| is_requested(name, method, path)) {
         return Err(Failure::unsupported(feature));
@@ -335,8 +381,8 @@ mod tests {
             (Method::GET, "/collections/c/nothing", 404),
             (Method::POST, "/collections/c", 405),
             (Method::GET, "/collections/c/points/recommend/batch", 405),
-            (Method::GET, "/collections/c/snapshots", 501),
-            (Method::DELETE, "/cluster/peer/1", 501),
+            (Method::GET, "/collections/c/shards/1/snapshots", 501),
+            (Method::DELETE, "/cluster/metadata/keys/k", 501),
         ] {
             assert_eq!(found(method, path), Err(code), "{path}");
         }

@@ -21,6 +21,7 @@ const VALUES: &str = "values";
 struct FacetRequest {
     key: JsonPath,
     limit: Option<u64>,
+    exact: Option<bool>,
     filter: Option<FilterJson>,
     #[serde(default, rename = "filters", alias = "facet_filter")]
     _misnamed_filter: NoMisnamedFilter,
@@ -37,6 +38,9 @@ pub(crate) async fn facet(mut call: RestCall) -> Result<Answer, Failure> {
         .ok_or_else(|| Failure::bad_input(format!("a facet does not support the path `{}`", request.key)))?;
     let limit = at_least("limit", request.limit.unwrap_or(10), 1)?;
     let size = limit.min(TERMS_MAX.into()) as u32;
+    collection.strict_mode.check_exact(request.exact)?;
+    collection.strict_mode.check_grouping(&collection, &field)?;
+    call.admit_read(&collection, request.filter.as_ref(), Some(limit as usize))?;
     let filter = request.filter.unwrap_or_default().convert(&collection)?;
     let mut hits = Vec::new();
     // If floats take the places of other values, a second call returns as many values as possible.

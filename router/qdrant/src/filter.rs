@@ -3,32 +3,37 @@
 //! Differences between the two:
 //! - An empty list of conditions is always true in Qdrant, also in `should`. Such lists are left out.
 //! - A test that does not fit the declared type of a field is false in Qdrant, and an error in Flotilla. It becomes false here.
-//! - Flotilla's paths enter lists, with or without `[]`.
+//! - Flotilla's paths enter lists, with or without `[]`: see [`list_route`].
 //! - Conditions on the elements of a list contain whole paths in Flotilla, and paths within the element in Qdrant.
 
 mod alternatives;
 mod field_condition;
+mod list_route;
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::num::NonZeroU32;
 
 use flotilla_model::limits::FILTER_VALUES_MAX;
 use flotilla_model::parse_memory;
-use flotilla_model::schema::CollectionSpec;
+use flotilla_model::schema::{AnnotationSubject, CollectionSpec};
 use flotilla_proto::v1;
 use flotilla_proto::v1::filter::Kind;
 use serde::de::value::{MapAccessDeserializer, StrDeserializer};
-use serde::de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeSeed, Error as _, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 use self::alternatives::merge_alternatives;
+pub(crate) use self::field_condition::index_need::IndexNeed;
 use self::field_condition::{FieldTests, Flag, GeoBox, GeoPolygon, GeoRadius, Match, Range, ValuesCount};
-use crate::failure::{Failure, at_least};
+use self::list_route::{ListRoute, dotted_path, merge_requirements};
+use crate::failure::{Failure, at_least, in_range};
 use crate::ids::PointId;
-use crate::json_path::{JsonPath, ListElement};
-use crate::list_memory::{ListMemory, converted_bytes, read_elements, take_memory};
+use crate::json_path::{JsonPath, PathStep};
+use crate::list_memory::{ListMemory, converted_bytes, read_elements};
 use crate::metered::{MemberName, MeteredBox};
 use crate::names::stored_vector;
+use crate::settings;
 
 /// A filter in JSON. All members hold.
 #[derive(Debug, Default, Deserialize)]
@@ -65,7 +70,7 @@ struct Condition {
     has_id: Option<OneOrMany<PointId>>,
     has_vector: Option<String>,
     nested: Option<Box<Nested>>,
-    slice: Option<IgnoredAny>,
+    slice: Option<IdSlice>,
     must: Option<OneOrMany<Condition>>,
     should: Option<OneOrMany<Condition>>,
     must_not: Option<OneOrMany<Condition>>,
@@ -80,69 +85,53 @@ struct Nested {
     filter: FilterJson,
 }
 
+/// One of `total` parts of all ids.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct IdSlice {
+    index: u32,
+    total: NonZeroU32,
+}
+
 /// The place of a condition.
 #[derive(Clone, Copy)]
 struct ConditionScope<'a> {
     spec: &'a CollectionSpec,
     /// Within `nested`: the dotted path of the list.
     list: Option<&'a str>,
-}
-
-/// A step of a path into a list.
-struct ListStep {
-    /// The dotted path of the list.
-    list: String,
-    /// `None`: any element.
-    index: Option<u32>,
+    /// Whether it is within any `must_not`.
+    is_negated: bool,
 }
 
 impl ConditionScope<'_> {
-    /// Returns the whole dotted path of a key, and the elements of lists that the key selects.
-    fn resolve(self, key: &JsonPath) -> Result<(String, Vec<ListStep>), Failure> {
-        let (path, elements) = key.with_elements(self.list);
-        let depths =
-            if elements.is_empty() { Vec::new() } else { wildcards_before_indexes(&key.to_string()) };
-        if !take_memory(path.len().saturating_mul(depths.iter().sum::<usize>() + elements.len() + 1)) {
-            return Err(Failure::bad_input("the paths of the filter are too long"));
+    /// Whether a payload index evaluates a condition on `key`, which has the dotted path `path`.
+    fn is_indexed(self, key: &JsonPath, path: &str) -> bool {
+        if self.list.is_some() || !self.spec.fields.contains_key(path) || key.dotted().is_none() {
+            return false;
         }
-        let mut steps = Vec::new();
-        for (ListElement { list, index }, depth) in elements.into_iter().zip(depths) {
-            steps.extend((0..depth).map(|_| ListStep { list: list.clone(), index: None }));
-            steps.push(ListStep { list, index: Some(index) });
-        }
-        Ok((path, steps))
+        // Only a path with brackets or quotes is stored.
+        let declared = settings::get(self.spec, AnnotationSubject::Field(path), "field_name");
+        let declared = declared.as_str().and_then(|text| JsonPath::parse(text).ok());
+        declared.is_none_or(|declared| declared.steps() == key.steps())
     }
-}
-
-/// Returns for each index of a valid path the number of `[]` directly before it. In `a[][1]`, the index applies to the inner lists.
-fn wildcards_before_indexes(path: &str) -> Vec<usize> {
-    let unquoted = path.split('"').step_by(2);
-    let mut counts = Vec::new();
-    let mut count = 0;
-    for after_bracket in unquoted.flat_map(|part| part.split('[').skip(1)) {
-        if !after_bracket.starts_with(']') {
-            counts.push(count);
-        }
-        count = if after_bracket == "]" { count + 1 } else { 0 };
-    }
-    counts
 }
 
 impl FilterJson {
     /// Converts the filter. Returns `None` if it is always true.
     pub(crate) fn convert(self, spec: &CollectionSpec) -> Result<Option<v1::Filter>, Failure> {
         let _memory = ListMemory::limit();
-        let parts = self.parts(ConditionScope { spec, list: None })?;
+        let parts = self.parts(ConditionScope { spec, list: None, is_negated: false })?;
         Ok(if parts.is_empty() { None } else { Some(all(parts)) })
     }
 
     fn parts(self, scope: ConditionScope<'_>) -> Result<Vec<v1::Filter>, Failure> {
-        let mut parts = convert_all(scope, self.must)?;
+        let mut parts = merge_requirements(convert_all(scope, self.must)?);
         let should = merge_alternatives(convert_all(scope, self.should)?, scope.spec);
         if !should.is_empty() {
             parts.push(any(should));
         }
-        parts.extend(merge_alternatives(convert_all(scope, self.must_not)?, scope.spec).into_iter().map(not));
+        let excluded = convert_all(ConditionScope { is_negated: true, ..scope }, self.must_not)?;
+        parts.extend(merge_alternatives(excluded, scope.spec).into_iter().map(not));
         if let Some(MinShould { conditions, min_count }) = self.min_should {
             let count =
                 u32::try_from(at_least("filter.min_should.min_count", min_count, 1)?).unwrap_or(u32::MAX);
@@ -257,8 +246,9 @@ impl Condition {
             let exists = scope.spec.vectors.contains_key(&name);
             return Ok(if exists { has_vector(name) } else { any(Vec::new()) });
         }
-        if self.slice.is_some() {
-            return Err(Failure::bad_input("Flotilla does not support the condition `slice`"));
+        if let Some(IdSlice { index, total }) = self.slice {
+            in_range("filter.slice.index", index, 0, total.get() - 1)?;
+            return Ok(filter(Kind::Slice(v1::filter::Slice { index, total: total.get() })));
         }
         let tests = FieldTests {
             r#match: self.r#match.map(MeteredBox::into_inner),
@@ -285,15 +275,12 @@ impl Condition {
 
 impl Nested {
     fn convert(self, scope: ConditionScope<'_>) -> Result<v1::Filter, Failure> {
-        let (list, elements) = scope.resolve(&self.key)?;
+        let steps = self.key.steps();
+        let steps = steps.strip_suffix(&[PathStep::Elements]).unwrap_or(steps);
+        let list = dotted_path(scope.list, steps)?;
         let inner = all(self.filter.parts(ConditionScope { list: Some(&list), ..scope })?);
-        Ok(within_elements(&elements, element(list, None, inner)))
+        Ok(ListRoute::new(scope.list, steps, false)?.wrap(element(list, None, inner)))
     }
-}
-
-/// Applies a condition to the elements that a path selects.
-fn within_elements(elements: &[ListStep], condition: v1::Filter) -> v1::Filter {
-    elements.iter().rfold(condition, |inner, ListStep { list, index }| element(list.clone(), *index, inner))
 }
 
 fn element(field: String, index: Option<u32>, condition: v1::Filter) -> v1::Filter {

@@ -57,7 +57,7 @@ fn collection() -> Result<TargetCollection, Failure> {
     };
     let map = PlacementMap { collections: vec![placement.into()], ..Default::default() };
     let placement = PinnedPlacement::new(Arc::new(map), "c").ok_or_else(|| Failure::no_collection("c"))?;
-    Ok(TargetCollection::new("c".to_owned(), placement))
+    TargetCollection::new("c".to_owned(), placement)
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ mod response;
 mod results;
 mod selection;
 mod settings;
+mod snapshots;
 mod text_index;
 mod values;
 mod writes;
@@ -52,7 +53,7 @@ use crate::endpoints::{Endpoint, RestServer, endpoint_named};
 use crate::failure::{Failure, at_least};
 use crate::metered::{Metered, limit_memory};
 
-/// The services of Qdrant. Flotilla has no method of the last one, but clients get an error that explains this.
+/// The services of Qdrant.
 const SERVICES: [&str; 4] = ["qdrant.Collections", "qdrant.Points", "qdrant.Qdrant", "qdrant.Snapshots"];
 
 static LAYOUTS: LazyLock<ServiceLayouts> = LazyLock::new(|| ServiceLayouts::new(crate::DESCRIPTORS));
@@ -151,6 +152,13 @@ methods! {
     "qdrant.Collections/ListCollectionAliases" = "GET /collections/{name}/aliases",
         ListCollectionAliasesRequest => ListAliasesResponse;
     "qdrant.Collections/ListAliases" = "GET /aliases", ListAliasesRequest => ListAliasesResponse;
+    "qdrant.Snapshots/Create" = "POST /collections/{name}/snapshots", CreateSnapshotRequest => CreateSnapshotResponse;
+    "qdrant.Snapshots/List" = "GET /collections/{name}/snapshots", ListSnapshotsRequest => ListSnapshotsResponse;
+    "qdrant.Snapshots/Delete" = "DELETE /collections/{name}/snapshots/{snapshot}",
+        DeleteSnapshotRequest => DeleteSnapshotResponse;
+    "qdrant.Snapshots/CreateFull" = "POST /snapshots", CreateFullSnapshotRequest => CreateSnapshotResponse;
+    "qdrant.Snapshots/ListFull" = "GET /snapshots", ListFullSnapshotsRequest => ListSnapshotsResponse;
+    "qdrant.Snapshots/DeleteFull" = "DELETE /snapshots/{snapshot}", DeleteFullSnapshotRequest => DeleteSnapshotResponse;
     "qdrant.Qdrant/HealthCheck" = "GET /healthz", HealthCheckRequest => HealthCheckReply;
 }
 
@@ -173,7 +181,7 @@ async fn answer(server: Arc<RestServer>, request: Request) -> Response {
         Err(status) => return status.into_http(),
     };
     let request = check_messages(request, &LAYOUTS, call.server.owner(call.identity.as_ref()));
-    let service = service_fn(move |message| call.clone().run(message));
+    let service = service_fn(move |message| call.clone().run_and_record(message));
     let mut grpc = Grpc::new(EncodedCodec).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let mut response = grpc.unary(service, request).await.map(Body::new);
     coverage.add_headers(response.headers_mut());
@@ -205,6 +213,22 @@ impl MethodCall {
         Ok(MethodCall { server, method, endpoint, identity, coverage })
     }
 
+    async fn run_and_record(
+        self,
+        message: tonic::Request<Bytes>,
+    ) -> Result<tonic::Response<Vec<u8>>, Status> {
+        let started = Instant::now();
+        let state = self.server.state.clone();
+        let name = self.method.name;
+        let result = self.run(message).await;
+        state.grpc.record(
+            name,
+            result.as_ref().map_or_else(|status| status.code() as u16, |_| 0),
+            started.elapsed(),
+        );
+        result
+    }
+
     async fn run(self, message: tonic::Request<Bytes>) -> Result<tonic::Response<Vec<u8>>, Status> {
         let MethodCall { server, method, endpoint, identity, coverage } = self;
         let started = Instant::now();
@@ -222,9 +246,12 @@ impl MethodCall {
             backend: server.backend(identity, timeout, coverage),
             path,
             parameters,
+            query: String::new(),
+            state: server.state.clone(),
             headers: HeaderMap::new(),
             body: Mutex::new(CallBody::Message(body, size)),
             reader: server.reader,
+            usage: server.usage.clone(),
             right: endpoint.right,
             hits_encoder: Some(hits::ENCODER),
         };
@@ -246,10 +273,11 @@ mod tests {
     use super::*;
 
     /// The files that define the services.
-    const FILES: [&str; 3] = [
+    const FILES: [&str; 4] = [
         include_str!("../../../proto/qdrant/collections.proto"),
         include_str!("../../../proto/qdrant/points.proto"),
         include_str!("../../../proto/qdrant/health.proto"),
+        include_str!("../../../proto/qdrant/snapshots.proto"),
     ];
 
     #[test]

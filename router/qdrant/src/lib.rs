@@ -10,22 +10,29 @@
 //! ```text
 //! grpc, fuzz                              the gRPC API: messages become calls of endpoints; the fuzz target
 //! endpoints                               all paths, each with its right and its function
+//! snapshots, telemetry                    backups as files, reports about the server
 //! query, scroll, points_read, facet       reads
 //! points_write                            writes: reads and checks them
 //! collections, aliases                    collections and their other names
-//! payload_index, cluster, telemetry       indexes, the cluster and the server
+//! description                             the state and the settings of a collection
+//! payload_index, cluster, optimizations   indexes, the cluster and segments
 //! write                                   carries out checked writes
 //! pages                                   pages of records
 //! call                                    path, parameters and body of a request
+//! usage                                   rates and sizes that the strict mode limits
 //! selection, target                       requested parts of points, the collection of a request
+//! strict_mode                             limits of a collection on requests
 //! filter                                  filters
 //! body, answer, backend                   reading and writing JSON, calls of Flotilla's services
+//! state                                   the state that requests share
+//! snapshot_store                          the storage of snapshots
 //! body_value, messages                    bodies of gRPC calls, the generated messages
 //! vectors, payload, ids                   values in JSON
 //! bm25_model                              sparse vectors from texts
 //! text_options                            options of that model and of text indexes
 //! text_or_object, constraints             members with a short form, valid settings of collections
 //! metered, list_memory                    memory of parsed values, and of conditions and queries
+//! settings                                stored settings of collections, vectors and indexes
 //! failure, names                          errors, names of collections and vectors
 //! ```
 //!
@@ -45,6 +52,7 @@ mod call;
 mod cluster;
 mod collections;
 mod constraints;
+mod description;
 mod endpoints;
 mod facet;
 mod failure;
@@ -56,6 +64,7 @@ mod ids;
 mod list_memory;
 mod metered;
 mod names;
+mod optimizations;
 mod pages;
 mod payload;
 mod payload_index;
@@ -64,10 +73,17 @@ mod points_write;
 mod query;
 mod scroll;
 mod selection;
+mod settings;
+mod snapshot_store;
+mod snapshots;
+mod state;
+mod strict_mode;
 mod target;
 mod telemetry;
 mod text_options;
 mod text_or_object;
+mod usage;
+mod value_order;
 mod vectors;
 mod write;
 
@@ -80,6 +96,9 @@ use flotilla_router::server::HttpApi;
 
 use crate::body::BodyReader;
 use crate::endpoints::RestServer;
+pub use crate::snapshot_store::{FileContent, SnapshotStore, StoredSnapshot};
+use crate::state::SharedState;
+use crate::usage::UsageTracker;
 
 /// The messages of the gRPC API, generated from `proto/qdrant/*.proto`.
 #[allow(missing_docs, clippy::all)]
@@ -94,28 +113,36 @@ pub const DESCRIPTORS: &[u8] = include_bytes!("generated/qdrant.bin");
 pub const VERSION: &str = "1.20.0";
 
 /// Settings of the API.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Options {
     /// Maximum size of a body in JSON, in bytes. Default 512 MiB.
     pub body_bytes_max: usize,
+    /// Default: none, and requests for snapshots fail.
+    pub snapshots: Option<Arc<dyn SnapshotStore>>,
 }
 
 impl Default for Options {
     fn default() -> Options {
-        Options { body_bytes_max: 512 << 20 }
+        Options { body_bytes_max: 512 << 20, snapshots: None }
     }
 }
 
 /// The REST API and the gRPC API of Qdrant. Pass it to a server with [`Options::http_api`](flotilla_router::server::Options::http_api).
 #[derive(Clone, Debug)]
 pub struct QdrantApi {
+    usage: Arc<UsageTracker>,
     options: Options,
+    state: Arc<SharedState>,
 }
 
 impl QdrantApi {
     /// Creates the API.
     pub fn new(options: Options) -> QdrantApi {
-        QdrantApi { options }
+        QdrantApi {
+            usage: Arc::default(),
+            state: Arc::new(SharedState::new(options.snapshots.clone())),
+            options,
+        }
     }
 }
 
@@ -125,9 +152,14 @@ impl HttpApi for QdrantApi {
     }
 
     fn routes(&self, api: PublicApi, authenticator: Option<Arc<dyn Authenticator>>) -> axum::Router {
-        telemetry::record_start();
         let reader = BodyReader { bytes_max: self.options.body_bytes_max };
-        let server = Arc::new(RestServer { api, authenticator, reader });
+        let server = Arc::new(RestServer {
+            api,
+            authenticator,
+            reader,
+            usage: self.usage.clone(),
+            state: self.state.clone(),
+        });
         endpoints::routes(server.clone()).merge(grpc::routes(server))
     }
 }

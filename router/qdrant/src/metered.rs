@@ -41,6 +41,14 @@ impl<T> MeteredBox<T> {
     }
 }
 
+impl<T> std::ops::Deref for MeteredBox<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.0
+    }
+}
+
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for MeteredBox<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<MeteredBox<T>, D::Error> {
         take_memory::<D::Error>(size_of::<T>())?;

@@ -34,6 +34,8 @@ pub(crate) async fn retrieve(mut call: RestCall) -> Result<Answer, Failure> {
         Selection::new(request.with_payload, request.with_vector, true).in_collection(&collection)?;
     let (with_payload, fields) = selection.payload_request()?;
     let mut ids = request.ids.0;
+    collection.strict_mode.check_read(&collection, None, Some(ids.len()))?;
+    call.usage.charge_read(&collection, ids.len())?;
     let mut requested = BTreeSet::new();
     ids.retain(|id| requested.insert(id.clone()));
     // Several notations of a UUID can lead to the same record.
@@ -69,6 +71,7 @@ pub(crate) async fn retrieve(mut call: RestCall) -> Result<Answer, Failure> {
 /// Returns one point with its payload and its vectors.
 pub(crate) async fn get(call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
+    call.admit_read(&collection, None, None)?;
     let id = PointId::from(call.path_part(1));
     let selection = Selection::new(None, Some(WithVectors::All(true)), true).in_collection(&collection)?;
     let get = v1::GetRequest {
@@ -97,6 +100,7 @@ struct CountRequest {
 pub(crate) async fn count(mut call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
     let request: CountRequest = call.json().await?;
+    call.admit_read(&collection, request.filter.as_ref(), None)?;
     let filter = request.filter.unwrap_or_default().convert(&collection)?;
     let request = v1::CountRequest { collection: collection.name.clone(), filter, read: None };
     let count = call.backend.count(request).await?.count;

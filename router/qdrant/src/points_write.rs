@@ -6,6 +6,7 @@ mod operation;
 
 use std::marker::PhantomData;
 
+use flotilla_model::payload_change::PayloadChange;
 use serde::de::DeserializeOwned;
 
 use self::encoder::UpsertSeed;
@@ -15,8 +16,9 @@ use self::operation::{
 use crate::answer::Answer;
 use crate::call::RestCall;
 use crate::failure::Failure;
+use crate::strict_mode::check_limit;
 use crate::target::TargetCollection;
-use crate::write::PointWrite;
+use crate::write::{PointWrite, RecordBatch, Target};
 
 pub(crate) async fn upsert(mut call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
@@ -27,6 +29,7 @@ pub(crate) async fn upsert(mut call: RestCall) -> Result<Answer, Failure> {
 pub(crate) async fn batch(mut call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
     let operations = call.json_with(OperationsSeed(collection.clone())).await??;
+    admit(&call, &collection, &operations).await?;
     let mut results = Vec::with_capacity(operations.len());
     for operation in operations {
         operation.apply(&call.backend, &collection).await?;
@@ -89,7 +92,52 @@ async fn change<T: DeserializeOwned>(
     apply(&call, &collection, write).await
 }
 
+/// Applies the limits of the strict mode on batches, sizes and rates to all writes of a request.
+async fn admit(call: &RestCall, collection: &TargetCollection, writes: &[PointWrite]) -> Result<(), Failure> {
+    let batch_max = collection.strict_mode.upsert_max_batchsize;
+    let mut cost = 0;
+    for write in writes {
+        cost += match write {
+            PointWrite::Upsert { batches, .. } => {
+                let points = batches.iter().map(RecordBatch::len).sum();
+                check_limit("upsert limit", Some(points), batch_max)?;
+                points
+            }
+            PointWrite::UpdateVectors { patches, .. } => {
+                check_limit("update limit", Some(patches.len()), batch_max)?;
+                patches.len()
+            }
+            PointWrite::Delete(target)
+            | PointWrite::ChangePayload { target, .. }
+            | PointWrite::DeleteVectors { target, .. } => {
+                if let Target::Ids(ids) = target {
+                    ids.len()
+                } else {
+                    1
+                }
+            }
+        };
+    }
+    call.usage.charge_write(collection, cost)?;
+    if collection.strict_mode.is_enabled && writes.iter().any(adds_data) {
+        Box::pin(call.usage.check_growth(&call.backend, collection)).await?;
+    }
+    Ok(())
+}
+
+fn adds_data(write: &PointWrite) -> bool {
+    match write {
+        PointWrite::Upsert { .. } | PointWrite::UpdateVectors { .. } => true,
+        PointWrite::ChangePayload {
+            change: PayloadChange::Replace(entries) | PayloadChange::Merge { entries, .. },
+            ..
+        } => !entries.is_empty(),
+        _ => false,
+    }
+}
+
 async fn apply(call: &RestCall, collection: &TargetCollection, write: PointWrite) -> Result<Answer, Failure> {
+    admit(call, collection, std::slice::from_ref(&write)).await?;
     write.apply(&call.backend, collection).await?;
     Answer::json(&call.written())
 }

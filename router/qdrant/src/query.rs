@@ -1,6 +1,7 @@
 //! Queries, and the older searches. The adapter only [translates](translate) them to Flotilla's query tree, and converts the scores of
 //! the result to the form that they have in Qdrant.
 
+mod admission;
 mod examples;
 mod feedback;
 mod formula;
@@ -167,6 +168,7 @@ async fn answer(
     request: QueryRequest,
     form: ResultForm,
 ) -> Result<Answer, Failure> {
+    admission::admit(call, collection, std::slice::from_ref(&request))?;
     check_lookups(&call.backend, std::slice::from_ref(&request)).await?;
     let reader = RecordReader { backend: &call.backend, collection };
     match (run(reader, request.plan(collection)?, form).await?, call.hits_encoder) {
@@ -211,6 +213,7 @@ async fn run_batch(
     queries: Vec<QueryRequest>,
     form: ResultForm,
 ) -> Result<Answer, Failure> {
+    admission::admit(&call, &collection, &queries)?;
     let backend = call.backend;
     check_lookups(&backend, &queries).await?;
     if let Some(encoder) = call.hits_encoder {

@@ -62,6 +62,7 @@ pub(crate) async fn scroll(mut call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
     let request: ScrollRequest = call.json().await?;
     let limit = at_least("limit", request.limit.unwrap_or(LIMIT_DEFAULT), 1)?;
+    call.admit_read(&collection, request.filter.as_ref(), request.limit)?;
     let filter = request.filter.unwrap_or_default().convert(&collection)?;
     let selection =
         Selection::new(request.with_payload, request.with_vector, true).in_collection(&collection)?;

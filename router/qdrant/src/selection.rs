@@ -1,6 +1,7 @@
 //! The parts of points that a response contains: `with_payload` and `with_vector`.
 
 use crate::payload::ShownValue;
+use crate::settings;
 use flotilla_proto::passed;
 use std::cmp::Ordering;
 use std::fmt;
@@ -111,7 +112,7 @@ impl<'de> Deserialize<'de> for WithVectors {
 pub(crate) struct Selection {
     payload: WithPayload,
     vectors: WithVectors,
-    order: Option<OrderField>,
+    pub(crate) order: Option<OrderField>,
     /// The stored names of the vectors that a response contains with the length 1.
     unit_vectors: Vec<String>,
 }
@@ -151,9 +152,11 @@ impl Selection {
             return Err(Failure::no_vector(name));
         }
         if self.needs_vectors() {
-            // Qdrant does not scale `uint8` vectors, and the schema does not distinguish them from `float16`.
-            let scaled = spec.vectors.iter().filter(|(_, vector)| {
-                vector.distance == Distance::Cosine && vector.form.datatype() == Datatype::F32
+            // Qdrant does not scale `uint8` vectors, which are also stored as 16-bit floats.
+            let scaled = spec.vectors.iter().filter(|(name, vector)| {
+                vector.distance == Distance::Cosine
+                    && (vector.form.datatype() == Datatype::F32
+                        || settings::datatype(spec, name) == "float16")
             });
             self.unit_vectors = scaled.map(|(name, _)| name.clone()).collect();
         }
@@ -220,7 +223,8 @@ impl Selection {
                 Some(Vector::Sparse(_)) | None => {}
             }
         }
-        let order_value = self.order.as_ref().map_or(Ok(None), |field| field.value_of(&record))?;
+        let values = self.order.as_ref().map_or(Ok(Vec::new()), |field| field.values_of(&record))?;
+        let order_value = values.into_iter().next().and_then(OrderValue::of);
         match &self.payload {
             WithPayload::Exclude(paths) => {
                 paths.iter().for_each(|path| path.remove_from(&mut record.payload))
@@ -251,19 +255,18 @@ fn check_count(member: &str, count: usize) -> Result<(), Failure> {
 }
 
 impl OrderField {
-    /// Returns the first value of the record in this order, from the start on.
-    fn value_of(&self, record: &Record) -> Result<Option<OrderValue>, Failure> {
+    /// Returns the distinct values of the record in this order, from the start on.
+    pub(crate) fn values_of(&self, record: &Record) -> Result<Vec<Scalar>, Failure> {
         let path: Vec<String> = self.path.split('.').map(str::to_owned).collect();
         let kind = self.has_datetimes.then_some(&FieldType::Datetime);
         let start = self.start.as_ref().and_then(|start| Scalar::of(start, kind));
-        let mut first: Option<Scalar> = None;
+        let mut values = Vec::new();
         let lacks_index = visit_values(&record.payload, &path, &mut |value| match Scalar::of(value, kind) {
             Some(Scalar::Text(text)) => datetime_text_micros(&text).is_some(),
             None | Some(Scalar::Bool(_)) => false,
             Some(value) => {
-                let counts = start.as_ref().is_none_or(|start| !self.precedes(&value, start));
-                if counts && first.as_ref().is_none_or(|first| self.precedes(&value, first)) {
-                    first = Some(value);
+                if start.as_ref().is_none_or(|start| self.compare(&value, start).is_ge()) {
+                    values.push(value);
                 }
                 false
             }
@@ -271,11 +274,13 @@ impl OrderField {
         if lacks_index {
             return Err(self.missing_index());
         }
-        Ok(first.and_then(OrderValue::of))
+        values.sort_by(|value, other| self.compare(value, other));
+        values.dedup_by(|value, other| value.order(other).is_eq());
+        Ok(values)
     }
 
-    fn precedes(&self, value: &Scalar, other: &Scalar) -> bool {
-        value.compare(other) == Some(if self.is_descending { Ordering::Greater } else { Ordering::Less })
+    pub(crate) fn compare(&self, value: &Scalar, other: &Scalar) -> Ordering {
+        if self.is_descending { other.order(value) } else { value.order(other) }
     }
 
     /// Returns the failure for datetimes in a field that is not declared as `datetime`.
@@ -330,7 +335,7 @@ pub(crate) enum OrderValue {
 }
 
 impl OrderValue {
-    fn of(value: Scalar) -> Option<OrderValue> {
+    pub(crate) fn of(value: Scalar) -> Option<OrderValue> {
         match value {
             Scalar::Int(integer) => Some(OrderValue::Integer(integer)),
             Scalar::Time(micros) => Some(OrderValue::Integer(micros.into())),

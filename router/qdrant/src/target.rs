@@ -2,16 +2,19 @@
 
 use std::fmt::Display;
 use std::ops::Deref;
+use std::sync::Arc;
 
 use flotilla_model::Violation;
-use flotilla_model::placement::CollectionPlacement;
+use flotilla_model::query::similarity::normalize;
 use flotilla_model::record::Vector;
-use flotilla_model::schema::{CollectionSpec, Distance, VectorForm, VectorSpec};
+use flotilla_model::schema::{CollectionSpec, Datatype, Distance, VectorForm, VectorSpec};
 use flotilla_router::nodes::placement::PinnedPlacement;
 
 use crate::backend::Backend;
 use crate::failure::Failure;
 use crate::names::{stored_collection, stored_vector};
+use crate::settings;
+use crate::strict_mode::StrictMode;
 
 /// An existing collection.
 #[derive(Clone, Debug)]
@@ -19,6 +22,7 @@ pub(crate) struct TargetCollection {
     /// The stored name of the collection or of its alias, without the tenant. For requests.
     pub(crate) name: String,
     placement: PinnedPlacement,
+    pub(crate) strict_mode: Arc<StrictMode>,
 }
 
 /// Returns the stored name of a collection.
@@ -34,14 +38,25 @@ impl TargetCollection {
     pub(crate) async fn open(backend: &Backend, shown: &str) -> Result<TargetCollection, Failure> {
         let name = collection_name(shown)?;
         let placement = backend.collection(&name).await?;
-        Ok(TargetCollection::new(name, placement))
+        TargetCollection::new(name, placement)
     }
 
-    pub(crate) fn new(name: String, placement: PinnedPlacement) -> TargetCollection {
-        TargetCollection { name, placement }
+    /// Opens the collection of `lookup_from` or `with_lookup`. Qdrant has another error text for it.
+    pub(crate) async fn open_lookup(backend: &Backend, shown: &str) -> Result<TargetCollection, Failure> {
+        match TargetCollection::open(backend, shown).await {
+            Err(failure) if failure.is_not_found() => {
+                Err(Failure::not_found(format!("Collection {shown} not found")))
+            }
+            opened => opened,
+        }
     }
 
-    pub(crate) fn placement(&self) -> &CollectionPlacement {
+    pub(crate) fn new(name: String, placement: PinnedPlacement) -> Result<TargetCollection, Failure> {
+        let strict_mode = Arc::new(StrictMode::of(&placement.spec)?);
+        Ok(TargetCollection { name, placement, strict_mode })
+    }
+
+    pub(crate) fn placement(&self) -> &PinnedPlacement {
         &self.placement
     }
 
@@ -68,8 +83,9 @@ impl Deref for TargetCollection {
 fn vector_field<'a>(spec: &'a CollectionSpec, using: &str) -> Result<VectorField<'a>, Failure> {
     let only = spec.vectors.first_key_value().filter(|_| using.is_empty() && spec.vectors.len() == 1);
     let found = spec.vectors.get_key_value(&*stored_vector(using)).or(only);
-    let (stored, spec) = found.ok_or_else(|| Failure::no_vector(using))?;
-    Ok(VectorField { stored, spec })
+    let (stored, vector) = found.ok_or_else(|| Failure::no_vector(using))?;
+    let is_uint8 = vector.form.datatype() == Datatype::F16 && settings::datatype(spec, stored) == "uint8";
+    Ok(VectorField { stored, spec: vector, is_uint8 })
 }
 
 /// A vector of a collection.
@@ -78,6 +94,8 @@ pub(crate) struct VectorField<'a> {
     /// The stored name.
     pub(crate) stored: &'a str,
     pub(crate) spec: &'a VectorSpec,
+    /// Whether all components are integers from 0 to 255.
+    pub(crate) is_uint8: bool,
 }
 
 impl VectorField<'_> {
@@ -108,8 +126,26 @@ impl VectorField<'_> {
         self.spec.check_vector(location, vector).map_err(Failure::bad_input)
     }
 
+    /// Scales a stored vector to the length that it has in Qdrant.
+    pub(crate) fn normalize(&self, vector: &mut Vector) {
+        if !self.is_uint8 {
+            normalize(self.spec.distance, vector);
+        }
+    }
+
+    /// Truncates and clamps the components for the datatype `uint8`.
+    pub(crate) fn cast(&self, vector: &mut Vector) {
+        let rows = match vector {
+            Vector::Dense(values) if self.is_uint8 => std::slice::from_mut(values),
+            Vector::Multi(rows) if self.is_uint8 => rows,
+            _ => return,
+        };
+        rows.iter_mut().flatten().for_each(|value| *value = value.clamp(0.0, 255.0).trunc());
+    }
+
     /// Converts a plain vector for a multivector to one row, and checks the shape. `location` is its position in the request.
     pub(crate) fn fit(&self, location: impl Display, vector: &mut Vector) -> Result<(), Failure> {
+        self.cast(vector);
         let reason = match vector {
             Vector::Dense(values) if matches!(self.spec.form, VectorForm::Multi(_)) => {
                 *vector = Vector::Multi(vec![std::mem::take(values)]);
@@ -193,7 +229,7 @@ mod tests {
             (&sparse, Vector::Sparse(vec![]), true),
             (&sparse, vec![(7, 0.0)].into(), false),
         ] {
-            let field = VectorField { stored: "default", spec };
+            let field = VectorField { stored: "default", spec, is_uint8: false };
             assert_eq!(field.is_left_out(&vector), expected, "{vector:?}");
         }
     }

@@ -103,7 +103,7 @@ pub(crate) fn shown_options(rules: &QdrantRules) -> Value {
     let mut shown = json!({
         "type": "text",
         "tokenizer": rules.tokenizer,
-        "lowercase": !rules.is_case_sensitive,
+        "lowercase": rules.is_case_sensitive.then_some(false),
         "ascii_folding": rules.folds_to_ascii.then_some(true),
         "stopwords": stopwords,
         "stemmer": rules.stemmer.as_ref().map(|language| json!({"type": "snowball", "language": language})),

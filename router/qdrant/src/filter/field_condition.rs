@@ -1,12 +1,14 @@
 //! Tests of the values of a field.
 
+pub(super) mod index_need;
+
 use std::cmp::Ordering;
 use std::fmt;
 
 use flotilla_model::aggregate::time_value;
 use flotilla_model::filter::Scalar;
 use flotilla_model::geo::Point;
-use flotilla_model::limits::FILTER_VALUES_MAX;
+use flotilla_model::limits::{FILTER_VALUES_MAX, TEXT_QUERY_BYTES_MAX};
 use flotilla_model::record::Value;
 use flotilla_model::schema::{FieldType, datetime_text_micros};
 use flotilla_proto::convert::value_to_wire;
@@ -16,7 +18,8 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use super::{ConditionScope, OneOrMany, all, any, element, filter, has_several, not, within_elements};
+use super::list_route::{ListRoute, dotted_path, has_elements};
+use super::{ConditionScope, OneOrMany, all, any, element, filter, has_several, not};
 use crate::failure::Failure;
 use crate::json_path::JsonPath;
 
@@ -164,7 +167,15 @@ impl FieldTests {
             }
         });
         let key = key.ok_or_else(|| Failure::invalid("filter", "a condition lacks the member `key`"))?;
-        let (path, elements) = scope.resolve(&key)?;
+        let path = dotted_path(scope.list, key.steps())?;
+        let counts = self.values_count.and_then(ValuesCount::range);
+        let accepts_missing = matches!(counts, Some((0, _)));
+        let is_indexed = scope.is_indexed(&key, &path);
+        let route = if is_indexed {
+            ListRoute::default()
+        } else {
+            ListRoute::new(scope.list, key.steps(), accepts_missing)?
+        };
         let kind = scope.spec.fields.get(&path).filter(|_| !scope.spec.lenient_fields.contains(&path));
         // A text index with `nested` applies these tests to each element, unless the filter selects elements.
         let uses_index = self.r#match.is_some() || is_empty.is_some();
@@ -172,12 +183,15 @@ impl FieldTests {
             .spec
             .fields
             .get(&path)
-            .filter(|_| uses_index && scope.list.is_none() && elements.is_empty())
+            .filter(|_| uses_index && is_indexed)
             .and_then(|declared| declared.analyzer().qdrant()?.nested.clone());
         let field = TestedField { kind, path };
         let mut tests = Vec::new();
         if let Some(test) = self.r#match {
-            tests.push(test.convert(&field)?);
+            // The router rejects a negated text without terms, because it would select all points.
+            let is_void = !scope.is_negated && test.lacks_terms(scope.spec.fields.get(&field.path));
+            let test = test.convert(&field)?;
+            tests.push(if is_void { never() } else { test });
         }
         if let Some(range) = self.range {
             tests.push(
@@ -205,7 +219,6 @@ impl FieldTests {
             };
             tests.push(field.test_points(Kind::WithinPolygon(within)));
         }
-        let counts = self.values_count.and_then(ValuesCount::range);
         if let Some((min, max)) = counts {
             tests.push(filter(Kind::ValueCount(v1::filter::ValueCount {
                 field: field.path.clone(),
@@ -214,20 +227,26 @@ impl FieldTests {
             })));
         }
         let has_null = filter(Kind::HasNull(v1::filter::HasNull { field: field.path.clone() }));
+        // A list of nulls is not empty, but indexes do not contain it.
+        let is_filled = if is_indexed {
+            field.exists()
+        } else {
+            any(vec![field.exists(), has_elements(field.path.clone())])
+        };
         // The negated tests also hold if an element on the path is missing.
         let mut negated = Vec::new();
-        for (test, is_wanted) in [(field.exists(), is_empty.map(|is_empty| !is_empty)), (has_null, is_null)] {
+        for (test, is_wanted) in [(is_filled, is_empty.map(|is_empty| !is_empty)), (has_null, is_null)] {
             match is_wanted {
                 Some(true) => tests.push(test),
                 Some(false) => negated.push(test),
                 None => {}
             }
         }
-        if matches!(counts, Some((0, _))) && !elements.is_empty() {
+        if accepts_missing && !route.is_empty() {
             negated.push(all(Vec::new()));
         }
-        let has_value = (!tests.is_empty()).then(|| within_elements(&elements, any(tests)));
-        let lacks_value = negated.into_iter().map(|test| not(within_elements(&elements, test)));
+        let has_value = (!tests.is_empty()).then(|| route.wrap(any(tests)));
+        let lacks_value = negated.into_iter().map(|test| not(route.wrap(test)));
         let condition = any(has_value.into_iter().chain(lacks_value).collect());
         Ok(match nested_list {
             Some(list) => element(list, None, condition),
@@ -352,6 +371,13 @@ fn never() -> v1::Filter {
 }
 
 impl Match {
+    /// Whether the text index of the field drops all words of the condition.
+    fn lacks_terms(&self, index: Option<&FieldType>) -> bool {
+        let Some(FieldType::Text(analyzer)) = index else { return false };
+        let mut queries = [&self.text, &self.text_any, &self.phrase].into_iter().flatten();
+        queries.any(|query| query.len() <= TEXT_QUERY_BYTES_MAX && analyzer.query_tokens(query).is_empty())
+    }
+
     fn convert(self, field: &TestedField<'_>) -> Result<v1::Filter, Failure> {
         let is_present = [
             self.value.is_some(),

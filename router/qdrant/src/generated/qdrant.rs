@@ -77,6 +77,480 @@ impl NullValue {
         }
     }
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HnswConfigDiff {
+    #[prost(uint64, optional, tag = "1")]
+    pub m: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "2")]
+    pub ef_construct: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "3")]
+    pub full_scan_threshold: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "4")]
+    pub max_indexing_threads: ::core::option::Option<u64>,
+    #[prost(bool, optional, tag = "5")]
+    pub on_disk: ::core::option::Option<bool>,
+    #[prost(uint64, optional, tag = "6")]
+    pub payload_m: ::core::option::Option<u64>,
+    #[prost(bool, optional, tag = "7")]
+    pub inline_storage: ::core::option::Option<bool>,
+    #[prost(enumeration = "Memory", optional, tag = "8")]
+    pub memory: ::core::option::Option<i32>,
+}
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct OptimizersConfigDiff {
+    #[prost(double, optional, tag = "1")]
+    pub deleted_threshold: ::core::option::Option<f64>,
+    #[prost(uint64, optional, tag = "2")]
+    pub vacuum_min_vector_number: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "3")]
+    pub default_segment_number: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "4")]
+    pub max_segment_size: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "5")]
+    pub memmap_threshold: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "6")]
+    pub indexing_threshold: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "7")]
+    pub flush_interval_sec: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "8")]
+    pub deprecated_max_optimization_threads: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "9")]
+    pub max_optimization_threads: ::core::option::Option<MaxOptimizationThreads>,
+    #[prost(bool, optional, tag = "10")]
+    pub prevent_unoptimized: ::core::option::Option<bool>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MaxOptimizationThreads {
+    #[prost(oneof = "max_optimization_threads::Variant", tags = "1, 2")]
+    pub variant: ::core::option::Option<max_optimization_threads::Variant>,
+}
+/// Nested message and enum types in `MaxOptimizationThreads`.
+pub mod max_optimization_threads {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Setting {
+        Auto = 0,
+    }
+    impl Setting {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Auto => "Auto",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "Auto" => Some(Self::Auto),
+                _ => None,
+            }
+        }
+    }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Variant {
+        #[prost(uint64, tag = "1")]
+        Value(u64),
+        #[prost(enumeration = "Setting", tag = "2")]
+        Setting(i32),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WalConfigDiff {
+    #[prost(uint64, optional, tag = "1")]
+    pub wal_capacity_mb: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "2")]
+    pub wal_segments_ahead: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "3")]
+    pub wal_retain_closed: ::core::option::Option<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PayloadStorageParams {
+    #[prost(enumeration = "Memory", optional, tag = "1")]
+    pub memory: ::core::option::Option<i32>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IdTrackerParams {
+    #[prost(enumeration = "Memory", optional, tag = "1")]
+    pub memory: ::core::option::Option<i32>,
+}
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct QuantizationConfig {
+    #[prost(oneof = "quantization_config::Quantization", tags = "1, 2, 3, 4")]
+    pub quantization: ::core::option::Option<quantization_config::Quantization>,
+}
+/// Nested message and enum types in `QuantizationConfig`.
+pub mod quantization_config {
+    #[derive(Clone, Copy, PartialEq, ::prost::Oneof)]
+    pub enum Quantization {
+        #[prost(message, tag = "1")]
+        Scalar(super::ScalarQuantization),
+        #[prost(message, tag = "2")]
+        Product(super::ProductQuantization),
+        #[prost(message, tag = "3")]
+        Binary(super::BinaryQuantization),
+        #[prost(message, tag = "4")]
+        Turboquant(super::TurboQuantization),
+    }
+}
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct QuantizationConfigDiff {
+    #[prost(oneof = "quantization_config_diff::Quantization", tags = "1, 2, 3, 4, 5")]
+    pub quantization: ::core::option::Option<quantization_config_diff::Quantization>,
+}
+/// Nested message and enum types in `QuantizationConfigDiff`.
+pub mod quantization_config_diff {
+    #[derive(Clone, Copy, PartialEq, ::prost::Oneof)]
+    pub enum Quantization {
+        #[prost(message, tag = "1")]
+        Scalar(super::ScalarQuantization),
+        #[prost(message, tag = "2")]
+        Product(super::ProductQuantization),
+        #[prost(message, tag = "3")]
+        Disabled(super::Disabled),
+        #[prost(message, tag = "4")]
+        Binary(super::BinaryQuantization),
+        #[prost(message, tag = "5")]
+        Turboquant(super::TurboQuantization),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Disabled {}
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct ScalarQuantization {
+    #[prost(enumeration = "QuantizationType", tag = "1")]
+    pub r#type: i32,
+    #[prost(float, optional, tag = "2")]
+    pub quantile: ::core::option::Option<f32>,
+    #[prost(bool, optional, tag = "3")]
+    pub always_ram: ::core::option::Option<bool>,
+    #[prost(enumeration = "Memory", optional, tag = "4")]
+    pub memory: ::core::option::Option<i32>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProductQuantization {
+    #[prost(enumeration = "CompressionRatio", tag = "1")]
+    pub compression: i32,
+    #[prost(bool, optional, tag = "2")]
+    pub always_ram: ::core::option::Option<bool>,
+    #[prost(enumeration = "Memory", optional, tag = "3")]
+    pub memory: ::core::option::Option<i32>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BinaryQuantization {
+    #[prost(bool, optional, tag = "1")]
+    pub always_ram: ::core::option::Option<bool>,
+    #[prost(enumeration = "BinaryQuantizationEncoding", optional, tag = "2")]
+    pub encoding: ::core::option::Option<i32>,
+    #[prost(message, optional, tag = "3")]
+    pub query_encoding: ::core::option::Option<BinaryQuantizationQueryEncoding>,
+    #[prost(enumeration = "Memory", optional, tag = "4")]
+    pub memory: ::core::option::Option<i32>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BinaryQuantizationQueryEncoding {
+    #[prost(oneof = "binary_quantization_query_encoding::Variant", tags = "4")]
+    pub variant: ::core::option::Option<binary_quantization_query_encoding::Variant>,
+}
+/// Nested message and enum types in `BinaryQuantizationQueryEncoding`.
+pub mod binary_quantization_query_encoding {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Setting {
+        Default = 0,
+        Binary = 1,
+        Scalar4Bits = 2,
+        Scalar8Bits = 3,
+    }
+    impl Setting {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Default => "Default",
+                Self::Binary => "Binary",
+                Self::Scalar4Bits => "Scalar4Bits",
+                Self::Scalar8Bits => "Scalar8Bits",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "Default" => Some(Self::Default),
+                "Binary" => Some(Self::Binary),
+                "Scalar4Bits" => Some(Self::Scalar4Bits),
+                "Scalar8Bits" => Some(Self::Scalar8Bits),
+                _ => None,
+            }
+        }
+    }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Variant {
+        #[prost(enumeration = "Setting", tag = "4")]
+        Setting(i32),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TurboQuantization {
+    #[prost(bool, optional, tag = "1")]
+    pub always_ram: ::core::option::Option<bool>,
+    #[prost(enumeration = "TurboQuantBitSize", optional, tag = "2")]
+    pub bits: ::core::option::Option<i32>,
+    #[prost(enumeration = "Memory", optional, tag = "3")]
+    pub memory: ::core::option::Option<i32>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StrictModeConfig {
+    #[prost(bool, optional, tag = "1")]
+    pub enabled: ::core::option::Option<bool>,
+    #[prost(uint32, optional, tag = "2")]
+    pub max_query_limit: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "3")]
+    pub max_timeout: ::core::option::Option<u32>,
+    #[prost(bool, optional, tag = "4")]
+    pub unindexed_filtering_retrieve: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "5")]
+    pub unindexed_filtering_update: ::core::option::Option<bool>,
+    #[prost(uint32, optional, tag = "6")]
+    pub search_max_hnsw_ef: ::core::option::Option<u32>,
+    #[prost(bool, optional, tag = "7")]
+    pub search_allow_exact: ::core::option::Option<bool>,
+    #[prost(float, optional, tag = "8")]
+    pub search_max_oversampling: ::core::option::Option<f32>,
+    #[prost(uint64, optional, tag = "9")]
+    pub upsert_max_batchsize: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "10")]
+    pub max_collection_vector_size_bytes: ::core::option::Option<u64>,
+    #[prost(uint32, optional, tag = "11")]
+    pub read_rate_limit: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "12")]
+    pub write_rate_limit: ::core::option::Option<u32>,
+    #[prost(uint64, optional, tag = "13")]
+    pub max_collection_payload_size_bytes: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "14")]
+    pub filter_max_conditions: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "15")]
+    pub condition_max_size: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "16")]
+    pub multivector_config: ::core::option::Option<StrictModeMultivectorConfig>,
+    #[prost(message, optional, tag = "17")]
+    pub sparse_config: ::core::option::Option<StrictModeSparseConfig>,
+    #[prost(uint64, optional, tag = "18")]
+    pub max_points_count: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "19")]
+    pub max_payload_index_count: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "20")]
+    pub search_max_batchsize: ::core::option::Option<u64>,
+    #[prost(uint32, optional, tag = "21")]
+    pub max_resident_memory_percent: ::core::option::Option<u32>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StrictModeMultivectorConfig {
+    #[prost(btree_map = "string, message", tag = "1")]
+    pub multivector_config: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        StrictModeMultivector,
+    >,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StrictModeMultivector {
+    #[prost(uint64, optional, tag = "1")]
+    pub max_vectors: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StrictModeSparseConfig {
+    #[prost(btree_map = "string, message", tag = "1")]
+    pub sparse_config: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        StrictModeSparse,
+    >,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StrictModeSparse {
+    #[prost(uint64, optional, tag = "10")]
+    pub max_length: ::core::option::Option<u64>,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Memory {
+    Unknown = 0,
+    Cold = 1,
+    Cached = 2,
+    Pinned = 3,
+}
+impl Memory {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unknown => "MemoryUnknown",
+            Self::Cold => "Cold",
+            Self::Cached => "Cached",
+            Self::Pinned => "Pinned",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "MemoryUnknown" => Some(Self::Unknown),
+            "Cold" => Some(Self::Cold),
+            "Cached" => Some(Self::Cached),
+            "Pinned" => Some(Self::Pinned),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum QuantizationType {
+    UnknownQuantization = 0,
+    Int8 = 1,
+}
+impl QuantizationType {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::UnknownQuantization => "UnknownQuantization",
+            Self::Int8 => "Int8",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "UnknownQuantization" => Some(Self::UnknownQuantization),
+            "Int8" => Some(Self::Int8),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum CompressionRatio {
+    X4 = 0,
+    X8 = 1,
+    X16 = 2,
+    X32 = 3,
+    X64 = 4,
+}
+impl CompressionRatio {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::X4 => "x4",
+            Self::X8 => "x8",
+            Self::X16 => "x16",
+            Self::X32 => "x32",
+            Self::X64 => "x64",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "x4" => Some(Self::X4),
+            "x8" => Some(Self::X8),
+            "x16" => Some(Self::X16),
+            "x32" => Some(Self::X32),
+            "x64" => Some(Self::X64),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum BinaryQuantizationEncoding {
+    OneBit = 0,
+    TwoBits = 1,
+    OneAndHalfBits = 2,
+}
+impl BinaryQuantizationEncoding {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::OneBit => "OneBit",
+            Self::TwoBits => "TwoBits",
+            Self::OneAndHalfBits => "OneAndHalfBits",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "OneBit" => Some(Self::OneBit),
+            "TwoBits" => Some(Self::TwoBits),
+            "OneAndHalfBits" => Some(Self::OneAndHalfBits),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TurboQuantBitSize {
+    Bits1 = 0,
+    Bits15 = 1,
+    Bits2 = 2,
+    Bits4 = 3,
+    Bits8 = 4,
+}
+impl TurboQuantBitSize {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Bits1 => "Bits1",
+            Self::Bits15 => "Bits1_5",
+            Self::Bits2 => "Bits2",
+            Self::Bits4 => "Bits4",
+            Self::Bits8 => "Bits8",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "Bits1" => Some(Self::Bits1),
+            "Bits1_5" => Some(Self::Bits15),
+            "Bits2" => Some(Self::Bits2),
+            "Bits4" => Some(Self::Bits4),
+            "Bits8" => Some(Self::Bits8),
+            _ => None,
+        }
+    }
+}
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct VectorParams {
     /// number of dimensions
@@ -88,10 +562,14 @@ pub struct VectorParams {
     pub hnsw_config: ::core::option::Option<HnswConfigDiff>,
     #[prost(message, optional, tag = "4")]
     pub quantization_config: ::core::option::Option<QuantizationConfig>,
+    #[prost(bool, optional, tag = "5")]
+    pub on_disk: ::core::option::Option<bool>,
     #[prost(enumeration = "Datatype", optional, tag = "6")]
     pub datatype: ::core::option::Option<i32>,
     #[prost(message, optional, tag = "7")]
     pub multivector_config: ::core::option::Option<MultiVectorConfig>,
+    #[prost(enumeration = "Memory", optional, tag = "8")]
+    pub memory: ::core::option::Option<i32>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MultiVectorConfig {}
@@ -121,8 +599,21 @@ pub mod vectors_config {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SparseVectorParams {
+    #[prost(message, optional, tag = "1")]
+    pub index: ::core::option::Option<SparseIndexConfig>,
     #[prost(enumeration = "Modifier", optional, tag = "2")]
     pub modifier: ::core::option::Option<i32>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SparseIndexConfig {
+    #[prost(uint64, optional, tag = "1")]
+    pub full_scan_threshold: ::core::option::Option<u64>,
+    #[prost(bool, optional, tag = "2")]
+    pub on_disk: ::core::option::Option<bool>,
+    #[prost(enumeration = "Datatype", optional, tag = "3")]
+    pub datatype: ::core::option::Option<i32>,
+    #[prost(enumeration = "Memory", optional, tag = "4")]
+    pub memory: ::core::option::Option<i32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SparseVectorConfig {
@@ -132,46 +623,6 @@ pub struct SparseVectorConfig {
         SparseVectorParams,
     >,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct HnswConfigDiff {
-    #[prost(uint64, optional, tag = "1")]
-    pub m: ::core::option::Option<u64>,
-    #[prost(uint64, optional, tag = "2")]
-    pub ef_construct: ::core::option::Option<u64>,
-    /// only in responses
-    #[prost(uint64, optional, tag = "3")]
-    pub full_scan_threshold: ::core::option::Option<u64>,
-}
-#[derive(Clone, Copy, PartialEq, ::prost::Message)]
-pub struct QuantizationConfig {
-    #[prost(oneof = "quantization_config::Quantization", tags = "1, 2, 3, 4")]
-    pub quantization: ::core::option::Option<quantization_config::Quantization>,
-}
-/// Nested message and enum types in `QuantizationConfig`.
-pub mod quantization_config {
-    #[derive(Clone, Copy, PartialEq, ::prost::Oneof)]
-    pub enum Quantization {
-        #[prost(message, tag = "1")]
-        Scalar(super::ScalarQuantization),
-        #[prost(message, tag = "2")]
-        Product(super::ProductQuantization),
-        #[prost(message, tag = "3")]
-        Binary(super::BinaryQuantization),
-        #[prost(message, tag = "4")]
-        Turboquant(super::TurboQuantization),
-    }
-}
-#[derive(Clone, Copy, PartialEq, ::prost::Message)]
-pub struct ScalarQuantization {
-    #[prost(float, optional, tag = "2")]
-    pub quantile: ::core::option::Option<f32>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ProductQuantization {}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct BinaryQuantization {}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TurboQuantization {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateCollection {
     #[prost(string, tag = "1")]
@@ -184,6 +635,8 @@ pub struct CreateCollection {
     pub optimizers_config: ::core::option::Option<OptimizersConfigDiff>,
     #[prost(uint32, optional, tag = "7")]
     pub shard_number: ::core::option::Option<u32>,
+    #[prost(bool, optional, tag = "8")]
+    pub on_disk_payload: ::core::option::Option<bool>,
     /// in seconds, as in all requests
     #[prost(uint64, optional, tag = "9")]
     pub timeout: ::core::option::Option<u64>,
@@ -206,11 +659,10 @@ pub struct CreateCollection {
         ::prost::alloc::string::String,
         Value,
     >,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct StrictModeConfig {
-    #[prost(bool, optional, tag = "1")]
-    pub enabled: ::core::option::Option<bool>,
+    #[prost(message, optional, tag = "19")]
+    pub payload: ::core::option::Option<PayloadStorageParams>,
+    #[prost(message, optional, tag = "20")]
+    pub id_tracker: ::core::option::Option<IdTrackerParams>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateCollection {
@@ -226,6 +678,8 @@ pub struct UpdateCollection {
     pub hnsw_config: ::core::option::Option<HnswConfigDiff>,
     #[prost(message, optional, tag = "6")]
     pub vectors_config: ::core::option::Option<VectorsConfigDiff>,
+    #[prost(message, optional, tag = "7")]
+    pub quantization_config: ::core::option::Option<QuantizationConfigDiff>,
     #[prost(message, optional, tag = "8")]
     pub sparse_vectors_config: ::core::option::Option<SparseVectorConfig>,
     #[prost(message, optional, tag = "9")]
@@ -242,6 +696,16 @@ pub struct CollectionParamsDiff {
     pub replication_factor: ::core::option::Option<u32>,
     #[prost(uint32, optional, tag = "2")]
     pub write_consistency_factor: ::core::option::Option<u32>,
+    #[prost(bool, optional, tag = "3")]
+    pub on_disk_payload: ::core::option::Option<bool>,
+    #[prost(uint32, optional, tag = "4")]
+    pub read_fan_out_factor: ::core::option::Option<u32>,
+    #[prost(uint64, optional, tag = "5")]
+    pub read_fan_out_delay_ms: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "6")]
+    pub payload: ::core::option::Option<PayloadStorageParams>,
+    #[prost(message, optional, tag = "7")]
+    pub id_tracker: ::core::option::Option<IdTrackerParams>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VectorsConfigDiff {
@@ -259,10 +723,16 @@ pub mod vectors_config_diff {
         ParamsMap(super::VectorParamsDiffMap),
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct VectorParamsDiff {
     #[prost(message, optional, tag = "1")]
     pub hnsw_config: ::core::option::Option<HnswConfigDiff>,
+    #[prost(message, optional, tag = "2")]
+    pub quantization_config: ::core::option::Option<QuantizationConfigDiff>,
+    #[prost(bool, optional, tag = "3")]
+    pub on_disk: ::core::option::Option<bool>,
+    #[prost(enumeration = "Memory", optional, tag = "4")]
+    pub memory: ::core::option::Option<i32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VectorParamsDiffMap {
@@ -415,6 +885,13 @@ pub struct CollectionInfo {
     pub points_count: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "10")]
     pub indexed_vectors_count: ::core::option::Option<u64>,
+    #[prost(message, repeated, tag = "11")]
+    pub warnings: ::prost::alloc::vec::Vec<CollectionWarning>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CollectionWarning {
+    #[prost(string, tag = "1")]
+    pub message: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OptimizerStatus {
@@ -431,6 +908,15 @@ pub struct CollectionConfig {
     pub optimizer_config: ::core::option::Option<OptimizersConfigDiff>,
     #[prost(message, optional, tag = "4")]
     pub wal_config: ::core::option::Option<WalConfigDiff>,
+    #[prost(message, optional, tag = "5")]
+    pub quantization_config: ::core::option::Option<QuantizationConfig>,
+    #[prost(message, optional, tag = "6")]
+    pub strict_mode_config: ::core::option::Option<StrictModeConfig>,
+    #[prost(btree_map = "string, message", tag = "7")]
+    pub metadata: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        Value,
+    >,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CollectionParams {
@@ -444,40 +930,29 @@ pub struct CollectionParams {
     pub replication_factor: ::core::option::Option<u32>,
     #[prost(uint32, optional, tag = "7")]
     pub write_consistency_factor: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "8")]
+    pub read_fan_out_factor: ::core::option::Option<u32>,
+    #[prost(enumeration = "ShardingMethod", optional, tag = "9")]
+    pub sharding_method: ::core::option::Option<i32>,
     #[prost(message, optional, tag = "10")]
     pub sparse_vectors_config: ::core::option::Option<SparseVectorConfig>,
-}
-#[derive(Clone, Copy, PartialEq, ::prost::Message)]
-pub struct OptimizersConfigDiff {
-    #[prost(double, optional, tag = "1")]
-    pub deleted_threshold: ::core::option::Option<f64>,
-    #[prost(uint64, optional, tag = "2")]
-    pub vacuum_min_vector_number: ::core::option::Option<u64>,
-    #[prost(uint64, optional, tag = "3")]
-    pub default_segment_number: ::core::option::Option<u64>,
-    #[prost(uint64, optional, tag = "4")]
-    pub max_segment_size: ::core::option::Option<u64>,
-    #[prost(uint64, optional, tag = "7")]
-    pub flush_interval_sec: ::core::option::Option<u64>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct WalConfigDiff {
-    #[prost(uint64, optional, tag = "1")]
-    pub wal_capacity_mb: ::core::option::Option<u64>,
-    #[prost(uint64, optional, tag = "2")]
-    pub wal_segments_ahead: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "11")]
+    pub read_fan_out_delay_ms: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "12")]
+    pub payload: ::core::option::Option<PayloadStorageParams>,
+    #[prost(message, optional, tag = "13")]
+    pub id_tracker: ::core::option::Option<IdTrackerParams>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PayloadSchemaInfo {
     #[prost(enumeration = "PayloadSchemaType", tag = "1")]
     pub data_type: i32,
-    /// only of text indexes
     #[prost(message, optional, tag = "2")]
     pub params: ::core::option::Option<PayloadIndexParams>,
     #[prost(uint64, optional, tag = "3")]
     pub points: ::core::option::Option<u64>,
 }
-/// Parameters of a payload index. Only those of text indexes have an effect in Flotilla.
+/// Parameters of a payload index.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PayloadIndexParams {
     #[prost(
@@ -518,6 +993,8 @@ pub struct TextIndexParams {
     pub min_token_len: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "4")]
     pub max_token_len: ::core::option::Option<u64>,
+    #[prost(bool, optional, tag = "5")]
+    pub on_disk: ::core::option::Option<bool>,
     #[prost(message, optional, tag = "6")]
     pub stopwords: ::core::option::Option<StopwordsSet>,
     #[prost(bool, optional, tag = "7")]
@@ -526,6 +1003,10 @@ pub struct TextIndexParams {
     pub stemmer: ::core::option::Option<StemmingAlgorithm>,
     #[prost(bool, optional, tag = "9")]
     pub ascii_folding: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "10")]
+    pub enable_hnsw: ::core::option::Option<bool>,
+    #[prost(enumeration = "Memory", optional, tag = "11")]
+    pub memory: ::core::option::Option<i32>,
     /// enables the query `text`
     #[prost(message, optional, tag = "12")]
     pub scoring: ::core::option::Option<TextScoringParams>,
@@ -546,7 +1027,7 @@ pub struct TextScoringParams {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StemmingAlgorithm {
-    #[prost(oneof = "stemming_algorithm::StemmingParams", tags = "1")]
+    #[prost(oneof = "stemming_algorithm::StemmingParams", tags = "1, 2")]
     pub stemming_params: ::core::option::Option<stemming_algorithm::StemmingParams>,
 }
 /// Nested message and enum types in `StemmingAlgorithm`.
@@ -555,32 +1036,112 @@ pub mod stemming_algorithm {
     pub enum StemmingParams {
         #[prost(message, tag = "1")]
         Snowball(super::SnowballParams),
+        #[prost(message, tag = "2")]
+        Disabled(super::DisabledStemmer),
     }
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DisabledStemmer {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnowballParams {
     #[prost(string, tag = "1")]
     pub language: ::prost::alloc::string::String,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IntegerIndexParams {
     #[prost(bool, optional, tag = "1")]
     pub lookup: ::core::option::Option<bool>,
     #[prost(bool, optional, tag = "2")]
     pub range: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "3")]
+    pub is_principal: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "4")]
+    pub on_disk: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "5")]
+    pub enable_hnsw: ::core::option::Option<bool>,
+    #[prost(enumeration = "Memory", optional, tag = "6")]
+    pub memory: ::core::option::Option<i32>,
+    #[prost(string, optional, tag = "7")]
+    pub nested: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeywordIndexParams {
+    #[prost(bool, optional, tag = "1")]
+    pub is_tenant: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "2")]
+    pub on_disk: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "3")]
+    pub enable_hnsw: ::core::option::Option<bool>,
+    #[prost(message, optional, tag = "4")]
+    pub prefix: ::core::option::Option<KeywordPrefixParams>,
+    #[prost(enumeration = "Memory", optional, tag = "5")]
+    pub memory: ::core::option::Option<i32>,
+    #[prost(string, optional, tag = "6")]
+    pub nested: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct KeywordIndexParams {}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct FloatIndexParams {}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GeoIndexParams {}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct BoolIndexParams {}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DatetimeIndexParams {}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct UuidIndexParams {}
+pub struct KeywordPrefixParams {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FloatIndexParams {
+    #[prost(bool, optional, tag = "1")]
+    pub on_disk: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "2")]
+    pub is_principal: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "3")]
+    pub enable_hnsw: ::core::option::Option<bool>,
+    #[prost(enumeration = "Memory", optional, tag = "4")]
+    pub memory: ::core::option::Option<i32>,
+    #[prost(string, optional, tag = "5")]
+    pub nested: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GeoIndexParams {
+    #[prost(bool, optional, tag = "1")]
+    pub on_disk: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "2")]
+    pub enable_hnsw: ::core::option::Option<bool>,
+    #[prost(enumeration = "Memory", optional, tag = "3")]
+    pub memory: ::core::option::Option<i32>,
+    #[prost(string, optional, tag = "4")]
+    pub nested: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BoolIndexParams {
+    #[prost(bool, optional, tag = "1")]
+    pub on_disk: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "2")]
+    pub enable_hnsw: ::core::option::Option<bool>,
+    #[prost(enumeration = "Memory", optional, tag = "3")]
+    pub memory: ::core::option::Option<i32>,
+    #[prost(string, optional, tag = "4")]
+    pub nested: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DatetimeIndexParams {
+    #[prost(bool, optional, tag = "1")]
+    pub on_disk: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "2")]
+    pub is_principal: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "3")]
+    pub enable_hnsw: ::core::option::Option<bool>,
+    #[prost(enumeration = "Memory", optional, tag = "4")]
+    pub memory: ::core::option::Option<i32>,
+    #[prost(string, optional, tag = "5")]
+    pub nested: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UuidIndexParams {
+    #[prost(bool, optional, tag = "1")]
+    pub is_tenant: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "2")]
+    pub on_disk: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "3")]
+    pub enable_hnsw: ::core::option::Option<bool>,
+    #[prost(enumeration = "Memory", optional, tag = "4")]
+    pub memory: ::core::option::Option<i32>,
+    #[prost(string, optional, tag = "5")]
+    pub nested: ::core::option::Option<::prost::alloc::string::String>,
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Distance {
@@ -2816,6 +3377,8 @@ pub struct DenseVectorCreationConfig {
 pub struct SparseVectorCreationConfig {
     #[prost(enumeration = "Modifier", optional, tag = "1")]
     pub modifier: ::core::option::Option<i32>,
+    #[prost(enumeration = "Datatype", optional, tag = "2")]
+    pub datatype: ::core::option::Option<i32>,
 }
 /// Removes a vector from a collection and from all its points.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2941,4 +3504,62 @@ pub struct HealthCheckReply {
     pub title: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub version: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotDescription {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub creation_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// in bytes
+    #[prost(int64, tag = "3")]
+    pub size: i64,
+    /// SHA-256 of the file, hexadecimal
+    #[prost(string, optional, tag = "4")]
+    pub checksum: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateSnapshotRequest {
+    #[prost(string, tag = "1")]
+    pub collection_name: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateFullSnapshotRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateSnapshotResponse {
+    #[prost(message, optional, tag = "1")]
+    pub snapshot_description: ::core::option::Option<SnapshotDescription>,
+    #[prost(double, tag = "2")]
+    pub time: f64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListSnapshotsRequest {
+    #[prost(string, tag = "1")]
+    pub collection_name: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListFullSnapshotsRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListSnapshotsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub snapshot_descriptions: ::prost::alloc::vec::Vec<SnapshotDescription>,
+    #[prost(double, tag = "2")]
+    pub time: f64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteSnapshotRequest {
+    #[prost(string, tag = "1")]
+    pub collection_name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub snapshot_name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteFullSnapshotRequest {
+    #[prost(string, tag = "1")]
+    pub snapshot_name: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct DeleteSnapshotResponse {
+    #[prost(double, tag = "1")]
+    pub time: f64,
 }

@@ -7,123 +7,51 @@ use serde_json::{Map, Value};
 
 use super::request::{EndpointRequest, RequestMessage, enum_name};
 use super::response::{ResponseMessage, enum_number};
-use super::settings::{
-    changed_params, changed_vectors, hnsw_config, optimizers_config, quantization_config, wal_config,
-};
-use super::text_index::{text_index_message, text_index_schema};
-use super::values::payload;
+use super::settings::{Setting, member};
 use crate::body_value::BodyValue;
 use crate::call::Parameters;
 use crate::messages::alias_operations::Action;
 use crate::messages::create_vector_name_request::VectorConfig as NewVectorConfig;
-use crate::messages::payload_index_params::IndexParams;
-use crate::messages::vectors_config::Config;
 use crate::messages::{
-    AliasDescription, ChangeAliases, CollectionConfig, CollectionDescription, CollectionExists,
-    CollectionExistsRequest, CollectionExistsResponse, CollectionInfo, CollectionOperationResponse,
-    CollectionParams, CreateCollection, CreateFieldIndexCollection, CreateVectorNameRequest,
-    DeleteCollection, DeleteFieldIndexCollection, DeleteVectorNameRequest, DenseVectorCreationConfig,
-    GetCollectionInfoRequest, GetCollectionInfoResponse, HnswConfigDiff, ListAliasesRequest,
-    ListAliasesResponse, ListCollectionAliasesRequest, ListCollectionsRequest, ListCollectionsResponse,
-    MultiVectorConfig, OptimizerStatus, OptimizersConfigDiff, PayloadIndexParams, PayloadSchemaInfo,
-    SparseVectorConfig, SparseVectorParams, StrictModeConfig, UpdateCollection, VectorParams,
-    VectorParamsMap, VectorsConfig, WalConfigDiff,
+    AliasDescription, ChangeAliases, CollectionDescription, CollectionExists, CollectionExistsRequest,
+    CollectionExistsResponse, CollectionInfo, CollectionOperationResponse, CollectionWarning,
+    CreateCollection, CreateFieldIndexCollection, CreateVectorNameRequest, DeleteCollection,
+    DeleteFieldIndexCollection, DeleteVectorNameRequest, GetCollectionInfoRequest, GetCollectionInfoResponse,
+    ListAliasesRequest, ListAliasesResponse, ListCollectionAliasesRequest, ListCollectionsRequest,
+    ListCollectionsResponse, OptimizerStatus, PayloadSchemaInfo, UpdateCollection,
 };
 
 /// The names of the enums' values, by number.
-const DISTANCES: &[&str] = &["UnknownDistance", "Cosine", "Euclid", "Dot", "Manhattan"];
-const DATATYPES: &[&str] = &["float32", "float32", "uint8", "float16", "turbo4", "turbo8", "turbo16"];
-const MODIFIERS: &[&str] = &["none", "idf"];
 const INDEX_TYPES: &[&str] = &["keyword", "integer", "float", "geo", "text", "bool", "datetime", "uuid"];
 const STATUSES: &[&str] = &["unknown", "green", "yellow", "red", "grey"];
 
 impl RequestMessage for CreateCollection {
     fn into_request(self) -> EndpointRequest {
-        let vectors = self.vectors_config.and_then(|config| config.config).map(|config| match config {
-            Config::Params(params) => vector_params(params),
-            Config::ParamsMap(params) => BodyValue::map(params.map, vector_params),
-        });
-        let sparse_vectors = self.sparse_vectors_config.map(sparse_vectors);
-        let sharding_method = self.sharding_method.map(|method| enum_name(method, &["auto", "custom"]));
-        let body = BodyValue::object([
-            ("vectors", vectors),
-            ("sparse_vectors", sparse_vectors),
-            ("shard_number", self.shard_number.map(BodyValue::from)),
-            ("sharding_method", sharding_method),
-            ("replication_factor", self.replication_factor.map(BodyValue::from)),
-            ("write_consistency_factor", self.write_consistency_factor.map(BodyValue::from)),
-            ("wal_config", self.wal_config.map(wal_config)),
-            ("optimizers_config", self.optimizers_config.map(optimizers_config)),
-            ("hnsw_config", self.hnsw_config.map(hnsw_config)),
-            ("quantization_config", self.quantization_config.map(quantization_config)),
-            ("strict_mode_config", self.strict_mode_config.map(strict_mode)),
-            ("metadata", Some(payload(self.metadata))),
-        ]);
-        EndpointRequest::new(self.collection_name, self.timeout, body)
+        EndpointRequest::new(
+            self.collection_name.clone(),
+            self.timeout,
+            self.into_body().unwrap_or(BodyValue::Null),
+        )
     }
-}
-
-fn strict_mode(config: StrictModeConfig) -> BodyValue {
-    BodyValue::member("enabled", config.enabled())
-}
-
-fn sparse_vectors(config: SparseVectorConfig) -> BodyValue {
-    BodyValue::map(config.map, |params| sparse_params(params.modifier))
-}
-
-fn sparse_params(modifier: Option<i32>) -> BodyValue {
-    BodyValue::object([("modifier", modifier.map(|modifier| enum_name(modifier, MODIFIERS)))])
-}
-
-fn vector_params(params: VectorParams) -> BodyValue {
-    BodyValue::object([
-        ("size", Some(params.size.into())),
-        ("distance", Some(enum_name(params.distance, DISTANCES))),
-        ("hnsw_config", params.hnsw_config.map(hnsw_config)),
-        ("quantization_config", params.quantization_config.map(quantization_config)),
-        ("datatype", params.datatype.map(|datatype| enum_name(datatype, DATATYPES))),
-        ("multivector_config", params.multivector_config.map(|_| BodyValue::object([]))),
-    ])
 }
 
 impl RequestMessage for UpdateCollection {
     fn into_request(self) -> EndpointRequest {
-        let body = BodyValue::object([
-            ("optimizers_config", self.optimizers_config.map(optimizers_config)),
-            ("params", self.params.map(changed_params)),
-            ("hnsw_config", self.hnsw_config.map(hnsw_config)),
-            ("vectors", self.vectors_config.and_then(changed_vectors)),
-            ("sparse_vectors", self.sparse_vectors_config.map(sparse_vectors)),
-            ("strict_mode_config", self.strict_mode_config.map(strict_mode)),
-            ("metadata", Some(payload(self.metadata))),
-        ]);
-        EndpointRequest::new(self.collection_name, self.timeout, body)
+        EndpointRequest::new(
+            self.collection_name.clone(),
+            self.timeout,
+            self.into_body().unwrap_or(BodyValue::Null),
+        )
     }
 }
 
 impl RequestMessage for CreateVectorNameRequest {
     fn into_request(self) -> EndpointRequest {
-        let body = match self.vector_config {
-            Some(NewVectorConfig::DenseConfig(DenseVectorCreationConfig {
-                size,
-                distance,
-                multivector_config,
-                datatype,
-            })) => BodyValue::member(
-                "dense",
-                vector_params(VectorParams {
-                    size,
-                    distance,
-                    multivector_config,
-                    datatype,
-                    ..Default::default()
-                }),
-            ),
-            Some(NewVectorConfig::SparseConfig(config)) => {
-                BodyValue::member("sparse", sparse_params(config.modifier))
-            }
-            None => BodyValue::Null,
-        };
+        let body = self.vector_config.and_then(|config| match config {
+            NewVectorConfig::DenseConfig(config) => member("dense", config),
+            NewVectorConfig::SparseConfig(config) => member("sparse", config),
+        });
+        let body = body.unwrap_or(BodyValue::Null);
         EndpointRequest::new(self.collection_name, self.timeout, body)
             .waiting(self.wait)
             .for_part(self.vector_name)
@@ -199,34 +127,12 @@ impl RequestMessage for ListAliasesRequest {
 
 impl RequestMessage for CreateFieldIndexCollection {
     fn into_request(self) -> EndpointRequest {
-        let schema = self
-            .field_index_params
-            .and_then(index_schema)
-            .or(self.field_type.map(|kind| enum_name(kind, INDEX_TYPES)));
+        let schema =
+            self.field_index_params.into_body().or(self.field_type.map(|kind| enum_name(kind, INDEX_TYPES)));
         let body =
             BodyValue::object([("field_name", Some(self.field_name.into())), ("field_schema", schema)]);
         EndpointRequest::new(self.collection_name, self.timeout, body).waiting(self.wait)
     }
-}
-
-fn index_schema(params: PayloadIndexParams) -> Option<BodyValue> {
-    let kind = match params.index_params? {
-        IndexParams::KeywordIndexParams(_) => "keyword",
-        IndexParams::IntegerIndexParams(params) => {
-            return Some(BodyValue::object([
-                ("type", Some("integer".into())),
-                ("lookup", params.lookup.map(BodyValue::from)),
-                ("range", params.range.map(BodyValue::from)),
-            ]));
-        }
-        IndexParams::FloatIndexParams(_) => "float",
-        IndexParams::GeoIndexParams(_) => "geo",
-        IndexParams::BoolIndexParams(_) => "bool",
-        IndexParams::DatetimeIndexParams(_) => "datetime",
-        IndexParams::UuidIndexParams(_) => "uuid",
-        IndexParams::TextIndexParams(text) => return Some(text_index_schema(text)),
-    };
-    Some(kind.into())
 }
 
 impl RequestMessage for DeleteFieldIndexCollection {
@@ -309,46 +215,18 @@ impl ResponseMessage for GetCollectionInfoResponse {
 }
 
 fn collection_info(result: &Value) -> CollectionInfo {
-    let params = CollectionParams {
-        shard_number: u32_at(result, "/config/params/shard_number").unwrap_or_default(),
-        on_disk_payload: true,
-        vectors_config: result.pointer("/config/params/vectors").map(vectors_config),
-        replication_factor: u32_at(result, "/config/params/replication_factor"),
-        write_consistency_factor: u32_at(result, "/config/params/write_consistency_factor"),
-        sparse_vectors_config: result.pointer("/config/params/sparse_vectors").map(sparse_vectors_config),
-    };
-    let hnsw_config = HnswConfigDiff {
-        m: u64_at(result, "/config/hnsw_config/m"),
-        ef_construct: u64_at(result, "/config/hnsw_config/ef_construct"),
-        full_scan_threshold: u64_at(result, "/config/hnsw_config/full_scan_threshold"),
-    };
-    let optimizer_config = OptimizersConfigDiff {
-        deleted_threshold: result
-            .pointer("/config/optimizer_config/deleted_threshold")
-            .and_then(Value::as_f64),
-        vacuum_min_vector_number: u64_at(result, "/config/optimizer_config/vacuum_min_vector_number"),
-        default_segment_number: u64_at(result, "/config/optimizer_config/default_segment_number"),
-        max_segment_size: None,
-        flush_interval_sec: u64_at(result, "/config/optimizer_config/flush_interval_sec"),
-    };
-    let wal_config = WalConfigDiff {
-        wal_capacity_mb: u64_at(result, "/config/wal_config/wal_capacity_mb"),
-        wal_segments_ahead: u64_at(result, "/config/wal_config/wal_segments_ahead"),
-    };
+    let warnings = result["warnings"].as_array().into_iter().flatten();
+    let warnings = warnings.filter_map(|warning| String::from_json(&warning["message"]));
     CollectionInfo {
         status: enum_number(&result["status"], STATUSES).unwrap_or_default(),
         optimizer_status: Some(OptimizerStatus { ok: result["optimizer_status"] == "ok" }),
         segments_count: u64_at(result, "/segments_count").unwrap_or_default(),
-        config: Some(CollectionConfig {
-            params: Some(params),
-            hnsw_config: Some(hnsw_config),
-            optimizer_config: Some(optimizer_config),
-            wal_config: Some(wal_config),
-        }),
+        config: Setting::from_json(&result["config"]),
+        warnings: warnings.map(|message| CollectionWarning { message }).collect(),
         payload_schema: members(&result["payload_schema"], |index| PayloadSchemaInfo {
             // The first number means an unknown type.
             data_type: enum_number(&index["data_type"], INDEX_TYPES).map_or(0, |kind| kind + 1),
-            params: index.get("params").map(text_index_message),
+            params: Setting::from_json(&index["params"]),
             points: index["points"].as_u64(),
         }),
         points_count: u64_at(result, "/points_count"),
@@ -360,51 +238,25 @@ fn u64_at(result: &Value, path: &str) -> Option<u64> {
     result.pointer(path).and_then(Value::as_u64)
 }
 
-fn u32_at(result: &Value, path: &str) -> Option<u32> {
-    u64_at(result, path).and_then(|number| u32::try_from(number).ok())
-}
-
 /// Converts the members of an object.
 fn members<T>(object: &Value, convert: impl Fn(&Value) -> T) -> BTreeMap<String, T> {
     let members = object.as_object().into_iter().flat_map(Map::iter);
     members.map(|(name, value)| (name.clone(), convert(value))).collect()
 }
 
-/// Converts the vector without a name, or the vectors by name.
-fn vectors_config(vectors: &Value) -> VectorsConfig {
-    let config = if vectors["size"].is_number() {
-        Config::Params(params_message(vectors))
-    } else {
-        Config::ParamsMap(VectorParamsMap { map: members(vectors, params_message) })
-    };
-    VectorsConfig { config: Some(config) }
-}
-
-fn params_message(config: &Value) -> VectorParams {
-    VectorParams {
-        size: config["size"].as_u64().unwrap_or_default(),
-        distance: enum_number(&config["distance"], DISTANCES).unwrap_or_default(),
-        datatype: enum_number(&config["datatype"], DATATYPES),
-        multivector_config: config.get("multivector_config").map(|_| MultiVectorConfig {}),
-        ..Default::default()
-    }
-}
-
-fn sparse_vectors_config(vectors: &Value) -> SparseVectorConfig {
-    let params =
-        |config: &Value| SparseVectorParams { modifier: enum_number(&config["modifier"], MODIFIERS) };
-    SparseVectorConfig { map: members(vectors, params) }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
+    use super::super::settings::{DATATYPES, DISTANCES, MODIFIERS};
     use super::*;
+    use crate::messages::payload_index_params::IndexParams;
     use crate::messages::stemming_algorithm::StemmingParams;
+    use crate::messages::vectors_config::Config;
     use crate::messages::{
-        Datatype, Distance, FieldType, Modifier, PayloadSchemaType, SnowballParams, StemmingAlgorithm,
-        TextIndexParams,
+        Datatype, Distance, FieldType, HnswConfigDiff, Modifier, MultiVectorConfig, PayloadIndexParams,
+        PayloadSchemaType, SnowballParams, SparseVectorConfig, SparseVectorParams, StemmingAlgorithm,
+        TextIndexParams, VectorParams, VectorParamsMap, VectorsConfig,
     };
 
     fn body(message: impl RequestMessage) -> Value {
@@ -454,7 +306,7 @@ mod tests {
             json!({"vectors": vector, "shard_number": 2, "sharding_method": "custom", "metadata": {}})
         );
         let map = BTreeMap::from([("image".to_owned(), params(8))]);
-        let words = SparseVectorParams { modifier: Some(Modifier::Idf.into()) };
+        let words = SparseVectorParams { modifier: Some(Modifier::Idf.into()), index: None };
         let named = CreateCollection {
             vectors_config: vectors_config(Config::ParamsMap(VectorParamsMap { map })),
             sparse_vectors_config: Some(SparseVectorConfig {

@@ -6,6 +6,9 @@ use crate::body_value::BodyValue;
 use crate::call::Parameters;
 use crate::messages::ShardKeySelector;
 
+/// The names of the values of `Memory`, by number.
+pub(super) const MEMORIES: &[&str] = &["", "cold", "cached", "pinned"];
+
 /// A message that becomes a call of an endpoint.
 pub(super) trait RequestMessage: Message + Default {
     fn into_request(self) -> EndpointRequest;
@@ -49,6 +52,12 @@ pub(super) fn enum_name(number: i32, names: &[&'static str]) -> BodyValue {
         Some(name) => (*name).into(),
         None => i64::from(number).into(),
     }
+}
+
+/// Like [`enum_name`], but an absent value, and the value 0 with an empty name, result in no member.
+pub(super) fn enum_body(number: impl Into<Option<i32>>, names: &[&'static str]) -> Option<BodyValue> {
+    let number = number.into().filter(|number| *number != 0 || names.first() != Some(&""))?;
+    Some(enum_name(number, names))
 }
 
 /// Returns the member `shard_key`, which endpoints reject if it has a value.

@@ -62,7 +62,7 @@ fn payload_message(payload: Map<String, Value>) -> BTreeMap<String, messages::Va
     payload.into_iter().map(|(name, value)| (name, value_message(value))).collect()
 }
 
-fn value_message(value: Value) -> messages::Value {
+pub(super) fn value_message(value: Value) -> messages::Value {
     let kind = match value {
         Value::Null => Kind::NullValue(0),
         Value::Bool(boolean) => Kind::BoolValue(boolean),

@@ -2,13 +2,12 @@
 
 use serde_json::Value;
 
-use super::request::enum_name;
+use super::request::{MEMORIES, enum_body, enum_name};
 use super::response::enum_number;
 use crate::body_value::BodyValue;
-use crate::messages::payload_index_params::IndexParams;
 use crate::messages::stemming_algorithm::StemmingParams;
 use crate::messages::{
-    PayloadIndexParams, SnowballParams, StemmingAlgorithm, StopwordsSet, TextIndexParams, TextScoringParams,
+    DisabledStemmer, SnowballParams, StemmingAlgorithm, StopwordsSet, TextIndexParams, TextScoringParams,
 };
 
 /// The names of the tokenizers, by number. Clients send 0 for the default.
@@ -21,10 +20,10 @@ pub(super) fn text_index_schema(params: TextIndexParams) -> BodyValue {
             ("custom", Some(BodyValue::list(set.custom, BodyValue::from))),
         ])
     });
-    // The decoder skips the variant for a disabled stemmer, which is the default.
-    let stemmer = params.stemmer.and_then(|stemmer| stemmer.stemming_params);
-    let stemmer =
-        stemmer.map(|StemmingParams::Snowball(stemmer)| BodyValue::member("language", stemmer.language));
+    let stemmer = params.stemmer.and_then(|stemmer| stemmer.stemming_params).map(|stemmer| match stemmer {
+        StemmingParams::Snowball(stemmer) => BodyValue::member("language", stemmer.language),
+        StemmingParams::Disabled(_) => BodyValue::member("type", "none"),
+    });
     let scoring =
         params.scoring.map(|scoring| BodyValue::member("type", enum_name(scoring.r#type, &["bm25"])));
     BodyValue::object([
@@ -38,19 +37,25 @@ pub(super) fn text_index_schema(params: TextIndexParams) -> BodyValue {
         ("max_token_len", params.max_token_len.map(BodyValue::from)),
         ("phrase_matching", params.phrase_matching.map(BodyValue::from)),
         ("scoring", scoring),
+        ("on_disk", params.on_disk.map(BodyValue::from)),
+        ("enable_hnsw", params.enable_hnsw.map(BodyValue::from)),
+        ("memory", enum_body(params.memory, MEMORIES)),
         ("nested", params.nested.map(BodyValue::from)),
     ])
 }
 
-pub(super) fn text_index_message(shown: &Value) -> PayloadIndexParams {
+pub(super) fn text_index_message(shown: &Value) -> TextIndexParams {
     let stopwords = shown.get("stopwords").map(|stopwords| match stopwords {
         Value::String(language) => StopwordsSet { languages: vec![language.clone()], custom: Vec::new() },
         set => StopwordsSet { languages: texts(&set["languages"]), custom: texts(&set["custom"]) },
     });
-    let stemmer = shown["stemmer"]["language"].as_str().map(|language| StemmingAlgorithm {
-        stemming_params: Some(StemmingParams::Snowball(SnowballParams { language: language.to_owned() })),
+    let stemmer = shown.get("stemmer").map(|stemmer| StemmingAlgorithm {
+        stemming_params: Some(match stemmer["language"].as_str() {
+            Some(language) => StemmingParams::Snowball(SnowballParams { language: language.to_owned() }),
+            None => StemmingParams::Disabled(DisabledStemmer {}),
+        }),
     });
-    let params = TextIndexParams {
+    TextIndexParams {
         tokenizer: enum_number(&shown["tokenizer"], TOKENIZERS).unwrap_or_default(),
         lowercase: shown["lowercase"].as_bool(),
         ascii_folding: shown["ascii_folding"].as_bool(),
@@ -61,8 +66,10 @@ pub(super) fn text_index_message(shown: &Value) -> PayloadIndexParams {
         phrase_matching: shown["phrase_matching"].as_bool(),
         scoring: shown.get("scoring").map(|_| TextScoringParams::default()),
         nested: shown["nested"].as_str().map(str::to_owned),
-    };
-    PayloadIndexParams { index_params: Some(IndexParams::TextIndexParams(params)) }
+        on_disk: shown["on_disk"].as_bool(),
+        enable_hnsw: shown["enable_hnsw"].as_bool(),
+        memory: enum_number(&shown["memory"], MEMORIES),
+    }
 }
 
 fn texts(list: &Value) -> Vec<String> {

@@ -22,7 +22,7 @@ pub(super) fn payload(fields: BTreeMap<String, messages::Value>) -> BodyValue {
     BodyValue::map(fields, value)
 }
 
-fn value(value: messages::Value) -> BodyValue {
+pub(super) fn value(value: messages::Value) -> BodyValue {
     match value.kind {
         None | Some(Kind::NullValue(_)) => BodyValue::Null,
         Some(Kind::DoubleValue(float)) => float.into(),

@@ -196,25 +196,36 @@ impl<'de> DeserializeSeed<'de> for PointSeed<'_> {
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
         let bytes =
-            with_temporary_memory(|| PointJson::deserialize(deserializer).map(|point| self.0.add(point)))?;
-        take_memory(bytes)
+            with_temporary_memory(|| PointJson::deserialize(deserializer).map(|point| self.0.add(point)));
+        // Only the vectors of a point have validation errors. The path has the form of Qdrant's errors.
+        take_memory(bytes.map_err(
+            |error| match error.to_string().strip_prefix(&format!("{INVALID_BODY}[")) {
+                Some(rest) => {
+                    D::Error::custom(format!("{INVALID_BODY}[points[{}].vector.?.{rest}", self.0.count))
+                }
+                None => error,
+            },
+        )?)
     }
 }
 
 impl PointEncoder {
     /// Returns the memory of the encoded point, in bytes.
     fn add(&mut self, point: PointJson) -> usize {
-        match self.encode(point) {
+        let vector_count = point.vector.0.len();
+        match self.checked_record(point) {
             Ok(record) => {
+                let encoded = record_to_encoded(&record);
                 let last = self.batches.last();
                 if last.is_none_or(|batch| batch.len() == BATCH_MAX || batch.bytes() >= BATCH_BYTES) {
                     self.batches.push(RecordBatch::default());
                 }
                 if let Some(batch) = self.batches.last_mut() {
-                    batch.push(&record);
+                    batch.push(&encoded);
+                    batch.has_left_out_vectors |= record.vectors.len() < vector_count;
                 }
                 self.count += 1;
-                record.len() + size_of::<usize>()
+                encoded.len() + size_of::<usize>()
             }
             Err(failure) => {
                 self.failure = self.failure.take().or(Some(failure));
@@ -223,11 +234,12 @@ impl PointEncoder {
         }
     }
 
-    fn encode(&self, PointJson { id, vector, payload }: PointJson) -> Result<Vec<u8>, Failure> {
+    fn checked_record(&self, PointJson { id, vector, payload }: PointJson) -> Result<Record, Failure> {
         let mut record = Record::new(id.0);
         for (name, mut vector) in vector.0 {
             let field = self.collection.vector(&name)?;
             field.fit(format_args!("points[{}].vector", self.count), &mut vector)?;
+            self.collection.strict_mode.check_vector(field.stored, &vector)?;
             if !field.is_left_out(&vector) {
                 record.vectors.insert(field.stored.to_owned(), vector);
             }
@@ -235,7 +247,7 @@ impl PointEncoder {
         record.payload = payload.unwrap_or_default().0;
         let checked = self.collection.check_record_at(self.count, &record);
         checked.map_err(|violation| self.collection.violation(&violation))?;
-        Ok(record_to_encoded(&record))
+        Ok(record)
     }
 
     /// Adds points in columns.

@@ -95,6 +95,7 @@ fn target(
         (Some(ids), _) if ids.is_empty() => Err(Failure::empty_update()),
         (Some(ids), _) => Ok(Target::Ids(ids)),
         (None, Some(filter)) => {
+            collection.strict_mode.check_write(collection, &filter)?;
             Ok(Target::Filter(filter.convert(collection)?.unwrap_or_else(|| all(Vec::new()))))
         }
         (None, None) => Err(Failure::bad_input("the request needs `points` or `filter`")),
@@ -181,6 +182,7 @@ impl UpdateVectorsJson {
             for (name, mut vector) in vector.0 {
                 let field = collection.vector(&name)?;
                 field.fit(format_args!("points[{index}].vector"), &mut vector)?;
+                collection.strict_mode.check_vector(field.stored, &vector)?;
                 // If a point has a vector several times, the last one counts.
                 patch.vectors.remove(field.stored);
                 patch.unset_vectors.retain(|name| name != field.stored);

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 use flotilla_model::limits::EXAMPLES_MAX;
 use flotilla_model::query::examples::dense_mean;
-use flotilla_model::query::similarity::normalize;
 use flotilla_model::record::{Key, Vector};
 use flotilla_model::schema::{Distance, VectorForm};
 use flotilla_proto::convert::vector_to_wire;
@@ -109,12 +108,12 @@ impl ExampleQuery {
         })
     }
 
-    /// Whether the average depends on the lengths of vectors that Flotilla would scale.
+    /// Whether the average depends on the lengths of vectors that Flotilla would scale, or would not truncate.
     pub(super) fn depends_on_lengths(&self, field: VectorField<'_>) -> bool {
         self.averaged().is_some()
-            && field.spec.distance == Distance::Cosine
             && matches!(field.spec.form, VectorForm::Dense(_))
-            && self.points().count() < self.examples.len()
+            && (field.is_uint8
+                || field.spec.distance == Distance::Cosine && self.points().count() < self.examples.len())
     }
 
     /// Returns the same query with vectors instead of points.
@@ -129,7 +128,7 @@ impl ExampleQuery {
             Some(lookup) if !keys.is_empty() => lookup.vectors(reader.backend, field, &keys).await?,
             _ => reader.vectors(field.stored, &keys).await?,
         };
-        found.values_mut().for_each(|vector| normalize(field.spec.distance, vector));
+        found.values_mut().for_each(|vector| field.normalize(vector));
         let averaged = self.averaged().filter(|_| self.depends_on_lengths(field));
         let mut vectors = Vec::with_capacity(self.examples.len());
         for example in self.examples {
@@ -150,9 +149,9 @@ impl ExampleQuery {
             });
         };
         let mean = dense_mean(&vectors[..positive], &vectors[positive..], false);
-        Ok(ExampleQuery::nearest(Example::Vector(Vector::Dense(
-            mean.into_iter().map(|value| value as f32).collect(),
-        ))))
+        let mut mean = Vector::Dense(mean.into_iter().map(|value| value as f32).collect());
+        field.cast(&mut mean);
+        Ok(ExampleQuery::nearest(Example::Vector(mean)))
     }
 
     pub(super) fn into_wire(self) -> Objective {
@@ -182,12 +181,13 @@ impl LookupLocation {
         searched: VectorField<'_>,
         keys: &[Key],
     ) -> Result<BTreeMap<Key, Vector>, Failure> {
-        let collection = TargetCollection::open(backend, &self.collection).await?;
+        let collection = TargetCollection::open_lookup(backend, &self.collection).await?;
+        let reader = RecordReader { backend, collection: &collection };
+        reader.check_existence(keys).await?;
         let field = collection.vector(self.vector.as_deref().unwrap_or_default())?;
-        let mut vectors =
-            RecordReader { backend, collection: &collection }.vectors(field.stored, keys).await?;
+        let mut vectors = reader.vectors(field.stored, keys).await?;
         for vector in vectors.values_mut() {
-            normalize(field.spec.distance, vector);
+            field.normalize(vector);
             searched.fit("lookup_from", vector)?;
             searched.check("lookup_from", vector)?;
         }

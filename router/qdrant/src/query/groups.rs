@@ -7,19 +7,25 @@ use flotilla_model::group::group_size;
 use flotilla_model::limits::GROUP_SIZE_DEFAULT;
 use flotilla_model::record::{Key, Value};
 use flotilla_proto::convert::{decode_key, value_from_wire};
-use flotilla_proto::v1;
+use flotilla_proto::{passed, v1};
 
+use super::admission::admit;
 use super::plan::run_query;
 use super::reader::RecordReader;
 use super::request::{QueryRequest, WithLookup, check_lookups};
+use super::stage::{ScoreForm, Stage};
 use crate::answer::Answer;
 use crate::backend::Backend;
 use crate::call::RestCall;
 use crate::failure::{Failure, at_least};
+use crate::filter::restricted;
 use crate::ids::PointId;
 use crate::payload::ShownValue;
 use crate::selection::{Selection, ShownGroup};
 use crate::target::TargetCollection;
+
+/// Maximum number of further queries for the points of incomplete groups.
+const REFILLS_MAX: usize = 5;
 
 /// Answers a query with `group_by`.
 pub(super) async fn answer(
@@ -27,6 +33,7 @@ pub(super) async fn answer(
     collection: &TargetCollection,
     mut request: QueryRequest,
 ) -> Result<Answer, Failure> {
+    admit(call, collection, std::slice::from_ref(&request))?;
     let path = request.group_by.take().ok_or_else(|| Failure::bad_input("the request needs `group_by`"))?;
     let field = path
         .dotted()
@@ -41,10 +48,10 @@ pub(super) async fn answer(
     let limit = stage.wire.limit.unwrap_or(0);
     let size = group_size(size, limit).map_err(Failure::bad_input)?;
     // Clients reject groups of other values.
-    let page = v1::query_request::Page::Group(v1::Grouping { field, size, only_texts_and_integers: true });
+    let grouping = v1::Grouping { field, size, only_texts_and_integers: true };
     let reader = RecordReader { backend: &call.backend, collection };
     let mut groups =
-        if limit == 0 { Vec::new() } else { run_query(reader, stage, page, &selection).await?.groups };
+        if limit == 0 { Vec::new() } else { best_groups(reader, stage, grouping, &selection).await? };
     let mut values = Vec::with_capacity(groups.len());
     for group in &mut groups {
         scores.convert_hits(&mut group.hits);
@@ -72,6 +79,49 @@ pub(super) async fn answer(
     }
 }
 
+/// Returns the groups. Like Qdrant, repeats the prefetches of a search within the groups that they did not fill.
+async fn best_groups(
+    reader: RecordReader<'_>,
+    stage: Stage<'_>,
+    grouping: v1::Grouping,
+    selection: &Selection,
+) -> Result<Vec<passed::HitGroup>, Failure> {
+    let page = v1::query_request::Page::Group(grouping.clone());
+    // The scores of a fusion depend on the other candidates, so those of two queries are not comparable.
+    let is_rescore = matches!(stage.wire.kind, Some(v1::query_stage::Kind::Rescore(_)));
+    if !is_rescore || matches!(stage.scores, ScoreForm::Constant(_)) {
+        return Ok(run_query(reader, stage, page, selection).await?.groups);
+    }
+    let mut groups = run_query(reader, stage.clone(), page.clone(), selection).await?.groups;
+    let mut previous_count = usize::MAX;
+    for _ in 0..REFILLS_MAX {
+        let incomplete = groups.iter_mut().filter(|group| group.hits.len() < grouping.size as usize);
+        let mut incomplete: BTreeMap<_, _> = incomplete.map(|group| (encoded_value(group), group)).collect();
+        if incomplete.is_empty() || incomplete.len() == previous_count {
+            break;
+        }
+        previous_count = incomplete.len();
+        let values = incomplete.values().filter_map(|group| group.value.clone()).collect();
+        let kind = v1::filter::Kind::In(v1::filter::In { field: grouping.field.clone(), values });
+        let mut refill = stage.clone();
+        refill.wire.filter = restricted(refill.wire.filter, v1::Filter { kind: Some(kind) });
+        for found in run_query(reader, refill, page.clone(), selection).await?.groups {
+            if let Some(group) = incomplete.remove(&encoded_value(&found))
+                && found.hits.len() > group.hits.len()
+            {
+                *group = found;
+            }
+        }
+    }
+    let best_score = |group: &passed::HitGroup| group.hits.first().map_or(f32::MIN, |hit| hit.score);
+    groups.sort_by(|group, other| best_score(other).total_cmp(&best_score(group)));
+    Ok(groups)
+}
+
+fn encoded_value(group: &passed::HitGroup) -> Option<Vec<u8>> {
+    group.value.as_ref().map(prost::Message::encode_to_vec)
+}
+
 /// Returns the point in another collection that belongs to a group.
 fn group_id(value: &Value) -> Option<PointId> {
     match value {
@@ -95,7 +145,7 @@ impl WithLookup {
                 (collection, with_payload, with_vectors)
             }
         };
-        let collection = TargetCollection::open(backend, &name).await?;
+        let collection = TargetCollection::open_lookup(backend, &name).await?;
         let selection = Selection::new(payload, vectors, true).in_collection(&collection)?;
         let keys: Vec<Key> = values.iter().filter_map(group_id).map(|id| id.0).collect();
         let reader = RecordReader { backend, collection: &collection };

@@ -9,7 +9,7 @@ use flotilla_proto::{passed, v1};
 use serde::{Deserialize, Serialize};
 
 use super::reader::RecordReader;
-use super::stage::ScoreForm;
+use super::stage::{ScoreForm, Stage};
 use crate::answer::Answer;
 use crate::call::{NoMisnamedFilter, NoShardKey, RestCall};
 use crate::failure::{Failure, at_least, in_range};
@@ -79,6 +79,7 @@ async fn nearest_points(mut call: RestCall) -> Result<NearestPoints, Failure> {
     let request: MatrixRequest = call.json().await?;
     let sample = in_range("sample", request.sample.unwrap_or(SAMPLE_DEFAULT), 2, SAMPLE_MAX)?;
     let limit = at_least("limit", request.limit.unwrap_or(LIMIT_DEFAULT), 1)?;
+    call.admit_read(&collection, request.filter.as_ref(), Some(limit.saturating_mul(sample)))?;
     let filter = request.filter.unwrap_or_default().convert(&collection)?;
     let using = request.using.unwrap_or_default();
     let field = collection.vector(&using)?;
@@ -94,6 +95,10 @@ async fn nearest_points(mut call: RestCall) -> Result<NearestPoints, Failure> {
     let reader = RecordReader { backend: &call.backend, collection: &collection };
     let (sample, vectors): (Vec<Key>, Vec<Vector>) =
         reader.vectors(field.stored, &sampled).await?.into_iter().unzip();
+    if sample.len() < 2 {
+        // Without pairs, Qdrant also returns no ids.
+        return Ok(NearestPoints { sample: Vec::new(), nearest: Vec::new() });
+    }
     let limit = limit.min(sample.len());
     let search = v1::SearchRequest {
         vector_name: field.stored.to_owned(),
@@ -109,8 +114,19 @@ async fn nearest_points(mut call: RestCall) -> Result<NearestPoints, Failure> {
             vector: Some(vector_to_wire(vector.clone())),
             ..search.clone()
         });
-        let batch = v1::SearchBatchRequest { searches: searches.collect() };
-        for response in call.backend.search_batch(batch).await?.responses {
+        let responses = if field.spec.can_sum_squares() {
+            let mut responses = Vec::with_capacity(vectors.len());
+            for search in searches {
+                responses.push(call.backend.query(with_summed_squares(search)).await?);
+            }
+            responses
+        } else {
+            call.backend
+                .search_batch(v1::SearchBatchRequest { searches: searches.collect() })
+                .await?
+                .responses
+        };
+        for response in responses {
             let mut others = Vec::with_capacity(response.hits.len());
             for hit in &response.hits {
                 others.push((key_of(hit)?, ScoreForm::of(field).convert(hit.score)));
@@ -121,6 +137,18 @@ async fn nearest_points(mut call: RestCall) -> Result<NearestPoints, Failure> {
         }
     }
     Ok(NearestPoints { sample, nearest })
+}
+
+/// Converts an exact search to a query, which can compare Euclidean multivectors as Qdrant does.
+fn with_summed_squares(search: v1::SearchRequest) -> v1::QueryRequest {
+    let v1::SearchRequest { collection, vector_name, vector, filter, limit, .. } = search;
+    let effort = Some(v1::Effort { kind: Some(v1::effort::Kind::Exact(true)) });
+    let source = Stage::source(
+        v1::source::Kind::Nearest(v1::Nearest { vector_name, vector, effort }),
+        ScoreForm::Same,
+    );
+    let stage = Some(v1::QueryStage { filter, limit, ..source.wire });
+    v1::QueryRequest { collection, stage, sum_squares: true, ..Default::default() }
 }
 
 fn key_of(hit: &passed::Hit) -> Result<Key, Failure> {
