@@ -134,7 +134,7 @@ pub(crate) async fn upload(
 }
 
 /// Reads files in small pieces, because searches wait while a server's thread copies a message. A node encodes a page as a whole.
-async fn read_chunk(
+pub(crate) async fn read_chunk(
     cut: &HeldCut,
     content: v1::DescribeCutRequest,
     chunk: &Chunk,

@@ -11,6 +11,7 @@
 //!
 //! Each operation can be repeated after a crash, and then skips the work that is done.
 
+mod archive;
 mod connection;
 mod create;
 mod envelope;
@@ -31,6 +32,7 @@ mod timeline;
 mod transfer;
 mod verify;
 
+pub use archive::{Archive, ArchiveFolder};
 pub use connection::Connection;
 pub use create::{CreateOptions, create};
 pub use envelope::EncryptionKey;

@@ -24,7 +24,7 @@ use crate::store_ca::StoreCa;
 use crate::store_client::StoreClient;
 use crate::transfer::Throttle;
 
-const FORMAT: &str = "FORMAT";
+pub(crate) const FORMAT: &str = "FORMAT";
 const FORMAT_PREFIX: &str = "flotilla backups ";
 const FORMAT_VERSION: u32 = 1;
 /// Number of reads of an object with a wrong checksum. The damage can also occur in transit.

@@ -5,6 +5,7 @@
 //! the backup and of the markers follow.
 
 pub(crate) mod download;
+pub(crate) mod replace;
 mod staged_collection;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -124,9 +125,13 @@ pub(crate) async fn plan_all(
 ) -> anyhow::Result<Vec<(RestoreTarget, Restored)>> {
     let sources = select(manifest, options)?;
     let (map, _) = server.short.describe().await?;
-    let nodes = server.short.nodes().await?.nodes;
-    let responding: BTreeSet<u64> = nodes.iter().filter(|node| node.responds).map(|node| node.node).collect();
+    let responding = responding_nodes(server).await?;
     sources.into_iter().map(|source| plan(source, &manifest.cut, options, &map, &responding)).collect()
+}
+
+async fn responding_nodes(server: &Connection) -> anyhow::Result<BTreeSet<u64>> {
+    let nodes = server.short.nodes().await?.nodes;
+    Ok(nodes.iter().filter(|node| node.responds).map(|node| node.node).collect())
 }
 
 fn select<'a>(
@@ -306,6 +311,7 @@ impl RestoreRun<'_> {
         }
         for collection in staged {
             let target = collection.target;
+            let collection = collection.finish().await.with_context(|| failure_context(target))?;
             let skipped = collection.commit().await.with_context(|| failure_context(target))?;
             let warnings = skipped
                 .iter()

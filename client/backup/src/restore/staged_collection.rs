@@ -184,10 +184,10 @@ impl<'a> StagedCollection<'a> {
         Ok(())
     }
 
-    /// Creates the collection if its records have the expected digest. Returns the aliases that were not created.
-    pub async fn commit(mut self) -> anyhow::Result<Vec<String>> {
+    /// Makes the partitions durable, and checks that their records have the expected digest.
+    pub async fn finish(mut self) -> anyhow::Result<StagedCollection<'a>> {
         self.flush().await?;
-        let RestoreTarget { id, schema, nodes, expected, .. } = self.target;
+        let RestoreTarget { schema, expected, .. } = self.target;
         let check = async {
             let finished = self.step_all(Step::Finish(true)).await?;
             let found = totals(Some(schema), finished.iter().flat_map(|response| &response.content))?;
@@ -207,6 +207,18 @@ impl<'a> StagedCollection<'a> {
             }
             return Err(error);
         }
+        Ok(self)
+    }
+
+    /// Deletes the staged data. A node that does not respond deletes it later.
+    pub async fn discard(server: &'a Connection, target: &'a RestoreTarget) {
+        let staged = StagedCollection { server, target, partitions: Vec::new() };
+        let _ = tokio::time::timeout(server.timeout, staged.step_all(Step::Discard(true))).await;
+    }
+
+    /// Creates the collection from the finished partitions. Returns the aliases that were not created.
+    pub async fn commit(&self) -> anyhow::Result<Vec<String>> {
+        let RestoreTarget { id, schema, nodes, .. } = self.target;
         let request = v1::CommitRestoreRequest {
             collection_id: id.to_string(),
             schema: Some(schema.clone()),
