@@ -24,7 +24,7 @@ const FILES: [&str; 9] = [
     "flotilla/peer/v1/peer.proto",
 ];
 /// Files with the messages of Qdrant's gRPC API. They import the others of their folder.
-const QDRANT_FILES: [&str; 2] = ["qdrant/points.proto", "qdrant/health.proto"];
+const QDRANT_FILES: [&str; 3] = ["qdrant/points.proto", "qdrant/health.proto", "qdrant/snapshots.proto"];
 /// Fields and packages with `Bytes` instead of `Vec<u8>`, to share buffers.
 const SHARED: [&str; 10] = [
     ".flotilla.peer.v1",

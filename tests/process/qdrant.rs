@@ -306,7 +306,7 @@ fn errors_have_the_codes_and_texts_of_qdrant() {
         ),
         (
             "POST /collections/c/points/query",
-            r#"{"prefetch": {"query": [1, 2], "limit": 20000}, "query": {"fusion": "rrf"}}"#,
+            r#"{"prefetch": {"limit": 20000}, "query": {"fusion": "rrf"}}"#,
             422,
             "prefetch.limit: value 20000 invalid, must be at most 10000",
         ),
@@ -342,7 +342,7 @@ fn errors_have_the_codes_and_texts_of_qdrant() {
             400,
             "limit * group_size: must be 1 to 10000, got 10100",
         ),
-        ("GET /collections/c/snapshots", "", 501, "Snapshots"),
+        ("GET /collections/c/shards/1/snapshots", "", 501, "Snapshots"),
         ("DELETE /cluster", "", 501, "Changes of the cluster"),
         ("POST /collections", "", 405, "POST"),
         ("GET /collections/c/nothing", "", 404, "Not found"),

@@ -198,7 +198,7 @@ async fn errors_have_the_codes_and_texts_of_qdrant() {
     let (code, text) = grpc.error("Points/Upsert", upsert).await;
     let expected = "Vector dimension error: expected dim: 2, got 1";
     assert!(code == Code::InvalidArgument && text.contains(expected), "{code} {text}");
-    for method in ["Collections/CreateShardKey", "Snapshots/Create"] {
+    for method in ["Collections/CreateShardKey", "Collections/DeleteShardKey"] {
         let (code, text) = grpc.error(method, HealthCheckRequest {}).await;
         assert!(code == Code::Unimplemented && text.contains(method), "{code} {text}");
     }

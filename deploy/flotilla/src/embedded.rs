@@ -70,7 +70,7 @@ impl Options {
         let mut options = Options::new(data_dir.to_owned());
         options.listen = Some(SocketAddr::new(config.server.bind, config.server.port));
         options.qdrant_listen = config.qdrant_addresses();
-        options.server = config.server_options();
+        options.server = config.server_options(Some(data_dir));
         configure(&mut options.node, config);
         options.router.limits = config.limits();
         options.router.bounds = config.port_limits();

@@ -49,6 +49,7 @@ pub mod process;
 mod recover;
 pub mod router;
 pub mod security;
+mod snapshots;
 pub mod telemetry;
 pub mod up;
 

@@ -136,7 +136,7 @@ impl RouterArgs {
         telemetry.register(&registry)?;
         let router = Router::start(options, None, registry)?;
         let mut server_options =
-            server::Options { lame_duck: Duration::from_secs(self.lame_duck), ..config.server_options() };
+            server::Options { lame_duck: Duration::from_secs(self.lame_duck), ..config.server_options(None) };
         security.guard(&mut server_options);
         let scheme = security::scheme(security.public_tls.as_ref());
         tokio::pin!(stop);

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use axum::body::Body;
-use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
+use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE, RETRY_AFTER};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::failure::Failure;
+use crate::snapshot_store::FileContent;
 
 const START: &str = "{\"result\":";
 /// Maximum size of the rest of a response after the result, in bytes.
@@ -35,6 +36,10 @@ pub(crate) enum Answer {
     Document(&'static str),
     /// The encoded points of a response to a gRPC call.
     Encoded(Vec<u8>),
+    /// A download.
+    File { bytes: u64, content: FileContent },
+    /// The client does not wait for the result.
+    Accepted,
 }
 
 impl Answer {
@@ -88,7 +93,9 @@ impl Answer {
                 }
             }
             Answer::Document(json) => result = json.into(),
-            Answer::Encoded(_) => return Err(Failure::internal("the result is not in JSON")),
+            Answer::Encoded(_) | Answer::File { .. } | Answer::Accepted => {
+                return Err(Failure::internal("the result is not in JSON"));
+            }
             Answer::Text(text) => result = serde_json::to_vec(text).map_err(Failure::internal)?,
         }
         Ok(result)
@@ -107,6 +114,16 @@ impl Answer {
                 let parts = start.chain(parts).chain(rest);
                 let parts = parts.map(|part| part.map_err(|failure| std::io::Error::other(failure.text)));
                 ("application/json", Body::from_stream(parts))
+            }
+            Answer::File { bytes, content } => {
+                let mut file =
+                    response(StatusCode::OK, "application/octet-stream", Body::from_stream(content));
+                file.headers_mut().insert(CONTENT_LENGTH, bytes.into());
+                return file;
+            }
+            Answer::Accepted => {
+                let json = format!("{{\"status\":\"accepted\",\"time\":{}}}", seconds(started));
+                return response(StatusCode::ACCEPTED, "application/json", Body::from(json));
             }
             Answer::Encoded(points) => ("application/protobuf", Body::from(points)),
             Answer::Document(json) => ("application/json", Body::from(json)),

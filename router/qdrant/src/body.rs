@@ -88,7 +88,7 @@ fn check_content_type(headers: &HeaderMap) -> Result<(), Failure> {
 }
 
 /// Returns the failure for a body that the client did not send completely.
-fn interrupted(status: Status) -> Failure {
+pub(crate) fn interrupted(status: Status) -> Failure {
     if status.code() == Code::DeadlineExceeded {
         return status.into();
     }

@@ -367,6 +367,13 @@ fn check_access(
     caller.check(right, None)
 }
 
+impl PublicApi {
+    /// Returns a channel to the services, for code that needs a client. Its calls have all rights.
+    pub fn channel(&self) -> Channel {
+        in_process(self.0.clone(), Options::default())
+    }
+}
+
 /// Serves `router` within this process only and returns a channel to it. The server stops when the last channel is dropped.
 pub fn in_process(router: Arc<Router>, options: Options) -> Channel {
     in_process_until(router, options, std::future::pending()).0

@@ -28,6 +28,8 @@ const BODIES: &[(&str, &str, &[&str])] = &[
         r#"{"dense":{"size":2,"distance":"Dot","multivector_config":[@]}}"#,
         MAP,
     ),
+    ("PUT /collections/{name}/snapshots/recover", r#"{"location":"","api_key":[@]}"#, MAP),
+    ("POST /collections/{name}/snapshots/upload", "[@]", MAP),
     ("POST /collections/aliases", r#"{"actions":[@]}"#, &[r#"{"delete_alias":{"alias_name":"a"}}"#]),
     ("PUT /collections/{name}/points", r#"{"points":[{"id":1,"vector":{},"payload":{"a":[@]}}]}"#, ANY),
     ("PUT /collections/{name}/points", r#"{"points":[{"id":1,"vector":[@]}]}"#, &["[]", "[1]"]),

@@ -5,6 +5,7 @@
 //! `#[schemars(..)]`, `range` sets the bounds, `unit` names their unit, and `live` marks a key that needs no restart.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use flotilla_router::{ServerFiles, server};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::snapshots::SnapshotFolder;
 use crate::{security, telemetry};
 
 mod cluster;
@@ -118,11 +120,15 @@ impl Config {
         flotilla_node::resources::Options { memory_bytes, ..Default::default() }.memory_limit()
     }
 
-    /// Returns the settings for the ports of a router, without their security.
-    pub fn server_options(&self) -> server::Options {
+    /// Returns the settings for the ports of a router, without their security. Only a single server has a
+    /// `data_dir`.
+    pub fn server_options(&self, data_dir: Option<&Path>) -> server::Options {
+        let folder = self.qdrant.snapshots_dir.clone().or(data_dir.map(|dir| dir.join("snapshots")));
+        let snapshots =
+            folder.map(|path| Arc::new(SnapshotFolder::new(path, self.storage.reserve_bytes)) as _);
         let body_bytes_max = usize::try_from(self.qdrant.body_bytes_max).unwrap_or(usize::MAX);
         server::Options {
-            http_api: Some(Arc::new(QdrantApi::new(flotilla_qdrant::Options { body_bytes_max }))),
+            http_api: Some(Arc::new(QdrantApi::new(flotilla_qdrant::Options { body_bytes_max, snapshots }))),
             cors_origins: list_entries(self.server.cors_origins.as_deref()),
             add_console: Some(crate::console::add_routes),
             ..server::Options::default()

@@ -1,6 +1,7 @@
 //! Sections for ports, requests and tenants.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
 
 use flotilla_model::tenant::{self, ClassLimits, Isolation, TenantClass};
 use flotilla_router::TenantSettings;
@@ -83,6 +84,10 @@ pub struct Qdrant {
     #[default(512 * MIB)]
     #[schemars(range(min = MIB, max = 4 * GIB), extend("unit" = "bytes"))]
     pub body_bytes_max: u64,
+    /// Folder for the snapshots of the Qdrant API. A single server uses the subfolder snapshots of its data
+    /// folder by default. All routers of a cluster need the same folder.
+    #[schemars(extend("format" = "path"))]
+    pub snapshots_dir: Option<PathBuf>,
 }
 
 /// `hub.*`
