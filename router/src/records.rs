@@ -6,3 +6,4 @@ pub mod read;
 pub mod replace;
 pub(crate) mod verify;
 pub mod write;
+mod write_filter;

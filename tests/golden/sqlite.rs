@@ -275,6 +275,7 @@ impl Condition {
                 self.join(parts, " + ", "0");
                 self.text.push_str(&format!(" >= {count})"));
             }
+            Filter::Slice(_) => panic!("SQLite cannot hash keys"),
             Filter::HasVector(_) => self.text.push_str("has_vector"),
             Filter::HasNull(name) if self.list.is_none() => {
                 self.text.push_str(&format!("instr(nulls, '{name}') > 0"))

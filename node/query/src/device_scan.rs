@@ -104,6 +104,7 @@ impl DeviceScan<'_> {
             method: Method::Exact,
             rerank_count: None,
             rows: rows.as_ref(),
+            sums_squares: false,
         });
         let mut results = segment.scan_on(device, &requests.collect::<Vec<_>>()).into_iter();
         let mut unanswered = Vec::new();

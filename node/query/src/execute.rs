@@ -61,6 +61,7 @@ pub(super) fn segment(
         rows: rows.as_ref(),
         rerank_count: rerank_count(round).filter(|_| input.has_codes),
         distance_max,
+        sums_squares: round.search.sums_squares,
         stats: Stats::default(),
     };
     if is_worth_a_probe(&input) {
@@ -104,6 +105,7 @@ pub(super) fn graph_request<'a>(
         method: Method::Graph { ef },
         rerank_count,
         rows: None,
+        sums_squares: false,
     })
 }
 
@@ -219,6 +221,7 @@ struct SegmentSearch<'a> {
     rows: Option<&'a FilterMatches>,
     rerank_count: Option<usize>,
     distance_max: Option<f32>,
+    sums_squares: bool,
     stats: Stats,
 }
 
@@ -278,8 +281,8 @@ impl SegmentSearch<'_> {
     }
 
     fn nearest(&mut self, method: Method, limit: usize) -> Result<Vec<Neighbor>, Fault> {
-        let SegmentSearch { vector, query, rows, rerank_count, .. } = *self;
-        let nearest = NearestQuery { vector, query, limit, method, rerank_count, rows };
+        let SegmentSearch { vector, query, rows, rerank_count, sums_squares, .. } = *self;
+        let nearest = NearestQuery { vector, query, limit, method, rerank_count, rows, sums_squares };
         self.segment.nearest(&nearest, &mut self.stats)
     }
 
@@ -293,6 +296,7 @@ impl SegmentSearch<'_> {
             method,
             rerank_count: None,
             rows: None,
+            sums_squares: false,
         };
         let found = self.segment.nearest(&nearest, &mut self.stats)?;
         Ok(found.iter().filter(|neighbor| self.rows.is_none_or(|rows| rows.contains(neighbor.row))).count())

@@ -12,6 +12,7 @@ impl PartialEq for PartitionSearch {
         let PartitionSearch {
             vector,
             query,
+            sums_squares,
             filter,
             limit,
             ef,
@@ -31,6 +32,7 @@ impl PartialEq for PartitionSearch {
         bytes(query) == bytes(&other.query)
             && *vector == other.vector
             && (*limit, *ef, *exact) == (other.limit, other.ef, other.exact)
+            && *sums_squares == other.sums_squares
             && *recall_goal == other.recall_goal
             && *target_recall == other.target_recall
             && *oversampling == other.oversampling
@@ -50,7 +52,7 @@ impl PartitionSearch {
         let mut hasher = FxHasher::default();
         hasher.write(bytes(&self.query));
         (&self.vector, self.limit, self.ef, self.exact, &self.excluded).hash(&mut hasher);
-        (self.recall_goal, self.sample_seed).hash(&mut hasher);
+        (self.recall_goal, self.sample_seed, self.sums_squares).hash(&mut hasher);
         let numbers = [self.target_recall, self.oversampling, self.max_distance];
         numbers.map(|number| number.map(f32::to_bits)).hash(&mut hasher);
         self.filter.as_ref().map(|filter| filter.fingerprint()).hash(&mut hasher);
@@ -110,6 +112,7 @@ mod tests {
             PartitionSearch { recall_goal: crate::RecallGoal::Collection, ..search.clone() },
             PartitionSearch { target_recall: Some(0.9), ..search.clone() },
             PartitionSearch { oversampling: Some(0.9), ..search.clone() },
+            PartitionSearch { sums_squares: true, ..search.clone() },
             PartitionSearch { exact: true, ..search.clone() },
             PartitionSearch { max_distance: Some(0.9), ..search.clone() },
             PartitionSearch { excluded: vec![Key::Number(1)], ..search.clone() },

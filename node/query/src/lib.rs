@@ -79,6 +79,8 @@ pub struct PartitionSearch {
     pub column: Option<String>,
     /// The query vector, packed by [`vectors::query`].
     pub query: Vec<f32>,
+    /// See [`flotilla_storage::NearestQuery::sums_squares`].
+    pub sums_squares: bool,
     /// Return only records that pass this filter.
     pub filter: Option<CompiledFilter>,
     /// Maximum number of hits, or of groups in a grouped search.

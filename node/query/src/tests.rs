@@ -413,6 +413,7 @@ fn ties_at_limit_are_broken_by_key() {
         method: Method::Exact,
         rerank_count: None,
         rows: None,
+        sums_squares: false,
     };
     assert_eq!(
         segment.nearest(&nearest, &mut Stats::default()).unwrap()[0].row,

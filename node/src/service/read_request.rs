@@ -120,7 +120,8 @@ fn search_from_wire(
         return Ok(partition_search);
     }
     let (name, vector) = spec.vector(&search.vector_name)?;
-    let query = vector_from_wire("vector", request.unweighted.or(search.vector))?;
+    partition_search.sums_squares = request.sum_squares.is_some() && vector.can_sum_squares();
+    let query = vector_from_wire("vector", request.unweighted.or(request.sum_squares).or(search.vector))?;
     vector.check_vector("vector", &query)?;
     // On the wire, 0 means that the request does not set `ef`.
     let ef = match (search.ef, vector.index.hnsw()) {

@@ -165,16 +165,28 @@ impl<'a> VectorColumn<'a> {
     }
 
     /// Adds every accepted row to `top`, as a row of the segment. Omits rows after a cancellation.
-    pub fn scan(&self, query: &[f32], visibility: &RowVisibility<'_>, top: &mut TopK, stats: &mut Stats) {
+    pub fn scan(
+        &self,
+        request: &NearestQuery<'_>,
+        visibility: &RowVisibility<'_>,
+        top: &mut TopK,
+        stats: &mut Stats,
+    ) {
         let mut nearest = TopK::new(top.k());
         if let Some(ends) = self.ends {
-            self.scan_lists(RowLists::from_checked(self.rows, ends), query, visibility, &mut nearest, stats);
+            self.scan_lists(
+                RowLists::from_checked(self.rows, ends),
+                request,
+                visibility,
+                &mut nearest,
+                stats,
+            );
             nearest.into_sorted().into_iter().for_each(|neighbor| {
                 top.push(self.in_segment(neighbor, visibility.base));
             });
             return;
         }
-        let query = VectorQuery::new(self.rows, self.distance, query);
+        let query = VectorQuery::new(self.rows, self.distance, request.query);
         let scanned = match (self.slot_rows, visibility.rows) {
             (Some(map), _) => query.with_filter(RowFilter::Bits(&visibility.slots(map))).scan_until(
                 0,
@@ -228,7 +240,7 @@ impl<'a> VectorColumn<'a> {
                     top.push(self.in_segment(neighbor, visibility.base));
                 }
             }
-            None => self.scan(query, visibility, top, stats),
+            None => self.scan(request, visibility, top, stats),
         }
     }
 
@@ -237,21 +249,45 @@ impl<'a> VectorColumn<'a> {
         self.slot_rows.map_or(slot, |map| map.get(slot as usize).copied().unwrap_or(u32::MAX))
     }
 
+    /// Returns the distance of a slot's multi-vector from the query. See [`NearestQuery::sums_squares`].
+    pub fn multi_distance(
+        &self,
+        lists: RowLists<'_>,
+        slot: u32,
+        query: Rows<'_>,
+        sums_squares: bool,
+        stats: &mut Stats,
+    ) -> f32 {
+        if sums_squares {
+            // The Euclidean kernels return squares.
+            return lists
+                .late_interaction(slot, self.distance, query, |square| -square, stats)
+                .max(0.0)
+                .sqrt();
+        }
+        lists.late_interaction(
+            slot,
+            self.distance,
+            query,
+            |distance| self.shape.spec.distance.score(distance),
+            stats,
+        )
+    }
+
     fn scan_lists(
         &self,
         lists: RowLists<'_>,
-        query: &[f32],
+        request: &NearestQuery<'_>,
         visibility: &RowVisibility<'_>,
         nearest: &mut TopK,
         stats: &mut Stats,
     ) {
         let accepts = |slot| visibility.accepts(self.row_of(slot)) && !cancellation::is_requested();
-        let spec = &self.shape.spec;
-        match (spec.form, Rows::new(query, self.rows.dims())) {
+        let NearestQuery { query, sums_squares, .. } = *request;
+        match (self.shape.spec.form, Rows::new(query, self.rows.dims())) {
             (VectorForm::Multi(_), Ok(query)) => {
-                let similarity = |distance| spec.distance.score(distance);
                 let multi_distance =
-                    |slot| Some(lists.late_interaction(slot, self.distance, query, similarity, stats));
+                    |slot| Some(self.multi_distance(lists, slot, query, sums_squares, stats));
                 lists.scan(accepts, multi_distance, nearest);
             }
             _ => {

@@ -1,7 +1,11 @@
 //! Evaluates a filter on a segment or a chunk: combines the results of the indexes, then tests the undecided rows one by one.
 
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
 use flotilla_index::Bitset;
-use flotilla_model::filter::{CompiledFilter, FieldCondition, StructureCondition};
+use flotilla_model::filter::{CompiledFilter, FieldCondition, KeySlice, StructureCondition};
+use flotilla_model::limits::FILTER_NODES_MAX;
 use flotilla_model::record::{Key, Payload};
 
 use super::Fault;
@@ -19,6 +23,10 @@ pub(super) trait FilterIndex {
     /// indexes cannot look up single rows.
     fn evaluate_among(&self, _: &FieldCondition, _: &Bitset) -> Result<Option<PartialMatch>, Self::Error> {
         Ok(None)
+    }
+    /// Returns the rows that satisfy the condition, if an index contains them.
+    fn evaluate_structure(&self, _: &StructureCondition) -> Option<Bitset> {
+        None
     }
 }
 
@@ -141,7 +149,9 @@ pub(super) enum FilterNode<'a> {
     /// The row is one of these (ascending).
     Rows(Vec<u32>),
     /// The row is in this set.
-    Set(Bitset),
+    Set(Rc<Bitset>),
+    /// With the hash of the key of each row.
+    Slice(KeySlice, Rc<[u64]>),
     AtLeast(usize, Vec<FilterNode<'a>>),
     Structure(&'a StructureCondition),
 }
@@ -149,33 +159,69 @@ pub(super) enum FilterNode<'a> {
 /// Finds rows of a segment or a chunk by other parts than their payloads.
 #[derive(Clone, Copy)]
 pub(super) struct RowLookup<'a> {
+    /// The number of rows, including deleted ones.
+    pub rows: u32,
+    pub key_of: &'a dyn Fn(u32) -> Result<Key, Fault>,
     /// Returns the live row of a key.
     pub row_of: &'a dyn Fn(&Key) -> Result<Option<u32>, Fault>,
     /// Returns the rows that have the vector with a column name, or `None` if no row has it.
     pub rows_with_vector: &'a dyn Fn(&str) -> Option<Bitset>,
 }
 
+/// Shares the results of lookups between conditions, so that their memory does not grow with the size of the filter.
+struct SharedLookups<'a> {
+    lookup: RowLookup<'a>,
+    rows_by_vector: BTreeMap<String, Option<Rc<Bitset>>>,
+    key_hashes: Option<Rc<[u64]>>,
+}
+
+impl SharedLookups<'_> {
+    fn rows_with_vector(&mut self, column: &str) -> Option<Rc<Bitset>> {
+        let entry = self.rows_by_vector.entry(column.to_owned());
+        entry.or_insert_with(|| (self.lookup.rows_with_vector)(column).map(Rc::new)).clone()
+    }
+
+    fn key_hashes(&mut self) -> Result<Rc<[u64]>, Fault> {
+        if let Some(hashes) = &self.key_hashes {
+            return Ok(hashes.clone());
+        }
+        let hashes = (0..self.lookup.rows).map(|row| {
+            cancellation::check()?;
+            Ok(KeySlice::hash_of(&(self.lookup.key_of)(row)?))
+        });
+        Ok(self.key_hashes.insert(hashes.collect::<Result<_, Fault>>()?).clone())
+    }
+}
+
 impl<'a> FilterNode<'a> {
     /// Looks up the keys and vectors of `filter`.
     pub(super) fn of(filter: &'a CompiledFilter, lookup: RowLookup<'_>) -> Result<FilterNode<'a>, Fault> {
+        FilterNode::convert(
+            filter,
+            &mut SharedLookups { lookup, rows_by_vector: BTreeMap::new(), key_hashes: None },
+        )
+    }
+
+    fn convert(filter: &'a CompiledFilter, shared: &mut SharedLookups<'_>) -> Result<FilterNode<'a>, Fault> {
         Ok(match filter {
-            CompiledFilter::All(parts) => FilterNode::All(FilterNode::of_each(parts, lookup)?),
-            CompiledFilter::Any(parts) => FilterNode::Any(FilterNode::of_each(parts, lookup)?),
-            CompiledFilter::Not(part) => FilterNode::Not(Box::new(FilterNode::of(part, lookup)?)),
+            CompiledFilter::All(parts) => FilterNode::All(FilterNode::of_each(parts, shared)?),
+            CompiledFilter::Any(parts) => FilterNode::Any(FilterNode::of_each(parts, shared)?),
+            CompiledFilter::Not(part) => FilterNode::Not(Box::new(FilterNode::convert(part, shared)?)),
             CompiledFilter::Leaf(leaf) => FilterNode::Leaf(leaf),
             CompiledFilter::AtLeast(0, _) => FilterNode::All(Vec::new()),
             CompiledFilter::AtLeast(count, parts) => {
-                FilterNode::AtLeast(*count, FilterNode::of_each(parts, lookup)?)
+                FilterNode::AtLeast(*count, FilterNode::of_each(parts, shared)?)
             }
             CompiledFilter::Structure(condition) => FilterNode::Structure(condition),
             CompiledFilter::HasVector(column) => {
-                (lookup.rows_with_vector)(column).map_or(FilterNode::Rows(Vec::new()), FilterNode::Set)
+                shared.rows_with_vector(column).map_or(FilterNode::Rows(Vec::new()), FilterNode::Set)
             }
+            CompiledFilter::Slice(slice) => FilterNode::Slice(*slice, shared.key_hashes()?),
             CompiledFilter::Keys(keys) => {
                 let mut rows = Vec::new();
                 for key in keys {
                     cancellation::check()?;
-                    rows.extend((lookup.row_of)(key)?);
+                    rows.extend((shared.lookup.row_of)(key)?);
                 }
                 rows.sort_unstable();
                 FilterNode::Rows(rows)
@@ -183,8 +229,11 @@ impl<'a> FilterNode<'a> {
         })
     }
 
-    fn of_each(parts: &'a [CompiledFilter], lookup: RowLookup<'_>) -> Result<Vec<FilterNode<'a>>, Fault> {
-        parts.iter().map(|part| FilterNode::of(part, lookup)).collect()
+    fn of_each(
+        parts: &'a [CompiledFilter],
+        shared: &mut SharedLookups<'_>,
+    ) -> Result<Vec<FilterNode<'a>>, Fault> {
+        parts.iter().map(|part| FilterNode::convert(part, shared)).collect()
     }
 
     /// Evaluates the filter with the indexes. Stores at most one pair of sets per nesting level at a time.
@@ -228,6 +277,7 @@ impl<'a> FilterNode<'a> {
                 result
             }
             FilterNode::AtLeast(count, parts) => {
+                const { assert!(FILTER_NODES_MAX <= u16::MAX as usize) };
                 // The numbers of parts that surely hold, and that may hold, by row.
                 let mut counts = vec![[0_u16; 2]; indexes.rows()];
                 for part in parts {
@@ -242,8 +292,14 @@ impl<'a> FilterNode<'a> {
                 });
                 PartialMatch::with_undecided(sure, maybe)
             }
-            FilterNode::Structure(_) => PartialMatch::undecided(indexes.rows()),
-            FilterNode::Set(rows) => PartialMatch::decided(rows.clone()),
+            FilterNode::Structure(condition) => indexes
+                .evaluate_structure(condition)
+                .map_or_else(|| PartialMatch::undecided(indexes.rows()), PartialMatch::decided),
+            FilterNode::Slice(slice, hashes) => {
+                let rows = (0..).zip(hashes.iter()).filter(|(_, hash)| slice.contains(**hash));
+                PartialMatch::decided(Bitset::with_rows(indexes.rows(), rows.map(|(row, _)| row)))
+            }
+            FilterNode::Set(rows) => PartialMatch::decided(Bitset::clone(rows)),
             FilterNode::Not(part) => part.known(indexes)?.not(),
             FilterNode::Leaf(leaf) => indexes.evaluate(leaf)?,
             FilterNode::Rows(rows) => {
@@ -263,6 +319,7 @@ impl<'a> FilterNode<'a> {
                 parts.iter().filter(|part| part.matches(row, payload)).count() >= *count
             }
             FilterNode::Structure(condition) => condition.matches(payload),
+            FilterNode::Slice(slice, hashes) => slice.contains(hashes[row as usize]),
             FilterNode::Set(rows) => rows.contains(row),
             FilterNode::Rows(rows) => rows.binary_search(&row).is_ok(),
         }

@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 
 use flotilla_index::{Bitset, PackedCodes};
 use flotilla_model::filter::CompiledFilter;
+use flotilla_model::limits::SMALL_FILTER_NODES_MAX;
 use parking_lot::Mutex;
 
 use super::Fault;
@@ -151,7 +152,8 @@ impl FilterCache {
             packed: (0..self.vectors).map(|_| OnceLock::new()).collect(),
             budget: Arc::clone(&self.budget),
         });
-        if is_worth_caching(filter) {
+        // Each segment stores its own copy of the filter.
+        if is_worth_caching(filter) && filter.condition_count() <= SMALL_FILTER_NODES_MAX {
             let mut entries = self.entries.lock();
             entries
                 .retain(|(other_fingerprint, other, _)| *other_fingerprint != fingerprint || other != filter);
@@ -204,7 +206,10 @@ fn is_worth_caching(filter: &CompiledFilter) -> bool {
             parts.iter().all(is_worth_caching)
         }
         CompiledFilter::Not(part) => is_worth_caching(part),
-        CompiledFilter::Leaf(_) | CompiledFilter::Structure(_) | CompiledFilter::HasVector(_) => true,
+        CompiledFilter::Leaf(_)
+        | CompiledFilter::Structure(_)
+        | CompiledFilter::Slice(_)
+        | CompiledFilter::HasVector(_) => true,
         CompiledFilter::Keys(_) => false,
     }
 }

@@ -336,6 +336,8 @@ impl SegmentView for GrowingView {
         let mut matches = Bitset::new(self.chunks.rows as usize);
         for chunk in &self.chunks.list {
             let lookup = RowLookup {
+                rows: chunk.len(),
+                key_of: &|row| Key::from_bytes(chunk.key(row)).ok_or_else(|| invalid_row(row)),
                 row_of: &|key| Ok(chunk.rows_of(&key.to_bytes()).find(|row| self.is_live_in(chunk, *row))),
                 rows_with_vector: &|name| {
                     let ordinal = ordinal(&self.shapes, name)?;
@@ -367,7 +369,7 @@ impl SegmentView for GrowingView {
                 match request.method {
                     Method::Codes => column.scan_codes(request, &visibility, &mut top, stats),
                     Method::Exact | Method::Graph { .. } | Method::Clusters { .. } => {
-                        column.scan(request.query, &visibility, &mut top, stats);
+                        column.scan(request, &visibility, &mut top, stats);
                     }
                 }
             }

@@ -124,6 +124,8 @@ pub struct NearestQuery<'a> {
     pub rerank_count: Option<usize>,
     /// Search only these rows (a subset of the live rows); `None`: every live row.
     pub rows: Option<&'a FilterMatches>,
+    /// Only for Euclidean multi-vectors: the distance is the root of the sum of the squared distances of the query's vectors.
+    pub sums_squares: bool,
 }
 
 /// The rows with a value in a keyword field.

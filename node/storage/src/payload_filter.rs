@@ -44,7 +44,7 @@ fn collect<'a>(filter: &'a CompiledFilter, fields: &mut Vec<&'a str>) {
         CompiledFilter::Not(part) => collect(part, fields),
         CompiledFilter::Leaf(leaf) => fields.extend(names_on_path(&leaf.field)),
         CompiledFilter::Structure(condition) => fields.extend(names_on_path(&condition.field)),
-        CompiledFilter::Keys(_) | CompiledFilter::HasVector(_) => {}
+        CompiledFilter::Keys(_) | CompiledFilter::Slice(_) | CompiledFilter::HasVector(_) => {}
     }
 }
 

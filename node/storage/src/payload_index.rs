@@ -195,7 +195,7 @@ impl PayloadIndex {
             CompiledFilter::All(parts) | CompiledFilter::Any(parts) | CompiledFilter::AtLeast(_, parts) => {
                 parts.iter().all(|part| self.evaluates_cheaply(part))
             }
-            CompiledFilter::Not(_) | CompiledFilter::Structure(_) => false,
+            CompiledFilter::Not(_) | CompiledFilter::Slice(_) | CompiledFilter::Structure(_) => false,
             CompiledFilter::Leaf(leaf) => self.leaves.evaluates_cheaply(leaf),
             CompiledFilter::Keys(_) | CompiledFilter::HasVector(_) => true,
         }
@@ -219,7 +219,7 @@ impl PayloadIndex {
             CompiledFilter::Not(part) => self.cost(part).saturating_add(u64::from(self.rows)),
             CompiledFilter::Leaf(leaf) => FilterIndex::cost(self, leaf).unwrap_or(u64::MAX),
             CompiledFilter::Keys(keys) => keys.len() as u64,
-            CompiledFilter::Structure(_) => u64::MAX,
+            CompiledFilter::Slice(_) | CompiledFilter::Structure(_) => u64::MAX,
             CompiledFilter::HasVector(_) => u64::from(self.rows),
         }
     }
@@ -270,13 +270,17 @@ impl PayloadIndex {
     }
 
     /// Returns the rows that pass, including deleted ones, if no row has a vector. `row_of` returns the live row of a key, so
-    /// conditions on keys never match a deleted row.
+    /// conditions on keys never match a deleted row. Slices use the number of a row as its key.
     pub fn matching(
         &self,
         filter: &CompiledFilter,
         row_of: &dyn Fn(&Key) -> Result<Option<u32>, Fault>,
     ) -> Result<Bitset, Fault> {
-        self.matching_rows(filter, evaluate::RowLookup { row_of, rows_with_vector: &|_| None })
+        let key_of = &|row| Ok(Key::Number(u64::from(row)));
+        self.matching_rows(
+            filter,
+            evaluate::RowLookup { rows: self.rows, row_of, key_of, rows_with_vector: &|_| None },
+        )
     }
 
     /// Like [`PayloadIndex::matching`], for rows with vectors.

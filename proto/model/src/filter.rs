@@ -23,6 +23,7 @@ mod fingerprint;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod generator;
 mod glob;
+mod key_slice;
 mod operand;
 mod predicate;
 mod structure;
@@ -31,6 +32,7 @@ pub mod text;
 use serde::{Deserialize, Serialize};
 
 pub use self::glob::{Glob, LoneBackslash};
+pub use self::key_slice::KeySlice;
 use self::operand::{covered_scalars, range};
 use self::predicate::analyzer_of;
 pub use self::predicate::{FieldCondition, Predicate};
@@ -134,6 +136,19 @@ pub enum Filter {
     DatetimeRange(String, Bounds),
     /// Like [`Filter::Glob`], but upper and lower case are equal.
     GlobIgnoringCase(String, String),
+    /// The key of the record belongs to this slice.
+    Slice(KeySlice),
+}
+
+impl Filter {
+    /// Returns the conditions directly within this one.
+    pub fn parts(&self) -> &[Filter] {
+        match self {
+            Filter::All(parts) | Filter::Any(parts) | Filter::AtLeast(_, parts) => parts,
+            Filter::Not(part) | Filter::Element { filter: part, .. } => std::slice::from_ref(part),
+            _ => &[],
+        }
+    }
 }
 
 /// The bounds of a range.
@@ -177,6 +192,8 @@ pub enum CompiledFilter {
     Structure(Box<StructureCondition>),
     /// The record has the vector with this [column name](CollectionSpec::column_name).
     HasVector(String),
+    /// The key belongs to this slice.
+    Slice(KeySlice),
 }
 
 impl CompiledFilter {
@@ -205,6 +222,7 @@ impl CompiledFilter {
             }
             CompiledFilter::Structure(condition) => condition.matches(payload),
             CompiledFilter::HasVector(column) => has_vector(column),
+            CompiledFilter::Slice(slice) => slice.contains(KeySlice::hash_of(key)),
         }
     }
 
@@ -215,7 +233,10 @@ impl CompiledFilter {
                 parts.iter().any(CompiledFilter::uses_vectors)
             }
             CompiledFilter::Not(part) => part.uses_vectors(),
-            CompiledFilter::Leaf(_) | CompiledFilter::Keys(_) | CompiledFilter::Structure(_) => false,
+            CompiledFilter::Leaf(_)
+            | CompiledFilter::Keys(_)
+            | CompiledFilter::Slice(_)
+            | CompiledFilter::Structure(_) => false,
             CompiledFilter::HasVector(_) => true,
         }
     }
@@ -239,6 +260,22 @@ fn compile(
     check_max("filter", "levels", FILTER_DEPTH_MAX, position.depth)?;
     check_max("filter", "conditions", FILTER_NODES_MAX, *nodes)?;
     position.list.map_or(Ok(()), |list| structure::check_within(list, filter))?;
+    let is_in_large_filter = *nodes > SMALL_FILTER_NODES_MAX;
+    let compiled = compile_condition(filter, spec, position, nodes)?;
+    if is_in_large_filter && filter.parts().is_empty() {
+        // A condition with many words or a long path takes much more memory than its message.
+        *nodes += compiled.weight().saturating_sub(1);
+        check_max("filter", "conditions (large ones count several times)", FILTER_NODES_MAX, *nodes)?;
+    }
+    Ok(compiled)
+}
+
+fn compile_condition(
+    filter: &Filter,
+    spec: &CollectionSpec,
+    position: FilterPosition<'_>,
+    nodes: &mut usize,
+) -> Result<CompiledFilter, Violation> {
     let deeper = FilterPosition { depth: position.depth + 1, ..position };
     Ok(match filter {
         Filter::All(parts) => CompiledFilter::All(compile_all(parts, spec, deeper, nodes)?),
@@ -267,6 +304,7 @@ fn compile(
                 spec.vector(name).map_err(|error| Violation::new("filter.has_vector", error.description))?;
             CompiledFilter::HasVector(spec.column_name(name).to_owned())
         }
+        Filter::Slice(slice) => CompiledFilter::Slice(slice.checked()?),
         Filter::Except(field, values) => except(field, values, spec)?,
         Filter::DatetimeRange(field, bounds) => {
             check_field(field, spec)?;
@@ -417,7 +455,7 @@ fn any_value(
         }
     }
     if !scalars.is_empty() || tests.is_empty() {
-        tests.push(Predicate::In(scalars));
+        tests.push(Predicate::one_of(scalars));
     }
     Ok(tests)
 }
@@ -536,7 +574,7 @@ fn check_field<'a>(field: &str, spec: &'a CollectionSpec) -> Result<Option<&'a F
 /// Compiles [`Filter::Except`]. Indexes decide the records without an excluded value; only the others are read.
 fn except(field: &str, values: &[Value], spec: &CollectionSpec) -> Result<CompiledFilter, Violation> {
     let location = format!("filter.{field}.except");
-    check_max(&location, "values", FILTER_VALUES_MAX, values.len())?;
+    check_max(&location, "values", EXCEPT_VALUES_MAX, values.len())?;
     let (kind, tests) = typed_tests(field, spec, |kind| any_value(field, "except", values, kind))?;
     let has_other = CompiledFilter::Leaf(field_condition(field, kind, Predicate::NoneOf(tests.clone())));
     // Each date without a time is another test.

@@ -2,11 +2,13 @@
 
 mod parser;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 pub use self::parser::{ParsedFormula, parse};
 use crate::filter::CompiledFilter;
 use crate::geo::{Point, visit_points};
+use crate::json_path::JsonPath;
 use crate::record::{Payload, Record, Value, visit_values};
 use crate::schema::datetime_text_micros;
 
@@ -91,12 +93,14 @@ pub enum DecayKind {
 pub struct FieldPath {
     steps: Vec<String>,
     text: String,
+    /// The same path, if it contains positions in lists. Its text is then the only step.
+    positions: Option<JsonPath>,
 }
 
 /// The data from which a formula computes a score.
 #[derive(Clone, Copy, Debug)]
 pub struct ScoredRecord<'a> {
-    /// The record with its payload.
+    /// The record with its payload. Its vectors have their column names.
     pub record: &'a Record,
     /// The scores, each with the index of its input.
     pub scores: &'a [(usize, f64)],
@@ -152,7 +156,8 @@ impl Expression {
             Expression::Datetime(path) => point.only_value(path, "datetime", datetime),
             Expression::Distance(origin, path) => Ok(origin.distance_m(point.position(path)?)),
             Expression::Condition(filter) => {
-                Ok(f64::from(u8::from(filter.matches(&point.record.key, &point.record.payload))))
+                let Record { key, payload, vectors, .. } = point.record;
+                Ok(f64::from(filter.matches_record(key, payload, &|column| vectors.contains_key(column))))
             }
             Expression::Function(name, function, argument) => finite(name, function(argument.value(point)?)),
             Expression::Sum(list) => Ok(values(list, point)?.iter().sum()),
@@ -219,11 +224,11 @@ impl ScoredRecord<'_> {
 
     /// Returns the places that can contain the value of a field, in the order of precedence. A default is either nested like the
     /// field, or has its dotted path as the name.
-    fn places<'a>(&'a self, path: &'a FieldPath) -> [(&'a Payload, &'a [String]); 3] {
+    fn places<'a>(&'a self, path: &'a FieldPath) -> [(Cow<'a, Payload>, &'a [String]); 3] {
         [
-            (&self.record.payload, &path.steps),
-            (self.defaults, &path.steps),
-            (self.defaults, std::slice::from_ref(&path.text)),
+            (path.select(&self.record.payload), &path.steps),
+            (path.select(self.defaults), &path.steps),
+            (Cow::Borrowed(self.defaults), std::slice::from_ref(&path.text)),
         ]
     }
 
@@ -236,7 +241,7 @@ impl ScoredRecord<'_> {
     ) -> Result<f64, String> {
         for (payload, steps) in self.places(path) {
             let mut values = Vec::new();
-            visit_values(payload, steps, &mut |value| {
+            visit_values(&payload, steps, &mut |value| {
                 values.push(read(value));
                 false
             });
@@ -254,7 +259,7 @@ impl ScoredRecord<'_> {
     fn position(&self, path: &FieldPath) -> Result<Point, String> {
         let mut found = None;
         for (payload, steps) in self.places(path) {
-            visit_points(payload, steps, &mut |point| {
+            visit_points(&payload, steps, &mut |point| {
                 found = Some(point);
                 true
             });
@@ -269,7 +274,23 @@ impl ScoredRecord<'_> {
 impl FieldPath {
     /// Creates a path from its dotted form.
     pub fn new(dotted: &str) -> FieldPath {
-        FieldPath { steps: dotted.split('.').map(str::to_owned).collect(), text: dotted.to_owned() }
+        FieldPath {
+            steps: dotted.split('.').map(str::to_owned).collect(),
+            text: dotted.to_owned(),
+            positions: None,
+        }
+    }
+
+    fn with_positions(text: String) -> Result<FieldPath, String> {
+        Ok(FieldPath { positions: Some(JsonPath::parse(&text)?), steps: vec![text.clone()], text })
+    }
+
+    /// Returns a payload in which the steps lead to the value.
+    fn select<'a>(&self, payload: &'a Payload) -> Cow<'a, Payload> {
+        let Some(path) = &self.positions else { return Cow::Borrowed(payload) };
+        Cow::Owned(
+            path.value_in(payload).map(|value| (self.text.clone(), value.clone())).into_iter().collect(),
+        )
     }
 
     fn missing(&self) -> String {

@@ -78,7 +78,7 @@ impl GroupBy {
 
     /// Returns a condition that matches records in at least one of these groups.
     pub fn in_groups<'a>(&self, groups: impl Iterator<Item = &'a GroupKey>) -> CompiledFilter {
-        self.leaf(Predicate::In(groups.map(GroupKey::scalar).collect()))
+        self.leaf(Predicate::one_of(groups.map(GroupKey::scalar).collect()))
     }
 
     /// Returns a condition that matches records in at least one group other than these.

@@ -1,7 +1,7 @@
 //! Paths into payloads, such as `metadata.author`, `offers[].price` or `"a.b"[0]`. `[]` selects all elements of a list.
 //!
 //! Changes of payloads and the Qdrant API use them. Unlike a dotted path, a JSON path enters a list only with brackets, and each step
-//! is exactly one name. Conditions always enter lists, so both forms are the same there.
+//! is exactly one name.
 
 use std::fmt;
 
@@ -16,7 +16,7 @@ const STEPS_MAX: usize = 128;
 
 /// A step of a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum PathStep {
+pub enum PathStep {
     /// The field with this name.
     Field(String),
     /// The element of a list with this index.
@@ -25,20 +25,18 @@ enum PathStep {
     Elements,
 }
 
+impl PathStep {
+    /// Returns `None` for brackets.
+    pub fn name(&self) -> Option<&str> {
+        if let PathStep::Field(name) = self { Some(name) } else { None }
+    }
+}
+
 /// A path into a payload. Starts with the name of a field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JsonPath {
     text: String,
     steps: Vec<PathStep>,
-}
-
-/// One element of a list on a path.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ListElement {
-    /// The dotted path of the list.
-    pub list: String,
-    /// The position of the element, from 0.
-    pub index: u32,
 }
 
 impl JsonPath {
@@ -78,33 +76,36 @@ impl JsonPath {
         }
     }
 
-    /// Returns the dotted path of Flotilla without the indexes of elements, and these elements. `list` is the dotted path of the list in
-    /// whose elements this path starts, if any.
-    pub fn with_elements(&self, list: Option<&str>) -> (String, Vec<ListElement>) {
-        let mut names = Vec::from_iter(list);
-        let mut elements = Vec::new();
-        for step in &self.steps {
-            match step {
-                PathStep::Field(name) => names.push(name),
-                PathStep::Elements => {}
-                PathStep::Index(index) => elements.push(ListElement {
-                    list: names.join("."),
-                    index: u32::try_from(*index).unwrap_or(u32::MAX),
-                }),
-            }
-        }
-        (names.join("."), elements)
-    }
-
     /// Returns the dotted path of Flotilla. Returns `None` if the path contains the index of an element.
     pub fn dotted(&self) -> Option<String> {
-        let (path, elements) = self.with_elements(None);
-        elements.is_empty().then_some(path)
+        let has_index = self.steps.iter().any(|step| matches!(step, PathStep::Index(_)));
+        (!has_index).then(|| self.without_brackets())
+    }
+
+    /// Returns the dotted path of the names.
+    pub fn without_brackets(&self) -> String {
+        self.steps.iter().filter_map(PathStep::name).collect::<Vec<_>>().join(".")
     }
 
     /// Returns the name of the field at which the path starts.
     pub fn first_field(&self) -> &str {
         if let Some(PathStep::Field(name)) = self.steps.first() { name } else { "" }
+    }
+
+    /// Returns the value at this path. Returns `None` if there is none, or if the path contains `[]`.
+    pub fn value_in<'a>(&self, payload: &'a Payload) -> Option<&'a Value> {
+        self.steps.iter().skip(1).try_fold(payload.get(self.first_field())?, |value, step| {
+            match (value, step) {
+                (Value::Map(fields), PathStep::Field(name)) => fields.get(name),
+                (Value::List(items), PathStep::Index(index)) => items.get(*index),
+                _ => None,
+            }
+        })
+    }
+
+    /// Returns the names and brackets in their order.
+    pub fn steps(&self) -> &[PathStep] {
+        &self.steps
     }
 
     /// Returns a payload that only contains these entries, in the map at this path. Each list on the path has one element.

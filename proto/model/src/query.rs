@@ -118,6 +118,8 @@ pub struct VectorField {
     pub spec: VectorSpec,
     /// How thoroughly to search its index.
     pub effort: Effort,
+    /// Whether it is a Euclidean multi-vector, and its distance is the root of the sum of the squared distances of its members.
+    pub sums_squares: bool,
     /// The records that count for inverse document frequencies; `None`: all.
     pub statistics_filter: Option<Arc<Filter>>,
 }

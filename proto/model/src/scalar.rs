@@ -53,6 +53,23 @@ impl Scalar {
         Some(scalar.clone()..=scalar)
     }
 
+    /// Orders scalars of all classes, except NaN. Values of one class are adjacent.
+    #[inline]
+    pub fn order(&self, other: &Scalar) -> Ordering {
+        self.compare(other).unwrap_or_else(|| self.class().cmp(&other.class()))
+    }
+
+    /// Returns the same number for scalars that are comparable.
+    #[inline]
+    pub fn class(&self) -> u8 {
+        match self {
+            Scalar::Bool(_) => 0,
+            Scalar::Int(_) | Scalar::Float(_) => 1,
+            Scalar::Text(_) => 2,
+            Scalar::Time(_) => 3,
+        }
+    }
+
     /// Compares two scalars. Returns `None` if their types are not comparable. Integers and floats are comparable.
     pub fn compare(&self, other: &Scalar) -> Option<Ordering> {
         match (self, other) {

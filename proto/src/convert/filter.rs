@@ -1,7 +1,7 @@
 //! Filters.
 
 use flotilla_model::Violation;
-use flotilla_model::filter::{Bounds, Filter, text};
+use flotilla_model::filter::{Bounds, Filter, KeySlice, text};
 use flotilla_model::limits::{FILTER_DEPTH_MAX, FILTER_TEXT_BYTES_MAX, FILTER_VALUES_MAX};
 use flotilla_model::schema::check_max;
 
@@ -62,6 +62,7 @@ fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
         }
         Some(Kind::Range(r)) => Filter::Range(r.field.clone(), bounds_from_wire(r)?),
         Some(Kind::DatetimeRange(r)) => Filter::DatetimeRange(r.field.clone(), bounds_from_wire(r)?),
+        Some(Kind::Slice(v1::filter::Slice { index, total })) => Filter::Slice(KeySlice { index, total }),
         Some(Kind::HasNull(n)) => Filter::HasNull(n.field),
         Some(Kind::HasVector(v)) => Filter::HasVector(v.name),
         Some(Kind::ValueCount(c)) => Filter::ValueCount { field: c.field, min: c.min, max: c.max },
@@ -142,6 +143,7 @@ pub fn filter_to_wire(filter: &Filter) -> v1::Filter {
         }),
         Filter::Range(field, bounds) => Kind::Range(range_to_wire(field, bounds)),
         Filter::DatetimeRange(field, bounds) => Kind::DatetimeRange(range_to_wire(field, bounds)),
+        &Filter::Slice(KeySlice { index, total }) => Kind::Slice(v1::filter::Slice { index, total }),
         Filter::HasNull(field) => Kind::HasNull(v1::filter::HasNull { field: field.clone() }),
         Filter::HasVector(name) => Kind::HasVector(v1::filter::HasVector { name: name.clone() }),
         Filter::ValueCount { field, min, max } => {
@@ -228,6 +230,7 @@ mod tests {
             Filter::GlobIgnoringCase("g".into(), "A*".into()),
             Filter::Keys(vec![1.into(), "k".into()]),
             Filter::Match { field: "h".into(), query: "a b".into(), any: true },
+            Filter::Slice(KeySlice { index: 1, total: 4 }),
             Filter::Phrase("i".into(), "a b".into()),
             Filter::Within { field: "j".into(), lat: 52.5, lon: 13.4, radius_m: 1e3 },
             Filter::WithinBox { field: "k".into(), top: 1.0, left: 170.0, bottom: -1.0, right: -170.0 },

@@ -33,7 +33,7 @@ use crate::v1::query_stage::Kind;
 /// A violation with the path of the offending stage.
 pub fn query_from_wire(request: &v1::QueryRequest, spec: &CollectionSpec) -> Result<Query, Violation> {
     let stage = request.stage.as_ref().ok_or_else(|| Violation::new("stage", "is missing"))?;
-    let mut reader = QueryReader::new(spec);
+    let mut reader = QueryReader { sums_squares: request.sum_squares, ..QueryReader::new(spec) };
     let root = reader.stage(stage, "stage".to_owned(), &Ancestors::default())?;
     let page = match &request.page {
         None => Page::Offset(0),
@@ -92,6 +92,7 @@ pub(super) struct QueryReader<'a> {
     texts: Vec<Text>,
     /// Whether the request has a full-text query, with or without words.
     has_text: bool,
+    sums_squares: bool,
     warnings: Vec<String>,
 }
 
@@ -113,6 +114,7 @@ impl<'a> QueryReader<'a> {
             inherited_bytes: 0,
             texts: Vec::new(),
             has_text: false,
+            sums_squares: false,
             warnings: Vec::new(),
         }
     }
@@ -257,7 +259,11 @@ impl<'a> QueryReader<'a> {
                     .map_err(|violation| violation.with_prefix("examples"))
             }
         };
-        source.map_err(|violation| violation.with_prefix(name))
+        let mut source = source.map_err(|violation| violation.with_prefix(name))?;
+        if let Source::Nearest(field, _) | Source::Examples(field, _) = &mut source {
+            field.sums_squares = self.sums_squares && field.spec.can_sum_squares();
+        }
+        Ok(source)
     }
 
     pub(super) fn filter(&self, wire: &v1::Filter) -> Result<Filter, Violation> {
@@ -422,9 +428,6 @@ fn formula_from_wire(wire: &v1::Formula, spec: &CollectionSpec) -> Result<Formul
         let location = format!("formula.conditions[{name}]");
         let filter = filter_from_wire(filter.clone()).and_then(|filter| CompiledFilter::new(&filter, spec));
         let filter = filter.map_err(|violation| violation.with_prefix(&location))?;
-        if filter.uses_vectors() {
-            return Err(Violation::new(location, "cannot contain has_vector"));
-        }
         conditions.insert(name.clone(), Arc::new(filter));
     }
     let mut defaults = BTreeMap::new();

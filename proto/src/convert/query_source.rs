@@ -57,7 +57,13 @@ pub(super) fn vector_field(
     spec: &CollectionSpec,
 ) -> Result<VectorField, Violation> {
     let (name, vector) = spec.vector(name)?;
-    Ok(VectorField { name: name.to_owned(), spec: *vector, effort, statistics_filter: None })
+    Ok(VectorField {
+        name: name.to_owned(),
+        spec: *vector,
+        effort,
+        sums_squares: false,
+        statistics_filter: None,
+    })
 }
 
 pub(super) fn checked_vector(

@@ -4,13 +4,10 @@
 //! them record by record and returns them as conflicts.
 
 use flotilla_model::Violation;
-use flotilla_model::filter::CompiledFilter;
 use flotilla_model::limits::{BATCH_MAX, CONFLICTS_MAX};
 use flotilla_model::schema::check_max;
 use flotilla_proto::api_error::invalid;
-use flotilla_proto::convert::{
-    edit_from_wire, filter_from_wire, patch_from_wire, patch_options_from_wire, patch_to_wire,
-};
+use flotilla_proto::convert::{edit_from_wire, patch_from_wire, patch_options_from_wire, patch_to_wire};
 use flotilla_proto::shard::write_request::Command;
 use flotilla_proto::v1::patch_request::Target;
 use flotilla_proto::{shard, v1};
@@ -20,6 +17,7 @@ use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::placement::PinnedPlacement;
 use crate::records::write::{WriteContext, filter_warnings, patch_command};
+use crate::records::write_filter;
 use crate::request::datetime_warning;
 
 /// Patches the records that the request names, or all that match its filter.
@@ -60,6 +58,9 @@ fn check_patches(placement: &PinnedPlacement, list: v1::PatchList) -> Result<sha
     check_max("patches", "patches", BATCH_MAX, patches.len())?;
     let options = patch_options_from_wire(condition.clone(), change.clone())?;
     options.check(&placement.spec, patches.len())?;
+    if let Some(condition) = &options.condition {
+        write_filter::check_size(condition, &placement.spec)?;
+    }
     let indexes = (0..).take(patches.len()).collect();
     let checked = patches.into_iter().enumerate().map(|(n, patch)| {
         let path = format!("patches[{n}]");
@@ -77,7 +78,7 @@ fn check_matching(
 ) -> Result<v1::PatchMatching, Violation> {
     let filter = matching.filter.clone();
     let filter = filter.ok_or_else(|| Violation::new("matching.filter", "is missing"))?;
-    CompiledFilter::new(&filter_from_wire(filter)?, &placement.spec)?;
+    write_filter::compile(&filter, &placement.spec)?;
     let edit = edit_from_wire("matching", matching.set.clone(), matching.unset.clone())?;
     if edit.is_empty() {
         return Err(Violation::new("matching", "changes nothing: set or unset is required"));

@@ -29,7 +29,7 @@ use flotilla_model::placement::PlacementMap;
 use flotilla_model::schema::check_max;
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::content_hash::{ReplacementHash, reused_id_error};
-use flotilla_proto::convert::{filter_from_wire, record_from_encoded};
+use flotilla_proto::convert::record_from_encoded;
 use flotilla_proto::shard::replace_request::Turn;
 use flotilla_proto::shard::replace_step::Step;
 use flotilla_proto::shard::write_request::Command;
@@ -48,6 +48,7 @@ use crate::nodes::read_options::ReadOptions;
 use crate::records::read::keys;
 use crate::records::read::keys::ContainsKeys;
 use crate::records::write::filter_warnings;
+use crate::records::write_filter;
 use crate::request::datetime_warning;
 use crate::request::read_context::ReadContext;
 
@@ -115,8 +116,7 @@ where
     let filter = first.filter.ok_or_else(|| Violation::new("filter", "is missing")).map_err(invalid)?;
     let hash = ReplacementHash::new(&filter);
     let filter = with_stored_keys(router, &placement, filter).await?;
-    let condition = CompiledFilter::new(&filter_from_wire(filter.clone()).map_err(invalid)?, &placement.spec)
-        .map_err(invalid)?;
+    let condition = write_filter::compile(&filter, &placement.spec).map_err(invalid)?;
     let warnings =
         router.run_part(|deadline| filter_warnings(router, &placement, deadline, &filter).map(Ok)).await?;
     let request = router.ids.acquire(first.request).map_err(invalid)?;

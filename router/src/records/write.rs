@@ -16,7 +16,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use flotilla_model::Violation;
-use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::{KeyRule, PartitionId};
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::record::Record;
@@ -24,7 +23,7 @@ use flotilla_model::schema::{check_key, check_max, check_ttl};
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::checked_records::{CheckedRecords, decode_checked};
 use flotilla_proto::content_hash::content_hash;
-use flotilla_proto::convert::{decode_key, filter_from_wire, key_from_wire, write_mode_from_wire};
+use flotilla_proto::convert::{decode_key, key_from_wire, write_mode_from_wire};
 use flotilla_proto::shard::write_request::Command;
 use flotilla_proto::{passed, shard, v1};
 use futures::future::BoxFuture;
@@ -38,7 +37,8 @@ use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::{CallError, PartitionCall, ReplicaSelector, run_all};
 use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
-use crate::records::read::{check_filter, keys};
+use crate::records::read::keys;
+use crate::records::write_filter;
 use crate::request::datetime_warning;
 use crate::request::read_context::ReadContext;
 use crate::request::unknown_fields::RequestFields;
@@ -122,7 +122,9 @@ pub async fn upsert(
     let mode = write_mode_from_wire(request.mode).map_err(invalid)?;
     let passed::UpsertRequest { records, ttl_ms, condition, .. } = request;
     check_ttl(ttl_ms).map_err(invalid)?;
-    check_filter(&placement, condition.as_ref())?;
+    if let Some(condition) = &condition {
+        write_filter::compile(condition, &placement.spec).map_err(invalid)?;
+    }
     let BatchSummary { has_expiry, has_other_notations, warning, checked } =
         check(&placement, &records).map_err(invalid)?;
     let has_stored_keys = !has_other_notations && condition.is_none();
@@ -271,8 +273,7 @@ pub async fn delete(
             Command::Delete(list)
         }
         Some(v1::delete_request::Target::Filter(filter)) => {
-            CompiledFilter::new(&filter_from_wire(filter.clone()).map_err(invalid)?, &placement.spec)
-                .map_err(invalid)?;
+            write_filter::compile(&filter, &placement.spec).map_err(invalid)?;
             warnings = filter_warnings(router, &placement, deadline, &filter).await;
             Command::DeleteFilter(filter)
         }

@@ -84,8 +84,7 @@ fn find_in_change(spec: &CollectionSpec, change: Option<v1::PayloadChange>) -> O
     let payload = match patch_options_from_wire(None, change).ok()?.change? {
         PayloadChange::Replace(entries) | PayloadChange::Merge { path: None, entries } => entries,
         PayloadChange::Merge { path: Some(path), entries } => {
-            let (field, _) = path.with_elements(None);
-            Payload::from([(field, Value::Map(entries))])
+            Payload::from([(path.without_brackets(), Value::Map(entries))])
         }
         PayloadChange::Remove(_) => return None,
     };

@@ -118,7 +118,7 @@ impl<'a> RequestFields<'a> {
     fn add_filter(&mut self, filter: &'a v1::Filter, is_negated: bool) {
         let field = match &filter.kind {
             // A checked filter contains no expression.
-            None | Some(Kind::Keys(_) | Kind::HasVector(_) | Kind::Expression(_)) => return,
+            None | Some(Kind::Keys(_) | Kind::Slice(_) | Kind::HasVector(_) | Kind::Expression(_)) => return,
             Some(Kind::AtLeast(test)) => {
                 return test.filters.iter().for_each(|part| self.add_filter(part, is_negated));
             }

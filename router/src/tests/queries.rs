@@ -368,7 +368,7 @@ async fn invalid_tree_is_rejected_with_its_path_before_any_call() {
     let unparsable = v1::Filter { kind: Some(v1::filter::Kind::Expression("cpu == 1".into())) };
     let method = Some(v1::fuse::Method::Weighted(v1::WeightedFusion::default()));
     let many_scores = stage(Kind::Fuse(v1::Fuse { inputs: vec![source(near(0.0), 600); 64], method }), 1);
-    let many_conditions = filter_to_wire(&Filter::All(vec![Filter::Exists("cpu".into()); 600]));
+    let many_conditions = filter_to_wire(&Filter::All(vec![Filter::Exists("cpu".into()); 33_000]));
     let filtered = v1::QueryStage { filter: Some(many_conditions), ..leaf.clone() };
     let counted = v1::QueryRequest { with_total: true, ..query(fuse(vec![filtered.clone(); 2], 1)) };
     let error = harness.search.query(counted).await.unwrap_err();
@@ -417,7 +417,7 @@ async fn invalid_tree_is_rejected_with_its_path_before_any_call() {
         ),
         (
             v1::QueryStage { filter: filtered.filter.clone(), ..fuse(vec![filtered], 1) },
-            "stage.fuse.inputs[0].filter: 1025 conditions, the limit is 1024",
+            "stage.fuse.inputs[0].filter: 65001 conditions, the limit is 65000",
         ),
     ] {
         let error = harness.search.query(query(stage)).await.unwrap_err();

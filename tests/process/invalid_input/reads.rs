@@ -228,7 +228,7 @@ fn groups() -> Vec<InvalidCase> {
 
 fn filters() -> Vec<InvalidCase> {
     let deep = |levels| (1..levels).fold(api::exists("n"), |inner, _| api::not(inner));
-    let wide = api::all((0..1_024).map(|_| api::exists("n")).collect());
+    let wide = api::all((0..65_000).map(|_| api::exists("n")).collect());
     let values = |n: i64| api::one_of("n", (0..n).map(api::int).collect());
     let range = |range| api::filter(v1::filter::Kind::Range(range));
     let field = || "n".to_owned();
@@ -250,7 +250,7 @@ fn filters() -> Vec<InvalidCase> {
         ),
         filter_cases("33 levels", deep(33), &["filter", "levels", "limit is 32"]),
         filter_cases("40 levels", deep(40), &["filter", "levels", "limit is 32"]),
-        filter_cases("1,025 conditions", wide, &["filter", "conditions", "limit is 1024"]),
+        filter_cases("65,001 conditions", wide, &["filter", "conditions", "limit is 65000"]),
         filter_cases("10,001 values", values(10_001), &["filter.n.in", "10001 values", "limit is 10000"]),
         filter_cases(
             "equal to null",

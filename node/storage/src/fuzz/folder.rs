@@ -146,6 +146,7 @@ fn read_everything(view: &View) -> Result<String, Fault> {
                         method,
                         rerank_count: None,
                         rows: Some(&matches),
+                        sums_squares: false,
                     };
                     append(&segment.nearest(&request, &mut Stats::default())?);
                     let request = NearestQuery { rows: None, ..request };

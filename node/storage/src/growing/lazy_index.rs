@@ -6,12 +6,11 @@
 //!
 //! The results must equal [`FieldCondition::matches`] for each row; a test compares them.
 
-use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use flotilla_index::Bitset;
-use flotilla_model::filter::{CompiledFilter, FieldCondition, Predicate, Scalar};
+use flotilla_model::filter::{CompiledFilter, FieldCondition, Predicate, Scalar, StructureCondition};
 use flotilla_model::record::{is_on_path, visit_values};
 use flotilla_model::schema::FieldType;
 use parking_lot::Mutex;
@@ -26,6 +25,7 @@ use crate::{Fault, cancellation, payload_filter};
 pub struct LazyIndexes {
     values: IndexSet<(String, Option<FieldType>), FieldValues>,
     words: IndexSet<TextField, WordIndex>,
+    lists: IndexSet<String, ListRows>,
 }
 
 /// An index of one field over some rows.
@@ -127,6 +127,44 @@ fn visit_rows<T: FieldIndex>(
     (next..rows).try_for_each(|row| visit(row, None))
 }
 
+/// The rows in which a field is a list with elements. The Qdrant API tests this for each step of a path.
+#[derive(Debug)]
+struct ListRows(Bitset);
+
+impl FieldIndex for ListRows {
+    const FIELDS_MAX: usize = 64;
+
+    fn bytes(&self) -> usize {
+        size_of_val(self.0.words())
+    }
+
+    fn rows(&self) -> u32 {
+        self.0.len() as u32
+    }
+}
+
+impl ListRows {
+    fn of(
+        chunk: &Chunk,
+        condition: &StructureCondition,
+        parts: Vec<IndexPart<ListRows>>,
+    ) -> Option<ListRows> {
+        let mut rows = Vec::new();
+        visit_rows(chunk.len(), parts, |row, part| {
+            if let Some(part) = part {
+                rows.extend(part.0.iter().map(|local| row + local));
+            } else {
+                let payload = payload_filter::decode_fields(chunk.payload(row), |name| {
+                    is_on_path(name, &condition.path)
+                });
+                rows.extend(condition.matches(&payload.ok()?).then_some(row));
+            }
+            Some(())
+        })?;
+        Some(ListRows(Bitset::with_rows(chunk.rows(), rows)))
+    }
+}
+
 #[derive(Debug)]
 struct FieldValues {
     /// The comparable values with their rows, sorted by value.
@@ -139,20 +177,6 @@ struct FieldValues {
 /// Whether the scalar can be ordered. NaN cannot, and passes no test.
 fn is_ordered(scalar: &Scalar) -> bool {
     scalar.compare(scalar).is_some()
-}
-
-/// Orders scalars of all classes. Values of one class are adjacent.
-fn order(a: &Scalar, b: &Scalar) -> Ordering {
-    class(a).cmp(&class(b)).then_with(|| a.compare(b).unwrap_or(Ordering::Equal))
-}
-
-fn class(scalar: &Scalar) -> u8 {
-    match scalar {
-        Scalar::Bool(_) => 0,
-        Scalar::Int(_) | Scalar::Float(_) => 1,
-        Scalar::Text(_) => 2,
-        Scalar::Time(_) => 3,
-    }
 }
 
 impl FieldIndex for FieldValues {
@@ -190,7 +214,7 @@ impl FieldValues {
             Some(())
         })?;
         // The stable sort is faster here, because the parts are sorted already.
-        sorted.sort_by(|(a, _), (b, _)| order(a, b));
+        sorted.sort_by(|(a, _), (b, _)| Scalar::order(a, b));
         let texts: usize = sorted.iter().map(|(scalar, _)| text_bytes(scalar)).sum();
         let bytes = texts + size_of_val(&*sorted);
         Some(FieldValues { sorted, present, bytes })
@@ -208,18 +232,18 @@ impl FieldValues {
                 }
             }
             Predicate::Range { from, to } => {
-                let bound_class = from.as_ref().or(to.as_ref()).map(|(bound, _)| class(bound))?;
+                let bound_class = from.as_ref().or(to.as_ref()).map(|(bound, _)| Scalar::class(bound))?;
                 let mut bounds = [from, to].into_iter().flatten();
-                if bounds.any(|(other, _)| class(other) != bound_class || !is_ordered(other)) {
+                if bounds.any(|(other, _)| Scalar::class(other) != bound_class || !is_ordered(other)) {
                     return None;
                 }
                 let start = match from {
-                    None => sorted.partition_point(|(value, _)| class(value) < bound_class),
+                    None => sorted.partition_point(|(value, _)| Scalar::class(value) < bound_class),
                     Some((from, true)) => self.first_from(from),
                     Some((from, false)) => self.first_after(from),
                 };
                 let end = match to {
-                    None => sorted.partition_point(|(value, _)| class(value) <= bound_class),
+                    None => sorted.partition_point(|(value, _)| Scalar::class(value) <= bound_class),
                     Some((to, true)) => self.first_after(to),
                     Some((to, false)) => self.first_from(to),
                 };
@@ -244,12 +268,12 @@ impl FieldValues {
 
     /// Returns the position of the first value that is not below `bound`.
     fn first_from(&self, bound: &Scalar) -> usize {
-        self.sorted.partition_point(|(value, _)| order(value, bound).is_lt())
+        self.sorted.partition_point(|(value, _)| Scalar::order(value, bound).is_lt())
     }
 
     /// Returns the position of the first value above `bound`.
     fn first_after(&self, bound: &Scalar) -> usize {
-        self.sorted.partition_point(|(value, _)| order(value, bound).is_le())
+        self.sorted.partition_point(|(value, _)| Scalar::order(value, bound).is_le())
     }
 
     fn insert_rows(&self, positions: Range<usize>, rows: &mut Bitset) {
@@ -306,12 +330,13 @@ impl LazyIndexes {
         LazyIndexes {
             values: IndexSet::join(&left.values, &right.values, shift),
             words: IndexSet::join(&left.words, &right.words, shift),
+            lists: IndexSet::join(&left.lists, &right.lists, shift),
         }
     }
 
     /// Approximate memory size, in bytes.
     pub fn bytes(&self) -> usize {
-        self.values.bytes() + self.words.bytes()
+        self.values.bytes() + self.words.bytes() + self.lists.bytes()
     }
 
     /// Returns the words of a field; `None` if a row is invalid.
@@ -331,7 +356,10 @@ impl LazyIndexes {
             CompiledFilter::Not(part) => self.is_indexed(part),
             CompiledFilter::Leaf(leaf) => self.is_field_indexed(leaf),
             CompiledFilter::Keys(_) | CompiledFilter::HasVector(_) => true,
-            CompiledFilter::Structure(_) => false,
+            CompiledFilter::Structure(condition) => {
+                condition.is_list_test() && self.lists.has(&condition.field)
+            }
+            CompiledFilter::Slice(_) => false,
         }
     }
 
@@ -367,6 +395,15 @@ impl FilterIndex for Chunk {
             }
         };
         Ok(result.unwrap_or_else(|| PartialMatch::undecided(Chunk::rows(self))))
+    }
+
+    fn evaluate_structure(&self, condition: &StructureCondition) -> Option<Bitset> {
+        if !condition.is_list_test() {
+            return None;
+        }
+        let lists =
+            self.lazy_indexes().lists.get(&condition.field, |parts| ListRows::of(self, condition, parts))?;
+        Some(lists.0.clone())
     }
 
     fn cost(&self, _: &FieldCondition) -> Result<u64, Fault> {

@@ -236,9 +236,7 @@ impl SealedView {
                 Entry::Occupied(entry) => *entry.get(),
                 Entry::Vacant(_) if is_full => break,
                 Entry::Vacant(entry) => {
-                    let similarity = |distance| column.shape.spec.distance.score(distance);
-                    let distance = lists.late_interaction(slot, column.distance, query, similarity, stats);
-                    *entry.insert(distance)
+                    *entry.insert(column.multi_distance(lists, slot, query, request.sums_squares, stats))
                 }
             };
             top.push(Neighbor { row: slot, distance });
@@ -338,6 +336,8 @@ impl SegmentView for SealedView {
     fn matching(&self, filter: &CompiledFilter) -> Result<FilterMatches, Fault> {
         let super::Files { keys, header, payloads, .. } = &*self.sealed.files;
         let lookup = RowLookup {
+            rows: self.rows(),
+            key_of: &|row| self.key_of(row),
             row_of: &|key| keys.find(&key.to_bytes()),
             rows_with_vector: &|name| {
                 Some(self.sealed.column(ordinal(&header.shapes, name)?)?.row_set(self.rows() as usize))
@@ -394,7 +394,7 @@ impl SegmentView for SealedView {
         if graph.is_none() && request.method == Method::Codes {
             column.scan_codes(request, &visibility, &mut top, stats);
         } else {
-            column.scan(request.query, &visibility, &mut top, stats);
+            column.scan(request, &visibility, &mut top, stats);
         }
         unless_cancelled(top.into_sorted())
     }

@@ -121,6 +121,8 @@ fn compare(view: &View, oracle: &Oracle, rng: &mut TestRandom) {
     compare_order(view, oracle, rng);
     let filter = CompiledFilter::new(&test_data::filter(rng, 2), &spec()).unwrap();
     compare_matching(view, oracle, &filter);
+    let slice = CompiledFilter::Slice(flotilla_model::filter::KeySlice { index: 1, total: 3 });
+    compare_matching(view, oracle, &CompiledFilter::Any(vec![slice, filter.clone()]));
     for vector in ["a", "b"] {
         compare_nearest(view, oracle, vector, None, rng);
         compare_nearest(view, oracle, vector, Some(&filter), rng);
@@ -212,7 +214,15 @@ fn compare_nearest(
         let mut actual = Vec::new();
         for (ordinal, segment) in view.segments().enumerate() {
             let rows = rows.as_ref().map(|rows| &rows[ordinal]);
-            let request = NearestQuery { vector, query: &query, limit, method, rerank_count: None, rows };
+            let request = NearestQuery {
+                vector,
+                query: &query,
+                limit,
+                method,
+                rerank_count: None,
+                rows,
+                sums_squares: false,
+            };
             let found = segment.nearest(&request, &mut Stats::default()).unwrap();
             assert!(found.is_sorted() && found.len() <= limit);
             assert!(found.iter().all(|n| segment.is_live(n.row)));

@@ -53,7 +53,31 @@ impl CompiledFilter {
                 StructureTest::Element(_, inner) => 1 + inner.condition_count(),
                 StructureTest::HasNull | StructureTest::Count(_) => 1,
             },
-            CompiledFilter::Leaf(_) | CompiledFilter::Keys(_) | CompiledFilter::HasVector(_) => 1,
+            CompiledFilter::Leaf(_)
+            | CompiledFilter::Keys(_)
+            | CompiledFilter::Slice(_)
+            | CompiledFilter::HasVector(_) => 1,
+        }
+    }
+
+    /// Returns the approximate memory of a compiled condition without its values, in multiples of a simple one.
+    pub(super) fn weight(&self) -> usize {
+        /// Number of words, or of steps of a path, that take the memory of a simple condition.
+        const TEXTS_PER_CONDITION: usize = 8;
+        match self {
+            CompiledFilter::All(parts) | CompiledFilter::Any(parts) => {
+                parts.iter().map(CompiledFilter::weight).sum()
+            }
+            CompiledFilter::Not(part) => part.weight(),
+            CompiledFilter::Leaf(leaf) => {
+                let words = match &leaf.test {
+                    Predicate::Match { words, .. } | Predicate::Phrase(words) => words.len(),
+                    _ => 0,
+                };
+                1 + (leaf.path.len() + words) / TEXTS_PER_CONDITION
+            }
+            CompiledFilter::Structure(condition) => 1 + condition.path.len() / TEXTS_PER_CONDITION,
+            _ => 1,
         }
     }
 
@@ -80,6 +104,7 @@ impl CompiledFilter {
             CompiledFilter::Keys(keys) => keys.len().hash(hasher),
             CompiledFilter::Structure(condition) => condition.field.hash(hasher),
             CompiledFilter::HasVector(column) => column.hash(hasher),
+            CompiledFilter::Slice(slice) => slice.hash(hasher),
         }
     }
 }

@@ -28,7 +28,7 @@ pub struct FieldCondition {
 /// A test for a single value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Predicate {
-    /// The value equals one of these.
+    /// The value equals one of these. They are sorted by [`Scalar::order`].
     In(Vec<Scalar>),
     /// The value lies within the bounds. Each bound has a flag that includes the bound itself.
     Range {
@@ -61,6 +61,11 @@ pub enum Predicate {
 }
 
 impl Predicate {
+    pub(crate) fn one_of(mut values: Vec<Scalar>) -> Predicate {
+        values.sort_unstable_by(Scalar::order);
+        Predicate::In(values)
+    }
+
     /// Returns whether `value`, of a field declared as `kind`, passes the test.
     pub fn matches(&self, value: &Value, kind: Option<&FieldType>) -> bool {
         match self {
@@ -77,7 +82,9 @@ impl Predicate {
             }
             Predicate::Within(_) => false,
             Predicate::In(expected_values) => Scalar::of(value, kind).is_some_and(|actual| {
-                expected_values.iter().any(|expected| actual.compare(expected) == Some(Ordering::Equal))
+                let found = expected_values.binary_search_by(|expected| expected.order(&actual));
+                // NaN equals no value.
+                found.is_ok_and(|position| expected_values[position].compare(&actual).is_some())
             }),
             Predicate::Range { from, to } => Scalar::of(value, kind).is_some_and(|actual| {
                 is_on_side(&actual, from, Ordering::Greater) && is_on_side(&actual, to, Ordering::Less)

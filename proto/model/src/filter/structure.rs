@@ -15,7 +15,8 @@ use crate::record::{Key, Payload, Value, visit_fields};
 pub struct StructureCondition {
     /// The path as given in the request.
     pub field: String,
-    path: Vec<String>,
+    /// The steps of the path.
+    pub path: Vec<String>,
     /// The test.
     pub test: StructureTest,
 }
@@ -50,12 +51,18 @@ impl StructureCondition {
         passes || !has_field && matches!(&self.test, StructureTest::Count(count) if count.contains(&0))
     }
 
+    /// Whether the condition only requires a list with at least one element.
+    pub fn is_list_test(&self) -> bool {
+        matches!(&self.test, StructureTest::Element(None, CompiledFilter::All(parts)) if parts.is_empty())
+    }
+
     fn passes(&self, value: &Value) -> bool {
         match (&self.test, value) {
             (StructureTest::HasNull, Value::List(items)) => items.contains(&Value::Null),
             (StructureTest::HasNull, value) => *value == Value::Null,
             (StructureTest::Count(count), Value::List(items)) => count.contains(&(items.len() as u64)),
             (StructureTest::Count(count), value) => count.contains(&u64::from(*value != Value::Null)),
+            (_, Value::List(items)) if self.is_list_test() => !items.is_empty(),
             (StructureTest::Element(index, filter), Value::List(items)) => {
                 let candidates = match index {
                     Some(index) => items.get(*index as usize).map_or(&[][..], std::slice::from_ref),
@@ -105,6 +112,7 @@ fn implied(filter: &CompiledFilter) -> Option<CompiledFilter> {
         CompiledFilter::AtLeast(0, _)
         | CompiledFilter::Not(_)
         | CompiledFilter::Keys(_)
+        | CompiledFilter::Slice(_)
         | CompiledFilter::HasVector(_) => None,
     }
 }
@@ -127,7 +135,7 @@ fn descend(value: &Value, path: &[String], visit: &mut impl FnMut(&Value) -> boo
 pub(super) fn check_within(list: &str, filter: &Filter) -> Result<(), Violation> {
     let field = match filter {
         Filter::All(_) | Filter::Any(_) | Filter::Not(_) | Filter::AtLeast(..) => return Ok(()),
-        Filter::Keys(_) => return reject_outside(list, "keys"),
+        Filter::Keys(_) | Filter::Slice(_) => return reject_outside(list, "keys"),
         Filter::HasVector(_) => return reject_outside(list, "vectors"),
         Filter::Equal(field, _)
         | Filter::In(field, _)

@@ -97,10 +97,11 @@ fn datetimes_without_time_cover_their_period() {
     }
     // The field `cpu` contains integers.
     assert!(!matches(equal("cpu", 2025), &[("cpu", 1_751_284_800_000_i64.into())]));
-    let years = Filter::In("made".into(), (1_000..2_100).map(Value::Int).collect());
+    let years = Filter::In("made".into(), (1_000..9_000).map(Value::Int).collect());
+    let years = Filter::All([vec![equal("cpu", 1); 57_000], vec![years]].concat());
     assert!(
         error_of(years).contains(
-            "filter.made.in: 1101 conditions (one for each date without a time), the limit is 1024"
+            "filter.made.in: 65002 conditions (one for each date without a time), the limit is 65000"
         )
     );
 }
@@ -302,7 +303,13 @@ fn invalid_filters_are_rejected() {
     }
     assert!(error_of(deep).contains("levels, the limit is 32"));
     assert!(
-        error_of(Filter::All(vec![equal("cpu", 1); 1_024])).contains("1025 conditions, the limit is 1024")
+        error_of(Filter::All(vec![equal("cpu", 1); 65_000])).contains("65001 conditions, the limit is 65000")
+    );
+    let phrase = Filter::Phrase("notes".into(), "word ".repeat(64));
+    assert!(error_of(Filter::All(vec![phrase; 9_000])).contains("large ones count several times"));
+    assert!(
+        error_of(Filter::Except("cpu".into(), vec![1.into(); 100_001]))
+            .contains("100001 values, the limit is 100000")
     );
     assert!(
         error_of(Filter::In("cpu".into(), vec![1.into(); 10_001]))

@@ -23,6 +23,7 @@
 //!           | "except" "(" path "," "(" [ value { "," value } ] ")" ")"
 //!           | "has_null" "(" path ")"
 //!           | "has_vector" "(" text ")"
+//!           | "slice" "(" integer "," integer ")"
 //!           | "value_count" "(" path "," integer [ "," integer ] ")"
 //!           | "element" "(" path "," filter ")"
 //!           | "element_at" "(" path "," integer "," filter ")"

@@ -4,13 +4,14 @@
 //! sum      = product { ( "+" | "-" ) product }
 //! product  = factor { ( "*" | "/" ) factor }
 //! factor   = "-" factor | operand [ "^" factor ]
-//! operand  = number | "(" sum ")" | "$score" [ "[" integer "]" ] | "$" name | path | function
+//! operand  = number | "(" sum ")" | "$score" [ "[" integer "]" ] | "$" name | field | function
 //! function = ( "abs" | "sqrt" | "exp" | "ln" | "log10" | "acosh" ) "(" sum ")"
 //!          | ( "min" | "max" ) "(" sum { "," sum } ")"
 //!          | "div" "(" sum "," sum [ "," number ] ")"
-//!          | "datetime" "(" ( path | "'" text "'" ) ")"
-//!          | "distance" "(" path "," number "," number ")"
+//!          | "datetime" "(" ( field | "'" text "'" ) ")"
+//!          | "distance" "(" field "," number "," number ")"
 //!          | ( "lin_decay" | "exp_decay" | "gauss_decay" ) "(" sum "," sum "," number [ "," number ] ")"
+//! field    = path { "[" integer "]" [ "." path ] }
 //! path     = ( letter | "_" ) { letter | digit | "_" | "." } | "`" { any character but "`" } "`"
 //! ```
 
@@ -35,6 +36,8 @@ pub struct ParsedFormula {
     pub fields: BTreeSet<String>,
     /// Whether it contains a condition, which can read any field.
     pub has_conditions: bool,
+    /// Whether a condition tests the presence of a vector.
+    pub uses_vectors: bool,
 }
 
 /// Parses a formula over the scores of this number of inputs. `$name` refers to one of `conditions`.
@@ -62,7 +65,13 @@ pub fn parse(
     let column = text.chars().count() - parser.rest.trim_start().chars().count() + 1;
     let expression =
         parsed.map_err(|reason| Violation::new(LOCATION, format!("character {column}: {reason}")))?;
-    Ok(ParsedFormula { expression, fields: parser.fields, has_conditions: parser.has_conditions })
+    let uses_vectors = conditions.values().any(|condition| condition.uses_vectors());
+    Ok(ParsedFormula {
+        expression,
+        uses_vectors,
+        fields: parser.fields,
+        has_conditions: parser.has_conditions,
+    })
 }
 
 struct FormulaParser<'a> {
@@ -128,7 +137,7 @@ impl<'a> FormulaParser<'a> {
         }
         let name = self.path()?;
         if self.accept(&['(']).is_none() {
-            return Ok(Expression::Number(self.field(name)));
+            return self.field(name).map(Expression::Number);
         }
         let function = self.function(name)?;
         self.require(')').map(|()| function)
@@ -172,11 +181,11 @@ impl<'a> FormulaParser<'a> {
                 self.require('\'')?;
                 return Expression::datetime(text).ok_or_else(|| format!("`{text}` is not a datetime"));
             }
-            "datetime" => return self.path().map(|path| Expression::Datetime(self.field(path))),
+            "datetime" => return self.path().and_then(|path| self.field(path)).map(Expression::Datetime),
             "distance" => {
-                let path = self.path()?;
+                let field = self.path().and_then(|path| self.field(path))?;
                 let origin = Point::new(self.next_number()?, self.next_number()?)?;
-                return Ok(Expression::Distance(origin, self.field(path)));
+                return Ok(Expression::Distance(origin, field));
             }
             _ => return Err(format!("unknown function `{name}`")),
         };
@@ -196,9 +205,20 @@ impl<'a> FormulaParser<'a> {
         Ok(operands)
     }
 
-    fn field(&mut self, path: &str) -> FieldPath {
+    /// Parses the positions in lists that follow `path`.
+    fn field(&mut self, path: &str) -> Result<FieldPath, String> {
         self.fields.insert(path.to_owned());
-        FieldPath::new(path)
+        let mut text = path.to_owned();
+        while self.accept(&['[']).is_some() {
+            let digits = self.take_while(|c| c.is_ascii_digit());
+            let position: usize = digits.parse().map_err(|_| "expected a position in the list")?;
+            self.require(']')?;
+            text += &format!("[{position}]");
+            if self.accept(&['.']).is_some() {
+                text.extend([".", self.path()?]);
+            }
+        }
+        if text == path { Ok(FieldPath::new(path)) } else { FieldPath::with_positions(text) }
     }
 
     fn path(&mut self) -> Result<&'a str, String> {
@@ -281,6 +301,7 @@ mod tests {
             ("-2 ^ 2 + 2 ^ 3 ^ 2 + (1 - 3) * -1", 510.0),
             ("$score + $score[1] + 1e-1*10", 1.5),
             ("sqrt(price) + stars + 10 * $cheap", 15.0),
+            ("`my place`[1] - `my place`[0]", 39.0),
             ("max(1, min(price, 9), 2)", 4.0),
             ("exp_decay(datetime(at), datetime('2026-01-04'), 86400)", 0.25),
             ("lin_decay(price, 0, 4, 0.75) + gauss_decay(distance(`my place`, 52, 13), 0, 1)", 1.75),
@@ -296,6 +317,8 @@ mod tests {
             ("price 2", "character 7: expected an operator or the end"),
             ("$score[2]", "character 9: expected the index of an input, below 2"),
             ("$other", "character 7: formula.conditions does not contain `other`"),
+            ("price[]", "character 7: expected a position in the list"),
+            ("price[0].a", "no value found for `price[0].a` in the payload nor the formula defaults"),
             ("sin(1)", "character 5: unknown function `sin`"),
             ("1 / (price - 4)", "`div` has no finite result"),
         ] {

@@ -131,6 +131,11 @@ impl VectorSpec {
         matches!(self.form, VectorForm::Dense(Datatype::F32) | VectorForm::Multi(Datatype::F32)) && is_product
     }
 
+    /// Whether a query can choose between the sum of distances and the root of the sum of their squares.
+    pub fn can_sum_squares(&self) -> bool {
+        matches!(self.form, VectorForm::Multi(_)) && self.distance == Distance::Euclidean
+    }
+
     /// Converts a distance of the index to the score that the API returns.
     pub fn score(&self, distance: f32) -> f32 {
         match self.form {

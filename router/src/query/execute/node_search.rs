@@ -101,6 +101,8 @@ pub(super) struct NodeSearch {
     statistics_filter: Option<Arc<Filter>>,
     /// The searched vector; `None` for words and samples.
     vector: Option<VectorSpec>,
+    /// See [`VectorField::sums_squares`].
+    sums_squares: bool,
 }
 
 impl NodeSearch {
@@ -128,6 +130,7 @@ impl NodeSearch {
         Ok(NodeSearch {
             search,
             vector: Some(field.spec),
+            sums_squares: field.sums_squares,
             counts_locally,
             statistics_filter: field.statistics_filter.clone(),
             ..NodeSearch::default()
@@ -200,6 +203,7 @@ impl NodeSearch {
             terms: self.terms.as_deref().map(term_query_to_wire),
             counts_terms: self.counts_locally && self.terms.is_some(),
             unweighted: search.vector.take_if(|_| self.counts_locally),
+            sum_squares: search.vector.take_if(|_| self.sums_squares),
             search: Some(search),
             without: self.without.clone(),
             groups: self.groups.clone(),

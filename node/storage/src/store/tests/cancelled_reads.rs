@@ -19,6 +19,7 @@ fn reads(segment: &dyn SegmentView) -> [Result<(), Fault>; 3] {
         method: Method::Exact,
         rerank_count: None,
         rows: None,
+        sums_squares: false,
     };
     let passing = segment.matching(&filter).map(|rows| assert_eq!(rows.count(), segment.live() as usize));
     [

@@ -84,6 +84,7 @@ fn assert_rows_find_themselves(store: &Store) {
             method,
             rerank_count: None,
             rows: None,
+            sums_squares: false,
         };
         let found = segment.nearest(&request, &mut Stats::default()).unwrap();
         assert_eq!(segment.key(found[0].row).unwrap(), key.into());

@@ -90,7 +90,15 @@ fn build_all(store: &Store) {
 fn nearest(view: &View, name: &str, query: &[f32], method: Method) -> Vec<(f32, Key)> {
     let mut found = Vec::new();
     for segment in view.segments() {
-        let request = NearestQuery { vector: name, query, limit: 10, method, rerank_count: None, rows: None };
+        let request = NearestQuery {
+            vector: name,
+            query,
+            limit: 10,
+            method,
+            rerank_count: None,
+            rows: None,
+            sums_squares: false,
+        };
         let neighbors = segment.nearest(&request, &mut Stats::default()).unwrap();
         found.extend(neighbors.iter().map(|n| (n.distance, segment.key(n.row).unwrap())));
     }

@@ -29,8 +29,15 @@ fn read_everything(view: &View) -> Result<(), Fault> {
         segment.matching(&filter)?;
         for method in [Method::Exact, Method::Graph { ef: 100 }] {
             let query = rng.floats(DIMS);
-            let request =
-                NearestQuery { vector: "a", query: &query, limit: 5, method, rerank_count: None, rows: None };
+            let request = NearestQuery {
+                vector: "a",
+                query: &query,
+                limit: 5,
+                method,
+                rerank_count: None,
+                rows: None,
+                sums_squares: false,
+            };
             segment.nearest(&request, &mut Stats::default())?;
         }
     }

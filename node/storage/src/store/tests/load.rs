@@ -143,8 +143,15 @@ fn search(view: &View, total: u64) {
     let nearest = |query: &[f32], method| {
         let mut found = Vec::new();
         for segment in view.segments() {
-            let request =
-                NearestQuery { vector: "a", query, limit: 10, method, rerank_count: None, rows: None };
+            let request = NearestQuery {
+                vector: "a",
+                query,
+                limit: 10,
+                method,
+                rerank_count: None,
+                rows: None,
+                sums_squares: false,
+            };
             found
                 .extend(segment.nearest(&request, &mut Stats::default()).unwrap().iter().map(|n| n.distance));
         }

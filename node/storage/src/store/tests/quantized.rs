@@ -46,7 +46,8 @@ fn nearest(
     method: Method,
     rows: Option<&FilterMatches>,
 ) -> Vec<Neighbor> {
-    let request = NearestQuery { vector: "a", query, limit: 10, method, rerank_count: None, rows };
+    let request =
+        NearestQuery { vector: "a", query, limit: 10, method, rerank_count: None, rows, sums_squares: false };
     segment.nearest(&request, &mut Stats::default()).unwrap()
 }
 
@@ -131,8 +132,15 @@ fn rows_without_graph_are_searched_by_codes() {
         }
         let distances = |method, rerank_count| {
             let mut stats = Stats::default();
-            let request =
-                NearestQuery { vector: "a", query: &query, limit: 10, method, rerank_count, rows: None };
+            let request = NearestQuery {
+                vector: "a",
+                query: &query,
+                limit: 10,
+                method,
+                rerank_count,
+                rows: None,
+                sums_squares: false,
+            };
             segment.nearest(&request, &mut stats).unwrap();
             stats.distances
         };

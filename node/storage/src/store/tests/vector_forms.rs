@@ -173,8 +173,15 @@ fn check_nearest(
         let mut actual: Vec<(f32, Key)> = Vec::new();
         for (ordinal, segment) in view.segments().enumerate() {
             let rows = rows.as_ref().map(|rows| &rows[ordinal]);
-            let request =
-                NearestQuery { vector: name, query: &words, limit, method, rerank_count: None, rows };
+            let request = NearestQuery {
+                vector: name,
+                query: &words,
+                limit,
+                method,
+                rerank_count: None,
+                rows,
+                sums_squares: false,
+            };
             let found = segment.nearest(&request, &mut Stats::default()).unwrap();
             assert!(found.is_sorted() && found.len() <= limit, "{name} {method:?}");
             assert!(found.iter().all(|n| segment.is_live(n.row)));
@@ -314,6 +321,7 @@ fn damaged_lists_are_detected_without_panic() {
                         method: Method::Exact,
                         rerank_count: None,
                         rows: None,
+                        sums_squares: false,
                     };
                     let _ = segment.nearest(&request, &mut Stats::default());
                     (0..segment.rows())

@@ -71,6 +71,7 @@ fn write(text: &mut String, filter: &Filter, parent: Parent) -> fmt::Result {
             write!(text, "except({}, {})", path_text(field), list(values, value_text))
         }
         Filter::HasNull(field) => write!(text, "has_null({})", path_text(field)),
+        Filter::Slice(slice) => write!(text, "slice({}, {})", slice.index, slice.total),
         Filter::HasVector(name) => write!(text, "has_vector({})", quoted(name)),
         Filter::ValueCount { field, min, max: None } => {
             write!(text, "value_count({}, {min})", path_text(field))

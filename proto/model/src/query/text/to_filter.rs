@@ -3,10 +3,10 @@
 use super::TextQuery;
 use crate::filter::Filter;
 use crate::fulltext::{FieldCombination, MatchMode, Role, query_words};
-use crate::limits::{FILTER_NODES_MAX, TEXT_QUERY_BYTES_MAX, TEXT_WORD_BYTES_MAX};
+use crate::limits::{SMALL_FILTER_NODES_MAX, TEXT_QUERY_BYTES_MAX, TEXT_WORD_BYTES_MAX};
 
 /// Maximum number of conditions. The other filters of the query need the rest.
-const CONDITIONS_MAX: usize = FILTER_NODES_MAX / 2;
+const CONDITIONS_MAX: usize = SMALL_FILTER_NODES_MAX / 2;
 /// Number of words that always fit into one condition.
 const CONDITION_WORDS_MAX: usize = TEXT_QUERY_BYTES_MAX / (TEXT_WORD_BYTES_MAX + 1);
 

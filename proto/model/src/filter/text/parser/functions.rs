@@ -3,7 +3,7 @@
 use super::super::lexer::{Symbol, TokenKind};
 use super::super::{ParseError, literal};
 use super::{ParsedFilter, Parser};
-use crate::filter::Filter;
+use crate::filter::{Filter, KeySlice};
 use crate::geo::{Region, Ring};
 use crate::limits::{FILTER_VALUES_MAX, NESTING_MAX};
 use crate::schema::check_max;
@@ -27,6 +27,11 @@ impl Parser<'_> {
                     return Err(self.expected("the name of a vector in quotes"));
                 };
                 Filter::HasVector(literal::text(self.advance()?.at + 1, content)?)
+            }
+            "slice" => {
+                let index = self.parse_count()?;
+                self.expect_token(&COMMA, "`,` and the number of slices")?;
+                Filter::Slice(KeySlice { index, total: self.parse_count()? })
             }
             "except" => {
                 let field = self.parse_first_field()?;

@@ -187,10 +187,10 @@ fn limits_are_enforced() {
         assert_errors(&[(&open.repeat(200_000), NESTING_MAX * open.len() + 1, "the limit is 64")]);
     }
     let wide = vec!["a = 1"; FILTER_NODES_MAX + 1].join(" or ");
-    assert_errors(&[(&wide, FILTER_NODES_MAX * 9 + 1, "1025 conditions, the limit is 1024")]);
+    assert_errors(&[(&wide, FILTER_NODES_MAX * 9 + 1, "65001 conditions, the limit is 65000")]);
     // The `or` itself counts as a condition.
     let wide = vec!["a = 1"; FILTER_NODES_MAX].join(" or ");
-    assert_errors(&[(&wide, 7, "1025 conditions, the limit is 1024")]);
+    assert_errors(&[(&wide, 7, "65001 conditions, the limit is 65000")]);
     let values = format!("a in ({}", "1,".repeat(FILTER_VALUES_MAX + 1));
     assert_errors(&[(&values, 7 + 2 * FILTER_VALUES_MAX, "10001 values, the limit is 10000")]);
     let keys = format!("key in ({}", "1,".repeat(FILTER_VALUES_MAX + 1));
