@@ -17,7 +17,8 @@ DIMENSIONS = 4
 
 # The fields `rank`, `weight`, `updated`, `home`, `team` and `labels` always have one type: Qdrant requires this in
 # formulas and for an order. All other fields also have lists, nulls and values of other types.
-# Difference: a path has brackets exactly where the payload has a list of objects. Only `price` has floats that equal an integer.
+# Difference: an indexed path has brackets exactly where the payload has a list of objects.
+# Difference: only `price` has floats that equal an integer.
 KEYWORD_PATHS = [
     "color",
     "color",
@@ -28,6 +29,10 @@ KEYWORD_PATHS = [
     "offers[].shop",
     "offers[0].shop",
     "offers[].tags",
+    "offers.shop",
+    "meta[].tag",
+    "offers[].parts[].shop",
+    "offers[].parts.shop",
 ]
 INTEGER_PATHS = ["size", "size", "size[1]", "rank", "meta.level", "meta.inner.depth", "offers[].cost", "offers[1].cost"]
 NUMBER_PATHS = [*INTEGER_PATHS, "price", "price", "weight"]
@@ -46,6 +51,7 @@ def initial_vectors():
         "euclid": dense("Euclid"),
         "manhattan": dense("Manhattan"),
         "multi": dense("Dot", multivector_config={"comparator": "max_sim"}),
+        "multi_euclid": dense("Euclid", multivector_config={"comparator": "max_sim"}),
         "sparse": {},
         "idf": {"modifier": "idf"},
     }
@@ -124,7 +130,7 @@ class RandomData(random.Random):
             return self.choice([None, []])
         if self.chance(0.7):
             return element()
-        # Difference: `is_empty` for a list of nulls. Only the field `flag` has such lists.
+        # Difference: `is_empty` for a list of nulls in an index. Only the fields `flag` and `tags` have such lists.
         return [*self.several(element, 0, 1), create(), *self.several(element, 0, 1)]
 
     def meta(self):
@@ -140,7 +146,7 @@ class RandomData(random.Random):
             0.85,
             shop=lambda: self.choice([*SHOPS, None]),
             cost=self.integer,
-            tags=lambda: self.several(self.color, 0, 2),
+            tags=lambda: [None] if self.chance(0.1) else self.several(self.color, 0, 2),
             parts=lambda: self.several(lambda: self.members(0.8, cost=self.integer, shop=lambda: self.choice(SHOPS)), 0, 2),
         )
 
@@ -191,6 +197,7 @@ class RandomData(random.Random):
                 lambda: {"has_id": self.subset(IDS, 0, 30)},
                 lambda: {"has_vector": self.choice(list(self.vectors))},
                 self.boolean_condition,
+                *([] if self.is_for_edge else [lambda: {"slice": {"index": self.randrange(2), "total": self.randint(2, 5)}}]),
                 self.datetime_range,
                 self.text_condition,
                 self.geo_condition,

@@ -27,6 +27,7 @@ SELECTED_PATHS = [
 FORMULA_DEFAULTS = {
     "rank": 1,
     "weight": 0.5,
+    "offers[1].cost": 3,
     "meta.inner.depth": 2,
     "updated": "2024-03-05T00:00:00Z",
     "home": {"lon": 0.5, "lat": 45.5},
@@ -185,11 +186,6 @@ class RandomRequests(RandomData):
             stage = self.stage(self.choice(["nearest"] * 5 + ["best_score", "discover"] + ["none"] * (parent_kind == "rescore")))
         return {**stage, "limit": self.randint(2, 12), **self.members(0.25, filter=lambda: {"must": [self.filter(1)]})}
 
-    def formula_condition(self):
-        # Difference: `has_vector` in a formula.
-        condition = self.condition()
-        return self.formula_condition() if "has_vector" in condition else condition
-
     def expression(self, depth, prefetch_count):
         def inner():
             return self.expression(depth - 1, prefetch_count)
@@ -209,8 +205,8 @@ class RandomRequests(RandomData):
             lambda: self.number(-2, 2),
             lambda: "$score",
             lambda: f"$score[{self.randrange(prefetch_count)}]",
-            lambda: self.choice(["rank", "weight", "meta.inner.depth"]),
-            self.formula_condition,
+            lambda: self.choice(["rank", "weight", "meta.inner.depth", "offers[1].cost"]),
+            self.condition,
             lambda: decay(x={"geo_distance": {"origin": self.place(), "to": "home"}}, scale=1e6),
             lambda: decay(x={"datetime_key": "updated"}, target={"datetime": "2024-03-03T00:00:00Z"}, scale=3 * 86400.0),
         ]

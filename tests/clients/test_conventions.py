@@ -133,6 +133,10 @@ def test_high_limit_returns_all_matches_or_fails(flotilla):
     assert ids(flotilla.query({"query": NEAREST, "score_threshold": 10_000, "limit": 2**64 - 1})) == [10_001]
     with pytest.raises(ERRORS, match="must be at most 10000"):
         flotilla.query({"query": NEAREST, "offset": 10_000})
+    fused = {"prefetch": [{"query": NEAREST, "limit": NO_LIMIT}], "query": {"fusion": "rrf"}}
+    assert len(flotilla.query({**fused, **few})) == 3
+    with pytest.raises(ERRORS, match="must be at most 10000"):
+        flotilla.query(fused)
     assert len(flotilla.facet({"key": "a", **few})) == 3
     with pytest.raises(ERRORS, match="must be at most 10000"):
         flotilla.facet({"key": "a", "limit": NO_LIMIT})
@@ -147,6 +151,49 @@ def test_long_lists_of_permissions(flotilla):
     assert ids(flotilla.query({"query": NEAREST, "filter": models.Filter(should=conditions)})) == [2, 1]
     assert matching(flotilla, must_not=conditions) == [3, 4]
     assert matching(flotilla, should=[models.HasIdCondition(has_id=[n]) for n in range(3, 10_003)]) == [3, 4]
+    assert matching(flotilla, must=[{"key": "a", "match": {"except": groups}}]) == [2, 4]
+
+
+def test_ten_thousand_conditions_of_any_kind(rest):
+    rest("PUT /points", {"points": [{"id": 2, "vector": [1, 0], "payload": {"m": {"n": 7}}}]}).raise_for_status()
+    ranges = [{"key": "m.n", "range": {"gt": -n}} for n in range(10_000)]
+    pairs = [{"must": [{"has_vector": ""}, {"key": "a", "match": {"value": n}}]} for n in range(3_334)]
+    for conditions in (ranges, pairs, [{"is_empty": {"key": "m"}}] * 10_000):
+        for clause in ("should", "must_not"):
+            response = rest("POST /points/count", {"filter": {clause: conditions}})
+            assert response.json().get("result") == {"count": 1}, response.text
+    large = {"must": ranges[:1_100]}
+    for request, body in [
+        ("POST /points/delete", {"filter": large}),
+        ("PUT /points", {"points": [{"id": 2, "vector": [0, 1]}], "update_filter": large}),
+        ("PUT /points/vectors", {"points": [{"id": 2, "vector": [0, 1]}], "update_filter": large}),
+    ]:
+        assert "conditions in a write, the limit is 1024" in rest(request, body).text, request
+    equalities = [{"key": "m.n", "match": {"value": n}} for n in range(10_000)]
+    rest("POST /points/delete", {"filter": {"should": equalities}}).raise_for_status()
+    assert ids(rest("POST /points/scroll", {}).json()["result"]["points"]) == [1]
+
+
+def test_paths_enter_lists_only_with_brackets(flotilla, qdrant):
+    inner = [1, [1], [None], [], None, {"c": 1}, [{"c": 1}]]
+    objects = [{}, *({"b": value} for value in inner)]
+    store([*inner, *objects, *([one] for one in objects), objects, objects[:2]], flotilla, qdrant)
+    for key in ["a", "a[]", "a.b", "a[].b", "a[0].b", "a.b[]", "a.b.c", "a.b[].c", "a[].b.c", "a[].b[].c", "a[].b[0]"]:
+        equal = {"key": key, "match": {"value": 1}}
+        nested = {"nested": {"key": key, "filter": {"must": [{"key": "c", "match": {"value": 1}}]}}}
+        count = {"key": key, "values_count": {"gte": 1}}
+        for condition in [equal, nested, count, {"is_empty": {"key": key}}, {"is_null": {"key": key}}]:
+            for clauses in ({"must": [condition]}, {"must_not": [condition, equal]}):
+                assert matching(flotilla, **clauses) == matching(qdrant, **clauses), clauses
+
+
+def test_euclidean_multivectors_sum_the_squares(client, collection_name):
+    engine = ClientEngine(client, collection_name, {"": {**VECTORS["rows"], "size": 1, "distance": "Euclid"}})
+    engine.write({"upsert": {"points": [{"id": 1, "vector": [[0.0], [5.0]]}, {"id": 2, "vector": [[3.0], [7.0]]}]}})
+    request = {"query": {"nearest": [[0.0], [10.0]]}}
+    assert [(hit["id"], hit["score"]) for hit in engine.query(request)] == [(2, approx(18**0.5)), (1, 5.0)]
+    assert ids(engine.query({**request, "score_threshold": 4.5})) == [2]
+    assert [pair.score for pair in client.search_matrix_pairs(collection_name).pairs] == approx([13**0.5, 8**0.5])
 
 
 @pytest.mark.parametrize("datatype", ["turbo4", "turbo8", "turbo16"])
@@ -181,11 +228,87 @@ def test_telemetry_and_issues(server, rest_client):
     assert httpx.delete(f"{server.url}/issues").json()["result"] is True
 
 
+def test_scroll_contains_a_point_at_each_of_its_values(flotilla, qdrant):
+    # The server reads more than one page. No two points have a common value.
+    payloads = [{"a": [2 * n, 2 * n, 3_001 - 2 * n] if n % 50 == 0 else 2 * n} for n in range(1_100)]
+    for engine in (flotilla, qdrant):
+        engine.create_index("a", "integer")
+        engine.write({"upsert": {"points": [{"id": n, "vector": {}, "payload": payload} for n, payload in enumerate(payloads)]}})
+    for order, limit in (({}, 2_000), ({"direction": "desc"}, 1_050), ({"start_from": 2_195}, 5)):
+        request = {"order_by": {"key": "a", **order}, "limit": limit, "with_payload": False}
+        actual, expected = ([(point["id"], point["order_value"]) for point in each.scroll(request)[0]] for each in (flotilla, qdrant))
+        assert actual == expected
+
+
+def test_groups_are_filled_beyond_the_limit_of_a_prefetch(rest):
+    points = [{"id": n, "vector": [100 - n, 0], "payload": {"g": name}} for n, name in enumerate("abccddbbbba")]
+    rest("PUT /points", {"points": points}).raise_for_status()
+    request = {"prefetch": {"query": NEAREST, "limit": 2}, "query": NEAREST, "group_by": "g", "group_size": 2, "limit": 3}
+    groups = rest("POST /points/query/groups", request).json()["result"]["groups"]
+    assert [ids(group["hits"]) for group in groups] == [[0, 10], [1, 6], [2, 3]]
+
+
+def test_offset_applies_only_to_a_sample_of_prefetches(rest):
+    request = {"query": {"sample": "random"}, "offset": 1}
+    assert ids(rest(QUERY, request).json()["result"]["points"]) == [1]
+    assert rest(QUERY, {**request, "prefetch": {}}).json()["result"]["points"] == []
+
+
+def test_matrix_of_one_point_has_no_ids(rest):
+    assert rest("POST /points/search/matrix/offsets", {}).json()["result"]["ids"] == []
+
+
+def test_small_collection_has_no_indexed_vectors(rest):
+    assert rest("GET").json()["result"]["indexed_vectors_count"] == 0
+
+
+def test_write_warns_of_a_vector_that_is_not_stored(rest):
+    rest("PUT /vectors/unit", {"dense": {"size": 2, "distance": "Cosine"}}).raise_for_status()
+    for request in ("PUT /points", "PUT /points/vectors"):
+        for x in (0, 1):
+            response = rest(request, {"points": [{"id": 1, "vector": {"unit": [x, 0]}}]}).raise_for_status()
+            assert ("not stored" in response.headers.get("flotilla-warning", "")) == (x == 0)
+
+
+def test_lookup_reports_a_missing_point_before_a_missing_vector(rest, collection_name):
+    lookup = {"collection": collection_name, "vector": "absent"}
+    assert [rest(QUERY, {"query": point, "lookup_from": lookup}).status_code for point in (1, 99)] == [400, 404]
+
+
+def test_collection_cannot_have_the_name_of_an_alias(rest, rest_client, collection_name):
+    alias = models.CreateAlias(collection_name=collection_name, alias_name=f"{collection_name}_alias")
+    rest_client.update_collection_aliases([models.CreateAliasOperation(create_alias=alias)])
+    assert [rest(request, {}).status_code for request in ("PUT _alias", "PUT")] == [400, 409]
+
+
+def test_single_node_rejects_changes_of_the_cluster(server):
+    assert httpx.post(f"{server.url}/cluster/recover").status_code == 405
+    assert httpx.delete(f"{server.url}/cluster/peer/1").status_code == 405
+
+
+def test_only_shard_has_the_snapshots_of_its_collection(rest):
+    snapshot = rest("POST /shards/0/snapshots")
+    name = snapshot.json()["result"]["name"]
+    rest("POST /points/delete", {"points": [1]}).raise_for_status()
+    rest("PUT /shards/0/snapshots/recover", {"location": f"{snapshot.url}/{name}"}).raise_for_status()
+    rest("GET /points/1").raise_for_status()
+    rest(f"DELETE /snapshots/{name}").raise_for_status()
+    rest("DELETE").raise_for_status()
+    assert rest("POST /shards/0/snapshots").status_code == 404
+    rest("PUT", {"shard_number": 2}).raise_for_status()
+    assert rest("POST /shards/0/snapshots").status_code == 501
+
+
 QUERY = "POST /points/query"
 MISSING_LOOKUP = {"query": NEAREST, "lookup_from": {"collection": "absent"}}
 # Each request has its status code and a part of its error.
 INVALID_REQUESTS = [
-    (QUERY, MISSING_LOOKUP, 404, "absent"),
+    (QUERY, MISSING_LOOKUP, 404, "Collection absent not found"),
+    (QUERY + "/groups", {"group_by": "a", "with_lookup": "absent"}, 404, "Collection absent not found"),
+    (QUERY, {"query": {"formula": {"ln": 0}}, "prefetch": {}}, 400, "produced a non-finite number"),
+    (QUERY, {"query": {"formula": 1e300}, "prefetch": {}}, 400, "produced a non-finite number"),
+    (QUERY, {"query": {"formula": "absent"}, "prefetch": {}}, 400, "in the payload and/or in the formula defaults"),
+    ("PUT /points", {"points": [{"id": 1, "vector": {"s": {"indices": [1], "values": []}}}]}, 422, "points[0].vector.?.values"),
     (QUERY + "/batch", {"searches": [{"query": NEAREST, "prefetch": MISSING_LOOKUP}]}, 404, "absent"),
     (QUERY + "/groups", {**MISSING_LOOKUP, "group_by": "a"}, 404, "absent"),
     (QUERY + "/groups", {"group_by": "a", "limit": 0}, 422, "limit"),

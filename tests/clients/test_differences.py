@@ -282,7 +282,6 @@ def test_query_above_a_limit_is_rejected(create, query):
     [
         ("shard key", "PUT", "/shards", {"shard_key": "north"}),
         ("snapshot", "POST", "/shards/1/snapshots", None),
-        ("metadata", "PATCH", "", {"metadata": {"owner": "north"}}),
         ("text", "POST", "/points/query", {"query": {"text": "disks", "model": "small"}}),
     ],
 )

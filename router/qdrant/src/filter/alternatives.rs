@@ -1,5 +1,5 @@
 //! Merges the conditions of `should` or `must_not` that test the same field for equality. Applications often send one condition for each
-//! permission of a user, which would exceed the maximum number of conditions.
+//! permission of a user, and one list is much faster.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,9 @@ use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::convert::value_from_wire;
 use flotilla_proto::v1;
 use flotilla_proto::v1::filter::Kind;
+
+use super::any;
+use super::list_route::ListRoute;
 
 /// The property that a list of values applies to.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -26,6 +29,14 @@ pub(super) fn merge_alternatives(conditions: Vec<v1::Filter>, spec: &CollectionS
     if conditions.len() < 2 {
         return conditions;
     }
+    let mut by_route: BTreeMap<ListRoute, Vec<v1::Filter>> = BTreeMap::new();
+    for (route, condition) in conditions.into_iter().map(ListRoute::split) {
+        by_route.entry(route).or_default().push(condition);
+    }
+    by_route.into_iter().map(|(route, conditions)| route.wrap(any(merge_values(conditions, spec)))).collect()
+}
+
+fn merge_values(conditions: Vec<v1::Filter>, spec: &CollectionSpec) -> Vec<v1::Filter> {
     let mut merged: Vec<v1::Filter> = Vec::new();
     let mut last_positions: BTreeMap<ListSubject, usize> = BTreeMap::new();
     for mut condition in conditions {

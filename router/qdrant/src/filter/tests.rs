@@ -198,7 +198,8 @@ fn invalid_and_missing_conditions_are_named() {
         (json!({"must": [{"key": "a", "match": {"value": 1.5}}]}), 400, "not a float"),
         (json!({"must": [{"key": "a..b", "match": {"value": 1}}]}), 400, "invalid JSON path"),
         (json!({"must": [{"key": "a", "range": {"gt": "soon"}}]}), 400, "not a datetime"),
-        (json!({"must": [{"slice": {"total": 2, "index": 0}}]}), 400, "`slice`"),
+        (json!({"must": [{"slice": {"total": 2, "index": 2}}]}), 422, "slice.index"),
+        (json!({"must": [{"slice": {"total": 0, "index": 0}}]}), 400, "nonzero"),
         (
             json!({"must": [{"key": "a", "geo_polygon": {"exterior": {"points": []}}}]}),
             422,

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::stage::ScoreForm;
 use crate::failure::Failure;
 use crate::filter::{FilterJson, condition_count};
-use crate::json_path::JsonPath;
+use crate::json_path::{JsonPath, PathStep};
 use crate::payload::PayloadJson;
 
 /// Maximum number of expressions in a formula, including the conditions within filters.
@@ -34,6 +34,17 @@ pub(super) fn translate(
     let mut writer = FormulaWriter { spec, scores, score_defaults, wire: formula_wire, count: 0 };
     let expression = writer.expression(formula)?;
     Ok(v1::Formula { expression, ..writer.wire })
+}
+
+/// Adds the words by which clients of Qdrant recognize a failed evaluation of a formula.
+pub(super) fn with_qdrant_text(mut failure: Failure) -> Failure {
+    let Some((_, reason)) = failure.text.split_once("formula: record `") else { return failure };
+    failure.text += if reason.contains("finite") {
+        ": the expression produced a non-finite number"
+    } else {
+        ": expected one value in the payload and/or in the formula defaults"
+    };
+    failure
 }
 
 /// Writes expressions, and collects their conditions and defaults. Each result is an operand that needs no further parentheses.
@@ -205,10 +216,24 @@ fn constant(number: f64) -> String {
 }
 
 fn field(path: &JsonPath) -> Result<String, Failure> {
-    let dotted = path.dotted().filter(|dotted| !dotted.contains('`'));
-    dotted
-        .map(|dotted| format!("`{dotted}`"))
-        .ok_or_else(|| invalid(format!("the path `{path}` is not supported")))
+    let has_positions = path.dotted().is_none();
+    let mut text = String::new();
+    for step in path.steps() {
+        match step {
+            PathStep::Field(name) if !name.contains('`') => {
+                // Adjacent names share their quotes.
+                text = match text.strip_suffix('`') {
+                    Some(names) => format!("{names}.{name}`"),
+                    None if text.is_empty() => format!("`{name}`"),
+                    None => format!("{text}.`{name}`"),
+                };
+            }
+            PathStep::Index(index) => text += &format!("[{index}]"),
+            PathStep::Elements if !has_positions => {}
+            _ => return Err(invalid(format!("the path `{path}` is not supported"))),
+        }
+    }
+    Ok(text)
 }
 
 /// Returns a member that is a constant.

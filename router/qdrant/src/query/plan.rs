@@ -3,10 +3,13 @@
 use std::ops::Range;
 
 use flotilla_model::limits::LIMIT_MAX;
+use flotilla_model::schema::VectorSpec;
 use flotilla_proto::v1::query_stage::Kind;
 use flotilla_proto::v1::source::Kind as SourceKind;
 use flotilla_proto::{passed, v1};
 
+use super::formula::with_qdrant_text;
+use super::input::QueryInput;
 use super::reader::RecordReader;
 use super::request::QueryRequest;
 use super::stage::{ScoreForm, Stage};
@@ -38,7 +41,9 @@ pub(super) enum PlannedCall<'a> {
 
 impl QueryRequest {
     pub(super) fn plan(self, collection: &TargetCollection) -> Result<QueryPlan<'_>, Failure> {
-        let offset = self.offset.unwrap_or(0);
+        // A sample of the collection has no pages.
+        let is_sample = matches!(self.query, Some(QueryInput::Sample)) && self.prefetches().is_empty();
+        let offset = self.offset.filter(|_| !is_sample).unwrap_or(0);
         let end = offset.saturating_add(self.limit.unwrap_or(LIMIT_DEFAULT));
         let (stage, selection) = self.translate(collection)?;
         let (with_payload, fields) = selection.payload_request()?;
@@ -61,7 +66,10 @@ impl QueryRequest {
                 )
             }
             _ if end > LIMIT_MAX as usize => PlannedCall::AllMatches(Box::new(stage), offset..end),
-            Some(Kind::Source(v1::Source { kind: Some(SourceKind::Nearest(nearest)) })) => {
+            // Only a query has the option `sum_squares`.
+            Some(Kind::Source(v1::Source { kind: Some(SourceKind::Nearest(nearest)) }))
+                if !collection.vectors.get(&nearest.vector_name).is_some_and(VectorSpec::can_sum_squares) =>
+            {
                 let effort = nearest.effort.and_then(|effort| effort.kind);
                 let candidates = match effort {
                     Some(v1::effort::Kind::Candidates(candidates)) => candidates,
@@ -123,10 +131,11 @@ pub(super) async fn run_query(
         collection: reader.collection.name.clone(),
         stage: Some(stage.complete(reader).await?),
         page: Some(page),
+        sum_squares: true,
         with_payload,
         fields,
         with_vectors: selection.needs_vectors(),
         ..Default::default()
     };
-    reader.backend.query(request).await
+    reader.backend.query(request).await.map_err(with_qdrant_text)
 }

@@ -49,6 +49,15 @@ pub(super) struct Stage<'a> {
     pub(super) capacity: usize,
     /// The sources of this stage and of its inputs that still lack their examples.
     pub(super) pending: Vec<PendingExamples<'a>>,
+    /// Only in the last stage: the one with the least capacity.
+    pub(super) lowered: Option<LoweredLimit>,
+}
+
+/// The limit of a prefetch that exceeded the maximum. This has no effect if fewer points than `capacity` match.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LoweredLimit {
+    pub(super) capacity: usize,
+    pub(super) requested: u32,
 }
 
 /// Examples that must be read before the query runs.
@@ -80,6 +89,7 @@ impl<'a> Stage<'a> {
             scores,
             capacity: LIMIT_MAX as usize,
             pending,
+            lowered: None,
         }
     }
 
@@ -101,8 +111,18 @@ impl<'a> Stage<'a> {
         self.wire.encoded_len() + values.sum::<usize>() * size_of::<f32>()
     }
 
-    /// Reads the pending examples, and returns the complete stage.
+    /// Reads the pending examples, and returns the complete stage. Fails if a lowered limit could omit points.
     pub(super) async fn complete(mut self, reader: RecordReader<'_>) -> Result<v1::QueryStage, Failure> {
+        if let Some(LoweredLimit { capacity, requested }) = self.lowered {
+            let collection = reader.collection.name.clone();
+            let request = v1::CountRequest { collection, filter: self.wire.filter.clone(), read: None };
+            if reader.backend.count(request).await?.count >= capacity as u64 {
+                let reason = format!(
+                    "value {requested} invalid, must be at most {LIMIT_MAX}, unless fewer than {capacity} points match"
+                );
+                return Err(Failure::invalid("prefetch.limit", reason));
+            }
+        }
         for PendingExamples { path, query, field, lookup } in self.pending {
             let objective = query.with_vectors(reader, field, lookup.as_ref()).await?.into_wire();
             let examples = examples_at(&mut self.wire, &path)

@@ -18,7 +18,7 @@ use super::feedback::{FeedbackInput, SCORE_MIN};
 use super::formula;
 use super::input::{Diversity, Fusion, QueryInput};
 use super::request::{QueryRequest, SearchParams};
-use super::stage::{PendingExamples, ScoreForm, Stage};
+use super::stage::{LoweredLimit, PendingExamples, ScoreForm, Stage};
 use crate::failure::{Failure, in_range};
 use crate::filter::{all, any, keys, not, restricted};
 use crate::ids::PointId;
@@ -44,13 +44,14 @@ impl QueryRequest {
         let mut selection = Selection::new(self.with_payload.take(), self.with_vector.take(), false)
             .in_collection(collection)?;
         let examples = self.excluded_points(collection);
-        let mut translator = Translator { collection, path: Vec::new(), prefetches: 0, prefetched_points: 0 };
+        let mut translator =
+            Translator { collection, path: Vec::new(), prefetches: 0, prefetched_points: 0, lowered: None };
         let mut stage =
             translator.stage(self, 0, &mut selection).map_err(|failure| translator.with_path(failure))?;
         if !examples.is_empty() {
             stage.wire.filter = restricted(stage.wire.filter, not(keys(examples)));
         }
-        Ok((stage, selection))
+        Ok((Stage { lowered: translator.lowered, ..stage }, selection))
     }
 
     /// Returns the examples of all stages: Qdrant excludes them from the whole query. A single stage excludes them without a filter.
@@ -74,6 +75,7 @@ struct Translator<'a> {
     path: Vec<usize>,
     prefetches: usize,
     prefetched_points: usize,
+    lowered: Option<LoweredLimit>,
 }
 
 /// The members of a query that describe a search by vector.
@@ -242,13 +244,14 @@ impl<'a> Translator<'a> {
             }
             let mut keys_only = Selection::new(None, None, false);
             // Only the whole query has an offset, as in Qdrant.
-            let stage = self.stage(QueryRequest { offset: None, ..request }, filter_bytes, &mut keys_only)?;
-            let limit = if is_filter(&stage) { 0 } else { stage.wire.limit.unwrap_or(0) };
+            let mut stage =
+                self.stage(QueryRequest { offset: None, ..request }, filter_bytes, &mut keys_only)?;
+            let mut limit = if is_filter(&stage) { 0 } else { stage.wire.limit.unwrap_or(0) };
             if limit > LIMIT_MAX {
-                return Err(Failure::invalid(
-                    "prefetch.limit",
-                    format!("value {limit} invalid, must be at most {LIMIT_MAX}"),
-                ));
+                let lowered = LoweredLimit { capacity: stage.capacity, requested: limit };
+                self.lowered = self.lowered.into_iter().chain([lowered]).min();
+                limit = LIMIT_MAX;
+                stage.wire.limit = Some(limit);
             }
             self.prefetched_points += limit as usize;
             if self.prefetched_points > PREFETCHED_POINTS_MAX {

@@ -117,11 +117,11 @@ fn expressions_have_the_values_of_qdrant() {
 #[test]
 fn invalid_formulas_are_rejected() {
     let many = json!({"sum": vec![1; 1_000]});
-    let filter = json!({"should": vec![json!({"has_id": [1]}); 600]});
+    let filter = json!({"should": vec![json!({"is_null": {"key": "n"}}); 600]});
     for (formula, text) in [
         (json!("$scores"), "invalid variable `$scores`"),
         (json!("a..b"), "invalid JSON path"),
-        (json!("l[0]"), "the path `l[0]` is not supported"),
+        (json!("l[][0]"), "the path `l[][0]` is not supported"),
         (json!({"max": []}), "`max` needs at least one operand"),
         (json!({"sum": 1}), "`sum` needs a list"),
         (json!({"neg": null}), "null is not an expression"),
