@@ -133,8 +133,8 @@ def test_index_options_apply_to_scores_and_filters(texts):
                 try:
                     found, _ = texts.client.scroll(texts.name, models.Filter(**test), limit=100)
                 except (UnexpectedResponse, grpc.RpcError) as error:
-                    # Difference: a condition without terms is rejected. In Qdrant, it matches no point.
-                    assert "at least one word" in str(error), (name, test)
+                    # Difference: a negated condition without terms is rejected. In Qdrant, it matches all points.
+                    assert clause == "must_not" and "at least one word" in str(error), (name, test)
                     assert texts.shard.count(edge.CountRequest(True, condition({"must": test[clause]}))) == 0, (name, test)
                     continue
                 expected, _ = texts.shard.scroll(edge.ScrollRequest(limit=100, filter=condition(test)))
@@ -216,9 +216,11 @@ def test_delete_by_text_without_terms_deletes_nothing(texts):
     texts.index(stopwords="english")
     before = texts.client.count(texts.name)
     for kind in ("text", "text_any", "phrase"):
-        for clause in ("must", "must_not"):
+        matching = models.Filter(must=[{"key": "t", "match": {kind: "to be, or not"}}])
+        texts.client.delete(texts.name, matching)
+        for excluded in (matching.must, [matching]):
             with pytest.raises((UnexpectedResponse, grpc.RpcError), match="at least one word"):
-                texts.client.delete(texts.name, models.Filter(**{clause: [{"key": "t", "match": {kind: "to be, or not"}}]}))
+                texts.client.delete(texts.name, models.Filter(must_not=excluded))
     assert texts.client.count(texts.name) == before
 
 

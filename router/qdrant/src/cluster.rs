@@ -1,5 +1,6 @@
 //! The nodes of the cluster and the replicas of a collection. A partition is a shard in Qdrant, a node is a peer.
 
+use axum::http::StatusCode;
 use flotilla_proto::v1;
 use serde_json::{Map, Value, json};
 
@@ -33,6 +34,16 @@ pub(crate) async fn cluster(call: RestCall) -> Result<Answer, Failure> {
         "consensus_thread_status": {"consensus_thread_status": "working", "last_update": "1970-01-01T00:00:00Z"},
         "message_send_failures": {},
     }))
+}
+
+/// Rejects a change of the nodes. A single node responds as in Qdrant.
+pub(crate) async fn reject_change(call: RestCall) -> Result<Answer, Failure> {
+    let placement =
+        call.backend.describe_cluster(v1::DescribeRequest {}).await?.placement.unwrap_or_default();
+    if placement.nodes.len() > 1 {
+        return Err(Failure::unsupported("Changes of the cluster through this API are"));
+    }
+    Err(Failure::new(StatusCode::METHOD_NOT_ALLOWED, "The server runs in standalone mode, with one node"))
 }
 
 /// Describes the replicas of a collection. Those on the first node are the local ones.

@@ -9,7 +9,8 @@ use crate::backend::Backend;
 use crate::call::HitsEncoder;
 use crate::failure::Failure;
 use crate::ids::ShownId;
-use crate::selection::Selection;
+use crate::selection::{OrderValue, Selection};
+use crate::value_order::ValueOrder;
 
 /// Maximum number of records in a page.
 const PAGE_RECORDS: usize = 1_000;
@@ -43,6 +44,7 @@ pub(crate) struct PointList {
     pages: RecordPages,
     selection: Selection,
     options: ListOptions,
+    order: ValueOrder,
     /// The JSON text so far contains a point.
     has_points: bool,
     is_started: bool,
@@ -68,7 +70,7 @@ pub(crate) struct ListOptions {
 pub(crate) enum NextOffset {
     #[default]
     Absent,
-    /// An order by a field continues with `start_from` instead.
+    /// A scroll by a field continues with `start_from` instead. It contains a point at each of its values.
     Null,
     /// The id of the next point, or null after the last one.
     Id,
@@ -76,7 +78,15 @@ pub(crate) enum NextOffset {
 
 impl PointList {
     pub(crate) fn new(pages: RecordPages, selection: Selection, options: ListOptions) -> PointList {
-        PointList { pages, selection, options, has_points: false, is_started: false, is_complete: false }
+        PointList {
+            pages,
+            selection,
+            options,
+            order: ValueOrder::default(),
+            has_points: false,
+            is_started: false,
+            is_complete: false,
+        }
     }
 
     /// Returns the response.
@@ -119,7 +129,12 @@ impl PointList {
         let ListOptions { offset, limit, score, next_offset, is_bare } = self.options;
         let needs_next_id = next_offset == NextOffset::Id;
         let wanted = offset.saturating_add(limit).saturating_add(usize::from(needs_next_id));
-        let records = if wanted == 0 { Vec::new() } else { self.pages.next(wanted).await? };
+        let mut records = if wanted == 0 { Vec::new() } else { self.pages.next(wanted).await? };
+        let mut values = Vec::new();
+        if let Some(field) = self.selection.order.as_ref().filter(|_| next_offset == NextOffset::Null) {
+            (values, records) =
+                self.order.merge(field, records, self.pages.is_finished, wanted)?.into_iter().unzip();
+        }
         let mut json = Vec::new();
         if !self.is_started {
             self.is_started = true;
@@ -128,12 +143,14 @@ impl PointList {
         }
         let skipped = offset.min(records.len());
         let (shown, further) = records[skipped..].split_at(limit.min(records.len() - skipped));
+        let mut values = values.into_iter().skip(skipped);
         for record in shown {
             if std::mem::replace(&mut self.has_points, true) {
                 json.push(b',');
             }
             let mut point = self.selection.point(record)?;
             point.score = score;
+            point.order_value = values.next().map_or(point.order_value, OrderValue::of);
             serde_json::to_writer(&mut json, &point).map_err(Failure::internal)?;
         }
         self.options.offset -= skipped;

@@ -166,12 +166,14 @@ fn read_object<'de, A: MapAccess<'de>>(map: A) -> Result<Vector, A::Error> {
 /// The text of the validation error, if the lists have different lengths or an index occurs twice.
 pub(crate) fn sparse_vector(indices: Vec<u32>, values: Vec<f32>) -> Result<Vector, String> {
     if indices.len() != values.len() {
-        return Err(format!("{INVALID_BODY}[values: must be the same length as indices]"));
+        return Err(format!(
+            "{INVALID_BODY}[values: Validation error: must be the same length as indices [{{}}]]"
+        ));
     }
     let mut pairs: Vec<(u32, f32)> = indices.into_iter().zip(values).collect();
     pairs.sort_unstable_by_key(|(index, _)| *index);
     if pairs.windows(2).any(|pair| pair[0].0 == pair[1].0) {
-        return Err(format!("{INVALID_BODY}[indices: must be unique]"));
+        return Err(format!("{INVALID_BODY}[indices: Validation error: must be unique [{{}}]]"));
     }
     Ok(Vector::Sparse(pairs))
 }

@@ -22,6 +22,8 @@ use crate::target::TargetCollection;
 const MESSAGE_VALUES_MAX: usize = 2 << 20;
 /// Maximum number of bytes that one call adds to payloads.
 const CHANGED_BYTES_MAX: usize = 8 << 20;
+const LEFT_OUT_WARNING: &str =
+    "zero vectors with the distance Cosine and empty sparse vectors are not stored";
 
 /// The points of a write.
 #[derive(Clone, Debug, PartialEq)]
@@ -65,6 +67,8 @@ pub(crate) struct RecordBatch {
     buffer: Vec<u8>,
     /// The end of each record.
     ends: Vec<usize>,
+    /// Whether a record lacks a vector of the request.
+    pub(crate) has_left_out_vectors: bool,
 }
 
 impl RecordBatch {
@@ -101,6 +105,9 @@ impl PointWrite {
         let writer = PointWriter { backend, collection };
         match self {
             PointWrite::Upsert { mode, batches, condition } => {
+                if batches.iter().any(|batch| batch.has_left_out_vectors) {
+                    backend.warn(LEFT_OUT_WARNING);
+                }
                 for batch in batches {
                     let request = passed::UpsertRequest {
                         collection: collection.name.clone(),
@@ -120,6 +127,9 @@ impl PointWrite {
                 writer.change(target, &change, batch_max).await
             }
             PointWrite::UpdateVectors { patches, condition } => {
+                if patches.iter().any(|patch| !patch.unset_vectors.is_empty()) {
+                    backend.warn(LEFT_OUT_WARNING);
+                }
                 for patches in split_patches(patches) {
                     let list = v1::PatchList { patches, condition: condition.clone(), change: None };
                     writer.patch(list).await?.into_iter().try_for_each(check_conflict)?;

@@ -6,11 +6,12 @@ use bytes::Bytes;
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::record::{Key, Vector};
 use flotilla_model::schema::VectorSpec;
-use flotilla_proto::convert::{key_to_wire, record_from_encoded};
+use flotilla_proto::convert::{decode_key, key_to_wire, record_from_encoded};
 use flotilla_proto::v1;
 
 use crate::backend::Backend;
 use crate::failure::Failure;
+use crate::ids::PointId;
 use crate::target::TargetCollection;
 
 /// Maximum number of components of all vectors that a part of a query reads. They take 64 MiB.
@@ -38,6 +39,16 @@ impl RecordReader<'_> {
             records.extend(self.backend.get(request).await?.records);
         }
         Ok(records)
+    }
+
+    /// Fails with the first key that no point has.
+    pub(super) async fn check_existence(self, keys: &[Key]) -> Result<(), Failure> {
+        let mut found = BTreeMap::new();
+        for record in self.records(keys, &v1::GetRequest::default()).await? {
+            found.insert(decode_key("record", &record).map_err(Failure::internal)?, record);
+        }
+        let missing = keys.iter().cloned().map(PointId).find(|id| id.find_in(&found).is_none());
+        missing.map_or(Ok(()), |id| Err(Failure::no_point(id.0)))
     }
 
     /// Returns the vectors of points, by key. `name` is the stored name of the vector. Leaves out points without it.

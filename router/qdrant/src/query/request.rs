@@ -95,7 +95,7 @@ pub(super) async fn check_lookups(backend: &Backend, queries: &[QueryRequest]) -
         query.visit(&mut |part| names.extend(part.lookup_from.as_ref().map(|lookup| &lookup.collection)));
     }
     for name in names {
-        TargetCollection::open(backend, name).await?;
+        TargetCollection::open_lookup(backend, name).await?;
     }
     Ok(())
 }
