@@ -219,7 +219,7 @@ impl Vocabulary for ColumnArguments<'_> {
 
     fn accepts(&self, condition: &Filter) -> bool {
         let has_sql = match condition {
-            Filter::Match { .. } | Filter::Phrase(..) | Filter::Within { .. } => false,
+            Filter::Match { .. } | Filter::Phrase(..) | Filter::Slice(_) | Filter::Within { .. } => false,
             Filter::WithinBox { field, .. } | Filter::WithinPolygon(field, _) => {
                 class_of(field) == Class::Point
             }

@@ -1,10 +1,10 @@
 //! Random filters with every kind of condition, for the tests and fuzz targets of all crates.
 
-use super::{Bounds, Filter};
+use super::{Bounds, Filter, KeySlice};
 use crate::record::{Key, Value};
 
 /// The number of variants of [`Filter`] that contain no other filter.
-const LEAF_KINDS: usize = 18;
+const LEAF_KINDS: usize = 19;
 
 /// Returns the random arguments of conditions. A test chooses them so that they often match its records.
 pub trait Vocabulary {
@@ -81,7 +81,8 @@ impl<V: Vocabulary> FilterGenerator<'_, V> {
     fn condition(&mut self) -> Filter {
         loop {
             let condition = self.any_condition();
-            let fits = self.path.is_none() || !matches!(condition, Filter::Keys(_) | Filter::HasVector(_));
+            let fits = self.path.is_none()
+                || !matches!(condition, Filter::Keys(_) | Filter::Slice(_) | Filter::HasVector(_));
             if fits && self.vocabulary.accepts(&condition) {
                 return condition;
             }
@@ -124,6 +125,7 @@ impl<V: Vocabulary> FilterGenerator<'_, V> {
             }
             15 => Filter::Keys(self.list(0, |generator| generator.vocabulary.key())),
             16 => Filter::GlobIgnoringCase(field, self.vocabulary.pattern().to_ascii_uppercase()),
+            17 => Filter::Slice(KeySlice { index: self.vocabulary.below(3) as u32, total: 3 }),
             _ => Filter::HasVector(self.vocabulary.vector()),
         }
     }

@@ -92,7 +92,8 @@ impl Vocabulary for IndexedArguments {
     }
 
     fn accepts(&self, condition: &Filter) -> bool {
-        CompiledFilter::new(condition, &spec(declared())).is_ok()
+        // The index does not contain the keys.
+        !matches!(condition, Filter::Slice(_)) && CompiledFilter::new(condition, &spec(declared())).is_ok()
     }
 
     fn datetime(&mut self) -> Value {
