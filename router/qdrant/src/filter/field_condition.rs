@@ -7,8 +7,9 @@ use std::fmt;
 
 use flotilla_model::aggregate::time_value;
 use flotilla_model::filter::Scalar;
+use flotilla_model::fulltext::{MatchMode, query_words};
 use flotilla_model::geo::Point;
-use flotilla_model::limits::{FILTER_VALUES_MAX, TEXT_QUERY_BYTES_MAX};
+use flotilla_model::limits::FILTER_VALUES_MAX;
 use flotilla_model::record::Value;
 use flotilla_model::schema::{FieldType, datetime_text_micros};
 use flotilla_proto::convert::value_to_wire;
@@ -375,7 +376,8 @@ impl Match {
     fn lacks_terms(&self, index: Option<&FieldType>) -> bool {
         let Some(FieldType::Text(analyzer)) = index else { return false };
         let mut queries = [&self.text, &self.text_any, &self.phrase].into_iter().flatten();
-        queries.any(|query| query.len() <= TEXT_QUERY_BYTES_MAX && analyzer.query_tokens(query).is_empty())
+        let mode = if self.phrase.is_some() { MatchMode::Phrase } else { MatchMode::Any };
+        queries.any(|query| query_words("", query, analyzer, mode, true).is_ok_and(|words| words.is_empty()))
     }
 
     fn convert(self, field: &TestedField<'_>) -> Result<v1::Filter, Failure> {
