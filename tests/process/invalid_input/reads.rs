@@ -228,7 +228,8 @@ fn groups() -> Vec<InvalidCase> {
 
 fn filters() -> Vec<InvalidCase> {
     let deep = |levels| (1..levels).fold(api::exists("n"), |inner, _| api::not(inner));
-    let wide = api::all((0..65_000).map(|_| api::exists("n")).collect());
+    // With a short name, the message would exceed the limit for its decoded size first.
+    let wide = api::all((0..65_000).map(|_| api::exists(&"n".repeat(40))).collect());
     let values = |n: i64| api::one_of("n", (0..n).map(api::int).collect());
     let range = |range| api::filter(v1::filter::Kind::Range(range));
     let field = || "n".to_owned();
