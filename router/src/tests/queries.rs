@@ -369,8 +369,7 @@ async fn invalid_tree_is_rejected_with_its_path_before_any_call() {
     let method = Some(v1::fuse::Method::Weighted(v1::WeightedFusion::default()));
     let many_scores = stage(Kind::Fuse(v1::Fuse { inputs: vec![source(near(0.0), 600); 64], method }), 1);
     // With a short name, the message would exceed its limit of decoded memory first.
-    // With a short name, the message would exceed the limit for its decoded size first.
-    let many_conditions = filter_to_wire(&Filter::All(vec![Filter::Exists("cpu".repeat(10)); 33_000]));
+    let many_conditions = filter_to_wire(&Filter::All(vec![Filter::Exists("cpu".repeat(10)); 32_600]));
     let filtered = v1::QueryStage { filter: Some(many_conditions), ..leaf.clone() };
     let counted = v1::QueryRequest { with_total: true, ..query(fuse(vec![filtered.clone(); 2], 1)) };
     let error = harness.search.query(counted).await.unwrap_err();
