@@ -97,17 +97,20 @@ fn qdrant_conditions_without_a_meaning_delete_nothing() {
     let fixture = commits();
     let mut conditions =
         vec![json!({"has_id": null}), json!({"is_empty": null}), json!({"key": null, "match": null})];
+    let mut without_words = Vec::new();
     for test in ["text", "text_any", "phrase"] {
-        for text in [String::new(), "???".to_owned(), "x".repeat(256), format!("commit {}", "x".repeat(256))]
-        {
+        without_words.extend(["", "???"].map(|text| json!({"key": "t", "match": {test: text}})));
+        for text in ["x".repeat(256), format!("commit {}", "x".repeat(256))] {
             conditions.push(json!({"key": "t", "match": {test: text}}));
         }
     }
-    for condition in conditions {
+    for condition in conditions.iter().chain(&without_words) {
         for clause in ["must", "must_not"] {
+            // As in Qdrant, a text without words matches no point of an index.
+            let expected = if clause == "must" && without_words.contains(condition) { 200 } else { 400 };
             let body = json!({"filter": {clause: [condition]}}).to_string();
             let (code, response) = fixture.rest.send("POST /collections/c/points/delete", &body);
-            assert_eq!(code, 400, "{body}: {response}");
+            assert_eq!(code, expected, "{body}: {response}");
         }
     }
     assert_eq!(fixture.rest.count("c"), 3);
