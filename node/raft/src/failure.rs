@@ -9,6 +9,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::error::{Fatal, RaftError};
 
 use super::Group;
+use super::log_store::LogStore;
 use super::types::Types;
 
 /// Retry delay for clients while the disk is full.
@@ -49,6 +50,19 @@ impl Group {
             ),
             retry_after: RETRY_FULL,
         })
+    }
+
+    /// Returns [`ApiError::NotLeader`] if the disk is full and this replica has voted for another node. openraft
+    /// cannot report this itself, because it waits until the vote is durable.
+    pub fn redirect_if_disk_full(&self) -> Result<(), ApiError> {
+        if self.log.disk_full_reason().is_some()
+            && let Ok(Some(vote)) = LogStore::new(self.log.clone()).latest_vote()
+            && vote.leader_id.node_id != self.node.0
+        {
+            // The replica has missed all later elections, so it names no leader.
+            return Err(self.not_leader(None));
+        }
+        Ok(())
     }
 
     /// Returns the error of a leader that does not reach a majority of the voters.

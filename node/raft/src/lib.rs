@@ -330,6 +330,7 @@ impl Group {
     /// An error before the proposal names the node or the delay for a retry. After the proposal, [`ApiError::Unavailable`]
     /// means that the result is unknown: the command may or may not be applied.
     pub async fn propose(&self, command: Bytes) -> Result<Reply, ApiError> {
+        self.redirect_if_disk_full()?;
         self.check_disk_space()?;
         if self.may_lack_lease.load(Ordering::SeqCst) {
             self.resume().await;

@@ -118,8 +118,12 @@ impl LogStore {
 
     /// Returns the vote and the last log id, including changes that are not durable yet.
     pub(crate) fn end(&self) -> io::Result<LogEnd> {
-        let vote = decode_mark(self.log.vote().map_err(io::Error::other)?)?;
-        Ok(LogEnd { vote, last: self.state()?.last_log_id })
+        Ok(LogEnd { vote: self.latest_vote()?, last: self.state()?.last_log_id })
+    }
+
+    /// The vote may not be durable yet.
+    pub(crate) fn latest_vote(&self) -> io::Result<Option<Vote>> {
+        decode_mark(self.log.vote().map_err(io::Error::other)?)
     }
 
     fn state(&self) -> io::Result<LogState<Types>> {
@@ -134,8 +138,7 @@ impl LogStore {
 
     /// Writes a vote durably.
     pub(crate) async fn store_vote(&self, vote: &Vote) -> io::Result<()> {
-        let stored: Option<Vote> = decode_mark(self.log.vote().map_err(io::Error::other)?)?;
-        vote_goes_forward::check(stored.as_ref(), vote)?;
+        vote_goes_forward::check(self.latest_vote()?.as_ref(), vote)?;
         let record = match self.join_floor.get() {
             Some(floor) => encode_mark(&(vote, floor))?,
             None => encode_mark(vote)?,

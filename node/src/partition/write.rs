@@ -89,6 +89,7 @@ impl Replica {
         ownership: &Ownership,
     ) -> Result<WriteResult, ApiError> {
         self.check_serving()?;
+        self.group.redirect_if_disk_full()?;
         if let Some(step) = admit::pending_import_end(&self.published_state.moves(), ownership) {
             let _result = self.propose_move_step(step).await?;
         }

@@ -36,6 +36,9 @@ const LEADERSHIP_TIME_MIN: Duration = Duration::from_secs(10);
 /// Minimum time between two progress reports of a move.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const SUBMIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A former leader that cannot store its vote answers no call, and still appears as the leader. It must not
+/// block the transfers of the other groups.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Progress of a move in thousandths when the new replica is up to date. The change of the voters follows.
 const COPIED_PERMILLE: u64 = 900;
 
@@ -159,8 +162,12 @@ impl MembershipReconciler {
                 partition = replica.id().0,
                 "transferring the leadership: this node lacks disk space"
             );
-            if let Err(error) = group.transfer_to_best_follower().await {
-                tracing::debug!(partition = replica.id().0, %error, "could not transfer the leadership");
+            match tokio::time::timeout(TRANSFER_TIMEOUT, group.transfer_to_best_follower()).await {
+                Ok(Ok(_)) => {}
+                Ok(Err(error)) => {
+                    tracing::debug!(partition = replica.id().0, %error, "could not transfer the leadership");
+                }
+                Err(_) => tracing::debug!(partition = replica.id().0, "the group waits for its log"),
             }
             return false;
         }

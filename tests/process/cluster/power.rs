@@ -92,8 +92,10 @@ async fn full_disk_refuses_writes_until_space_is_free() {
     let load = test.load().await;
     test.wait_for_calls(&load, 200).await;
     disk.fill().unwrap();
-    // More data than the existing log files can hold.
-    test.wait_for_calls(&load, 3_000).await;
+    // More data than the existing log files can hold. On a busy machine, this takes longer than one timeout.
+    for _ in 0..6 {
+        test.wait_for_calls(&load, 500).await;
+    }
     // Leadership moves to nodes with free space, so every partition accepts writes although one disk is still full.
     let client = test.cluster.client().await.unwrap();
     eventually("every partition accepts writes", PROGRESS_TIMEOUT, async || {
@@ -118,4 +120,32 @@ async fn full_disk_refuses_writes_until_space_is_free() {
         .failures()
         .find(|call| call.freshness.is_some() || !call.error.as_ref().is_some_and(is_disk_full_error));
     assert!(other.is_none(), "{}", other.unwrap());
+}
+
+/// The groups of the first full lane cannot store the votes for their new leaders.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn leaders_leave_a_lane_that_fills_after_another_one() {
+    let Some(disk) = disk(64) else { return };
+    let settings = "storage:\n  reserve_bytes: 0\nlog:\n  lanes: 2\n  segment_bytes: 262144\n";
+    let options = ClusterOptions { settings, ..with_disk(&disk) };
+    let test = ClusterTest::start("cluster::power::leaders", options).await;
+    // Consecutive partitions alternate between the lanes, and each node leads some in both.
+    let names: Vec<String> = (0..12).map(|index| format!("single-{index}")).collect();
+    for name in &names {
+        test.create(load::collection(name, 1)).await;
+    }
+    disk.fill().unwrap();
+    let client = test.cluster.client().await.unwrap();
+    for lane in 0..2 {
+        for name in names.iter().skip(lane).step_by(2).cycle().take(60) {
+            let condition = format!("{name} accepts writes");
+            let written = eventually(&condition, PROGRESS_TIMEOUT, async || {
+                client.upsert_records(name, (0..500).map(|key| load::record(key, key)).collect()).await.ok()
+            });
+            written.await.unwrap();
+        }
+    }
+    let log = test.cluster.node(VICTIM).log();
+    assert!(log.matches("the log waits for free disk space").count() >= 2, "{log}");
 }
