@@ -1,0 +1,232 @@
+//! Models behind OpenAI's API for embeddings, or behind the `/rerank` API of Cohere, Jina and vLLM.
+
+mod config;
+mod connection;
+#[cfg(test)]
+mod tests;
+
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value as Json, json};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+pub use self::config::EndpointConfig;
+use self::connection::Connection;
+pub use self::connection::client_builder;
+use crate::model::check_count;
+use crate::{Error, Model, ModelDescription, Output, Priority};
+
+/// Size of the texts of one request. A token has at least one byte, and OpenAI accepts 300,000 tokens.
+const BATCH_BYTES_MAX: usize = 256 << 10;
+/// The text from which the client learns the number of dimensions.
+const PROBE_TEXT: &str = "dimensions";
+/// An endpoint can serve the wrong model for a while, so the result of a probe expires unless a caller accepts it.
+const PROBE_LIFETIME: Duration = Duration::from_secs(60);
+
+/// A model at an HTTP endpoint.
+#[derive(Debug)]
+pub struct Endpoint {
+    /// The name of the model at the endpoint.
+    model: String,
+    connection: Connection,
+    /// The dimensions of the last probe, and its time.
+    probe: Mutex<Option<(u32, Instant)>>,
+    accepted_dims: OnceLock<u32>,
+}
+
+/// The two requests of an endpoint.
+struct Operation {
+    path: &'static str,
+    /// The field of the request with the texts.
+    texts_field: &'static str,
+    other_fields: Json,
+    priority: Priority,
+}
+
+#[derive(Deserialize)]
+struct Response<T> {
+    #[serde(alias = "results")]
+    data: Vec<Entry<T>>,
+}
+
+#[derive(Deserialize)]
+struct Entry<T> {
+    /// Endpoints that convert from Protocol Buffers omit the index 0.
+    #[serde(default)]
+    index: usize,
+    #[serde(rename = "embedding", alias = "relevance_score")]
+    value: T,
+}
+
+impl Endpoint {
+    /// Sends no request. `name` is the default of [`EndpointConfig::model`].
+    ///
+    /// # Errors
+    /// If a setting is invalid, or if the system has no root certificates for an `https` address.
+    pub fn new(name: &str, config: EndpointConfig) -> Result<Endpoint, String> {
+        config.check()?;
+        Ok(Endpoint {
+            model: config.model.clone().unwrap_or_else(|| name.to_owned()),
+            probe: Mutex::default(),
+            accepted_dims: config.dims.map(OnceLock::from).unwrap_or_default(),
+            connection: Connection::new(name, config)?,
+        })
+    }
+
+    async fn dims(&self) -> Result<u32, Error> {
+        if let Some(dims) = self.accepted_dims.get() {
+            return Ok(*dims);
+        }
+        let probe = *self.probe.lock().await;
+        if let Some((dims, _)) = probe.filter(|(_, time)| time.elapsed() < PROBE_LIFETIME) {
+            return Ok(dims);
+        }
+        let outputs =
+            self.run::<Vec<f32>>(self.embedding(Priority::Search), vec![PROBE_TEXT.to_owned()]).await?;
+        let dims = outputs.first().map_or(0, |output| output.value.len() as u32);
+        *self.probe.lock().await = Some((dims, Instant::now()));
+        Ok(dims)
+    }
+
+    fn embedding(&self, priority: Priority) -> Operation {
+        let mut other_fields = json!({"model": self.model});
+        if let Some(dims) = self.connection.config.dims {
+            other_fields["dimensions"] = dims.into();
+        }
+        Operation { path: "embeddings", texts_field: "input", other_fields, priority }
+    }
+
+    async fn run<T>(&self, operation: Operation, mut texts: Vec<String>) -> Result<Vec<Output<T>>, Error>
+    where
+        T: DeserializeOwned + Send + 'static,
+    {
+        let config = &self.connection.config;
+        let truncations: Vec<bool> = texts.iter_mut().map(|text| truncate(text, config.max_chars)).collect();
+        // Writes share their connections with background work, which leaves half of them free.
+        let concurrency = match operation.priority {
+            Priority::Background => config.concurrency.div_ceil(2),
+            Priority::Search | Priority::Write => config.concurrency,
+        };
+        let requests =
+            stream::iter(batches(texts, config.batch_size)).map(|batch| self.send(&operation, batch));
+        let values: Vec<T> = requests.buffered(concurrency as usize).try_concat().await?;
+        Ok(values
+            .into_iter()
+            .zip(truncations)
+            .map(|(value, is_truncated)| Output { value, is_truncated })
+            .collect())
+    }
+
+    async fn send<T>(&self, operation: &Operation, texts: Vec<String>) -> Result<Vec<T>, Error>
+    where
+        T: DeserializeOwned + Send + 'static,
+    {
+        let count = texts.len();
+        let mut request = operation.other_fields.clone();
+        request[operation.texts_field] = texts.into();
+        let body = self.connection.post(operation.path, &request, operation.priority).await?;
+        // Parsing a batch of vectors takes milliseconds, which would delay other requests.
+        let parsed = tokio::task::spawn_blocking(move || parse(&body, count)).await;
+        parsed.map_err(|_| Error::Unavailable("the server is stopping".to_owned()))?
+    }
+}
+
+impl Model for Endpoint {
+    fn provider(&self) -> &'static str {
+        "endpoint"
+    }
+
+    fn describe(&self) -> BoxFuture<'_, Result<ModelDescription, Error>> {
+        Box::pin(async {
+            Ok(ModelDescription {
+                identity: self.model.clone(),
+                dims: self.dims().await?,
+                query_prefix: self.connection.config.query_prefix.clone(),
+                passage_prefix: self.connection.config.passage_prefix.clone(),
+                ..ModelDescription::default()
+            })
+        })
+    }
+
+    fn embed(
+        &self,
+        texts: Vec<String>,
+        priority: Priority,
+    ) -> BoxFuture<'_, Result<Vec<Output<Vec<f32>>>, Error>> {
+        Box::pin(async move {
+            // The caller has compared the description with its collection.
+            let _ = self.accepted_dims.set(self.dims().await?);
+            self.run(self.embedding(priority), texts).await
+        })
+    }
+
+    fn rerank(
+        &self,
+        mut query: String,
+        texts: Vec<String>,
+    ) -> BoxFuture<'_, Result<Vec<Output<f32>>, Error>> {
+        Box::pin(async move {
+            let is_query_truncated = truncate(&mut query, self.connection.config.max_chars);
+            let other_fields = json!({"model": self.model, "query": query});
+            let operation = Operation {
+                path: "rerank",
+                texts_field: "documents",
+                other_fields,
+                priority: Priority::Search,
+            };
+            let mut outputs = self.run(operation, texts).await?;
+            outputs.iter_mut().for_each(|output| output.is_truncated |= is_query_truncated);
+            Ok(outputs)
+        })
+    }
+}
+
+/// Returns whether the text was longer.
+fn truncate(text: &mut String, chars_max: u32) -> bool {
+    let Some((end, _)) = text.char_indices().nth(chars_max as usize) else { return false };
+    text.truncate(end);
+    true
+}
+
+fn batches(texts: Vec<String>, size_max: u32) -> Vec<Vec<String>> {
+    let mut batches: Vec<Vec<String>> = Vec::new();
+    let mut bytes = 0;
+    for text in texts {
+        bytes += text.len();
+        match batches.last_mut() {
+            Some(batch) if batch.len() < size_max as usize && bytes <= BATCH_BYTES_MAX => batch.push(text),
+            _ => {
+                bytes = text.len();
+                batches.push(vec![text]);
+            }
+        }
+    }
+    batches
+}
+
+/// Returns the values in the order of the texts.
+fn parse<T: DeserializeOwned>(body: &[u8], count: usize) -> Result<Vec<T>, Error> {
+    // The message of the parser can quote the response, and the response can contain the key.
+    let Response { mut data } = serde_json::from_slice::<Response<T>>(body).map_err(|error| {
+        Error::Faulty(format!(
+            "status 200, but the response has another format or contains NaN (line {}, column {})",
+            error.line(),
+            error.column()
+        ))
+    })?;
+    check_count(count, data.len())?;
+    data.sort_by_key(|entry| entry.index);
+    if !data.iter().map(|entry| entry.index).eq(0..count) {
+        return Err(Error::Faulty(format!(
+            "status 200, but the results do not have the indexes 0 to {}",
+            count - 1
+        )));
+    }
+    Ok(data.into_iter().map(|entry| entry.value).collect())
+}

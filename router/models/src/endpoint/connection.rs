@@ -1,0 +1,199 @@
+//! Requests to an endpoint, with their limits and retries. No message contains the key.
+
+use std::time::Duration;
+
+use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
+use reqwest::{Client, ClientBuilder, StatusCode, redirect};
+use serde_json::Value as Json;
+use tokio::sync::{Mutex, Semaphore};
+use tokio::time::Instant;
+
+use super::config::EndpointConfig;
+use crate::{Error, Priority};
+
+/// Maximum number of open and waiting requests in each lane.
+const QUEUE_MAX: usize = 4_096;
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// The pause before the first retry. It doubles for each further one.
+const BACKOFF_MIN: Duration = Duration::from_millis(200);
+/// If the endpoint requests a longer pause, the call fails at once.
+const BACKOFF_MAX: Duration = Duration::from_secs(8);
+const MESSAGE_CHARS_MAX: usize = 300;
+/// Providers repeat the ends of a key in their errors. A word with this many consecutive bytes of the key is hidden.
+const KEY_PART_BYTES: usize = 6;
+
+/// Returns the builder of an HTTP client that trusts the root certificates of the system.
+pub fn client_builder() -> ClientBuilder {
+    // Fails only if another part of the program has already installed it.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    Client::builder().user_agent(concat!("flotilla/", env!("CARGO_PKG_VERSION")))
+}
+
+#[derive(Debug)]
+pub(super) struct Connection {
+    name: String,
+    pub(super) config: EndpointConfig,
+    client: Client,
+    /// Searches have their own lane, so that they do not wait for an import.
+    searches: Lane,
+    records: Lane,
+    /// The earliest time of the next request within the rate limit.
+    next_start: Mutex<Instant>,
+}
+
+#[derive(Debug)]
+struct Lane {
+    queue: Semaphore,
+    open: Semaphore,
+}
+
+impl Lane {
+    fn new(concurrency: u32) -> Lane {
+        Lane { queue: Semaphore::new(QUEUE_MAX), open: Semaphore::new(concurrency as usize) }
+    }
+}
+
+/// A failed attempt.
+struct Failure {
+    error: Error,
+    /// Only for the log, because it can describe the operator's network or account.
+    details: String,
+    retry_after: Duration,
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        Failure { error, details: String::new(), retry_after: Duration::ZERO }
+    }
+}
+
+impl Connection {
+    pub(super) fn new(name: &str, config: EndpointConfig) -> Result<Connection, String> {
+        // A redirect would send the texts to an address that the operator has not configured.
+        let mut builder = client_builder()
+            .redirect(redirect::Policy::none())
+            .timeout(Duration::from_millis(config.timeout_ms.into()));
+        if config.url.starts_with("http:") {
+            builder = builder.tls_certs_only([]);
+        }
+        Ok(Connection {
+            name: name.to_owned(),
+            client: builder.build().map_err(|error| format!("url: {}", root_cause(&error)))?,
+            searches: Lane::new(config.concurrency),
+            records: Lane::new(config.concurrency),
+            next_start: Mutex::new(Instant::now()),
+            config,
+        })
+    }
+
+    /// Returns the body of the first successful response.
+    pub(super) async fn post(
+        &self,
+        path: &str,
+        request: &Json,
+        priority: Priority,
+    ) -> Result<Vec<u8>, Error> {
+        let lane = if priority == Priority::Search { &self.searches } else { &self.records };
+        let Ok(_queued) = lane.queue.try_acquire() else {
+            return Err(Error::Overloaded(format!("{QUEUE_MAX} requests are already waiting")));
+        };
+        // The permit also covers the pauses, so a failing endpoint gets fewer requests.
+        let _open = lane.open.acquire().await;
+        let mut retries = 0;
+        loop {
+            self.wait_for_rate_limit().await;
+            let Failure { error, details, retry_after } = match self.attempt(path, request).await {
+                Ok(body) => return Ok(body),
+                Err(Failure { error: error @ Error::Rejected(_), .. }) => return Err(error),
+                Err(failure) => failure,
+            };
+            if matches!(error, Error::Faulty(_))
+                || retries == self.config.retries
+                || retry_after > BACKOFF_MAX
+            {
+                tracing::warn!(model = self.name, %error, details, retries, "a request to a model failed");
+                return Err(error);
+            }
+            tokio::time::sleep((BACKOFF_MIN * (1 << retries)).clamp(retry_after, BACKOFF_MAX)).await;
+            retries += 1;
+        }
+    }
+
+    async fn wait_for_rate_limit(&self) {
+        if let Some(interval) = Duration::from_secs(60).checked_div(self.config.requests_per_minute) {
+            // The lock orders the requests, and a cancelled one uses no part of the limit.
+            let mut next_start = self.next_start.lock().await;
+            tokio::time::sleep_until(*next_start).await;
+            *next_start = Instant::now() + interval;
+        }
+    }
+
+    async fn attempt(&self, path: &str, request: &Json) -> Result<Vec<u8>, Failure> {
+        let key = self.config.read_key().map_err(Error::Faulty)?;
+        let url = format!("{}/{path}", self.config.url.trim_end_matches('/'));
+        let mut builder =
+            self.client.post(url).header(CONTENT_TYPE, "application/json").body(request.to_string());
+        if let Some(key) = &key {
+            builder = builder.bearer_auth(key);
+        }
+        let mut response = builder.send().await.map_err(|error| self.network_failure(&error))?;
+        let mut body = Vec::new();
+        while let Some(chunk) = response.chunk().await.map_err(|error| self.network_failure(&error))? {
+            if body.len() + chunk.len() > RESPONSE_BYTES_MAX {
+                return Err(Error::Faulty(format!("the response exceeds {RESPONSE_BYTES_MAX} bytes")).into());
+            }
+            body.extend_from_slice(&chunk);
+        }
+        if response.status().is_success() {
+            return Ok(body);
+        }
+        let details = message_without_key(&body, key.as_deref().unwrap_or_default());
+        let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+        let retry_after = Duration::from_secs(seconds.unwrap_or(0));
+        Err(Failure { error: status_error(response.status(), &details), details, retry_after })
+    }
+
+    fn network_failure(&self, error: &reqwest::Error) -> Failure {
+        let message = if error.is_timeout() {
+            format!("no response within {} ms", self.config.timeout_ms)
+        } else if error.is_connect() {
+            "cannot connect to the endpoint".to_owned()
+        } else {
+            "the endpoint has closed the connection".to_owned()
+        };
+        Failure { details: root_cause(error), ..Error::Unavailable(message).into() }
+    }
+}
+
+fn status_error(status: StatusCode, details: &str) -> Error {
+    let message = format!("status {status}");
+    match status.as_u16() {
+        400 | 413 | 422 => Error::Rejected(format!("{message}: {details}")),
+        // The response of llama.cpp to a text that is too long. A retry cannot succeed.
+        500 if details.contains("too large") => Error::Rejected(format!("{message}: {details}")),
+        429 => Error::Overloaded(message),
+        408 | 500 | 502.. => Error::Unavailable(message),
+        _ => Error::Faulty(message),
+    }
+}
+
+/// Returns the beginning of the message in an error response, on one line.
+fn message_without_key(body: &[u8], key: &str) -> String {
+    let json: Json = serde_json::from_slice(&body[..body.len().min(64 << 10)]).unwrap_or_default();
+    let message = ["/error/message", "/error", "/message", "/detail"]
+        .iter()
+        .find_map(|path| json.pointer(path)?.as_str());
+    let message = message.map_or_else(|| String::from_utf8_lossy(body), Into::into);
+    let message: String = message.chars().take(MESSAGE_CHARS_MAX).collect();
+    let part_bytes = key.len().clamp(1, KEY_PART_BYTES);
+    let words = message.split_whitespace().map(|word| {
+        let mut parts = word.as_bytes().windows(part_bytes);
+        let is_secret = parts.any(|part| key.as_bytes().windows(part_bytes).any(|secret| secret == part));
+        if is_secret || word.contains("://") { "***" } else { word }
+    });
+    words.collect::<Vec<_>>().join(" ")
+}
+
+fn root_cause(error: &dyn std::error::Error) -> String {
+    error.source().map_or_else(|| error.to_string(), |source| root_cause(source))
+}

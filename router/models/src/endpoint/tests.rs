@@ -1,0 +1,154 @@
+use std::sync::{Arc, Mutex};
+
+use axum::http::{HeaderMap, StatusCode};
+
+use super::*;
+use crate::Models;
+
+/// The requests that a server has received, each with the further field `authorization`.
+type Requests = Arc<Mutex<Vec<Json>>>;
+
+/// Returns the model `m`. Its server sends the scripted responses first, and then the length of each text in reverse order. It never
+/// answers a request with the text `stall`.
+async fn serve(config: EndpointConfig, script: &'static [(u16, &str)]) -> (Models, Requests) {
+    let requests = Requests::default();
+    let received = requests.clone();
+    let handler = move |headers: HeaderMap, body: String| async move {
+        let mut request: Json = serde_json::from_str(&body).unwrap();
+        request["authorization"] = json!(headers.get("authorization").map(|value| value.to_str().unwrap()));
+        received.lock().unwrap().push(request.clone());
+        if body.contains("stall") {
+            std::future::pending::<()>().await;
+        }
+        if let Some((status, body)) = script.get(received.lock().unwrap().len() - 1) {
+            return (StatusCode::from_u16(*status).unwrap(), (*body).to_owned());
+        }
+        let texts = request["input"].as_array().unwrap().iter().enumerate().rev();
+        let data =
+            texts.map(|(index, text)| json!({"index": index, "embedding": [text.as_str().unwrap().len()]}));
+        (StatusCode::OK, json!({"data": data.collect::<Json>()}).to_string())
+    };
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/v1/", listener.local_addr().unwrap());
+    let routes = axum::Router::new().route("/v1/{operation}", axum::routing::post(handler));
+    tokio::spawn(axum::serve(listener, routes).into_future());
+    let endpoint = Endpoint::new("m", EndpointConfig { url, ..config }).unwrap();
+    (Models::new([("m".to_owned(), Arc::new(endpoint) as _)].into()), requests)
+}
+
+fn config() -> EndpointConfig {
+    EndpointConfig { dims: Some(1), ..EndpointConfig::default() }
+}
+
+fn deadline() -> Instant {
+    Instant::now() + Duration::from_secs(60)
+}
+
+async fn embed(models: &Models, texts: &[&str]) -> Result<Vec<(f32, bool)>, Error> {
+    let outputs =
+        models.embed("m", texts.iter().map(|text| (*text).to_owned()).collect(), Priority::Write, deadline());
+    Ok(outputs.await?.iter().map(|output| (output.value[0], output.is_truncated)).collect())
+}
+
+#[tokio::test]
+async fn batches_keep_the_order_and_report_truncation() {
+    let (models, requests) = serve(EndpointConfig { batch_size: 2, max_chars: 3, ..config() }, &[]).await;
+    let outputs = embed(&models, &["a", "ääää", "ccc"]).await.unwrap();
+    assert_eq!(outputs, [(1.0, false), (6.0, true), (3.0, false)]);
+    assert_eq!(requests.lock().unwrap().len(), 2);
+    assert_eq!(requests.lock().unwrap()[0]["dimensions"], 1);
+    let long = batches(vec!["x".repeat(BATCH_BYTES_MAX / 2); 5], 32);
+    assert_eq!(long.iter().map(Vec::len).collect::<Vec<_>>(), [2, 2, 1]);
+}
+
+#[tokio::test]
+async fn only_a_probe_that_no_caller_accepts_expires() {
+    let (models, requests) =
+        serve(EndpointConfig::default(), &[(200, r#"{"data": [{"embedding": [1, 2]}]}"#)]).await;
+    assert_eq!(models.describe("m", deadline()).await.unwrap().dims, 2);
+    for count in [3, 4] {
+        tokio::time::pause();
+        tokio::time::advance(PROBE_LIFETIME).await;
+        tokio::time::resume();
+        embed(&models, &["a"]).await.unwrap();
+        assert_eq!(requests.lock().unwrap().len(), count);
+    }
+}
+
+#[tokio::test]
+async fn only_temporary_failures_are_retried() {
+    let script = &[(429, ""), (503, ""), (500, "input is too large"), (401, ""), (307, ""), (500, "")];
+    let (models, _) = serve(EndpointConfig { retries: 1, ..config() }, script).await;
+    for expected in [
+        Error::Unavailable("status 503 Service Unavailable".into()),
+        Error::Rejected("status 500 Internal Server Error: input is too large".into()),
+        Error::Faulty("status 401 Unauthorized".into()),
+        Error::Faulty("status 307 Temporary Redirect".into()),
+    ] {
+        assert_eq!(embed(&models, &["a"]).await, Err(expected.of_model("m")));
+    }
+    embed(&models, &["a"]).await.unwrap();
+}
+
+#[tokio::test]
+async fn wrong_results_are_faults() {
+    let script = &[
+        (200, r#"{"data": []}"#),
+        (200, r#"{"data": [{"index": 1, "embedding": [1]}]}"#),
+        (200, r#"{"data": [{"embedding": [1, 2]}]}"#),
+        (200, r#"{"data": [{"embedding": [null]}]}"#),
+        (200, r#"{"data": [{"embedding": [0]}]}"#),
+    ];
+    let (models, _) = serve(config(), script).await;
+    for expected in
+        ["0 results for 1 texts", "indexes 0 to 0", "2 dimensions, expected 1", "NaN", "zero vector"]
+    {
+        let error = embed(&models, &["a"]).await.unwrap_err();
+        assert!(matches!(&error, Error::Faulty(message) if message.contains(expected)), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn key_is_read_again_and_never_repeated() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let script = &[(400, r#"{"error": {"message": "no input for 'first-k...ey' at http://10.0.0.1"}}"#)];
+    let (models, requests) =
+        serve(EndpointConfig { api_key_file: Some(file.path().into()), ..config() }, script).await;
+    std::fs::write(&file, "first-key\n").unwrap();
+    let error = embed(&models, &["a"]).await.unwrap_err();
+    assert_eq!(error.to_string(), "model `m`: status 400 Bad Request: no input for *** at ***");
+    std::fs::write(&file, "second-key").unwrap();
+    embed(&models, &["a"]).await.unwrap();
+    assert_eq!(requests.lock().unwrap()[1]["authorization"], "Bearer second-key");
+}
+
+#[tokio::test]
+async fn search_does_not_wait_for_a_stalled_write() {
+    let (models, _) = serve(EndpointConfig { concurrency: 1, ..config() }, &[]).await;
+    tokio::select! {
+        biased;
+        _ = embed(&models, &["stall"]) => panic!("the write has ended first"),
+        result = models.embed("m", vec!["a".into()], Priority::Search, deadline()) => assert!(result.is_ok()),
+    }
+}
+
+#[tokio::test]
+async fn rate_limit_holds_back_requests_until_the_deadline() {
+    let (models, requests) = serve(EndpointConfig { requests_per_minute: 1, ..config() }, &[]).await;
+    embed(&models, &["a"]).await.unwrap();
+    let soon = Instant::now() + Duration::from_millis(100);
+    let error = models.embed("m", vec!["a".into()], Priority::Write, soon).await.unwrap_err();
+    assert!(error.to_string().starts_with("model `m`: no result within"), "{error}");
+    assert_eq!(requests.lock().unwrap().len(), 1);
+}
+
+#[tokio::test]
+async fn scores_have_the_order_of_the_texts() {
+    let script =
+        &[(200, r#"{"results": [{"index": 1, "relevance_score": 9}, {"index": 0, "relevance_score": -2}]}"#)];
+    let (models, requests) = serve(config(), script).await;
+    let scores = models.rerank("m", "q".into(), vec!["a".into(), "b".into()], deadline()).await.unwrap();
+    assert_eq!([scores[0].value, scores[1].value], [-2.0, 9.0]);
+    let expected = json!({"model": "m", "query": "q", "documents": ["a", "b"], "authorization": null});
+    assert_eq!(requests.lock().unwrap()[0], expected);
+}

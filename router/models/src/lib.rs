@@ -1,0 +1,14 @@
+//! Models that embed and rerank texts.
+//!
+//! Each provider implements [`Model`]. This crate contains the client of HTTP endpoints; `flotilla-onnx` runs local models. Callers
+//! reach a model only by its name in [`Models`], which the operator configures.
+
+mod endpoint;
+mod error;
+mod model;
+mod models;
+
+pub use endpoint::{Endpoint, EndpointConfig, client_builder};
+pub use error::Error;
+pub use model::{Model, ModelDescription, Output, Priority};
+pub use models::Models;

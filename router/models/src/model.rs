@@ -1,0 +1,73 @@
+//! The interface that each provider implements.
+
+use std::fmt::Debug;
+
+use futures::future::BoxFuture;
+
+use crate::Error;
+
+/// A model that embeds texts or reranks them. A model that cannot do one of the two returns [`Error::Rejected`].
+///
+/// Dropping a future cancels the work that has not started. [`Models`](crate::Models) checks all results.
+pub trait Model: Debug + Send + Sync {
+    /// Returns `local` or `endpoint`.
+    fn provider(&self) -> &'static str;
+
+    /// Describes an embedding model. The first call may load the model; later calls are cheap.
+    fn describe(&self) -> BoxFuture<'_, Result<ModelDescription, Error>>;
+
+    /// Returns one vector for each text, in the same order. The texts already contain their prefixes.
+    fn embed(
+        &self,
+        texts: Vec<String>,
+        priority: Priority,
+    ) -> BoxFuture<'_, Result<Vec<Output<Vec<f32>>>, Error>>;
+
+    /// Returns the relevance of each text for the query, in the same order. Larger is better.
+    fn rerank(&self, query: String, texts: Vec<String>) -> BoxFuture<'_, Result<Vec<Output<f32>>, Error>>;
+}
+
+/// The properties of an embedding model that determine its vectors.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ModelDescription {
+    /// A hash of the files of a local model, or the model's name at its endpoint. Contains no address, path or key.
+    pub identity: String,
+    /// Number of components of each vector.
+    pub dims: u32,
+    /// `mean`, `cls` or `last`; empty for an endpoint.
+    pub pooling: String,
+    /// Number of tokens after which texts are cut; 0 for an endpoint.
+    pub tokens_max: u32,
+    /// The default prefix of the texts of searches.
+    pub query_prefix: String,
+    /// The default prefix of the texts of records.
+    pub passage_prefix: String,
+}
+
+/// The result for one text.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Output<T> {
+    /// The vector or the score.
+    pub value: T,
+    /// Whether the model has read only the beginning of the text.
+    pub is_truncated: bool,
+}
+
+/// The order in which waiting work runs, most urgent first. Reranking has the priority of a search.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Priority {
+    /// The text of a query.
+    Search,
+    /// A caller waits for the write.
+    Write,
+    /// The cluster fills a derived vector.
+    Background,
+}
+
+pub(crate) fn check_count(texts: usize, results: usize) -> Result<(), Error> {
+    if texts == results {
+        Ok(())
+    } else {
+        Err(Error::Faulty(format!("returned {results} results for {texts} texts")))
+    }
+}

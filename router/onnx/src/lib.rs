@@ -1,0 +1,1 @@
+//! Local ONNX models for embeddings and reranking.
