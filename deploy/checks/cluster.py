@@ -80,6 +80,8 @@ class Cluster:
         # Prometheus and the checks read the metrics without a key.
         self.env |= {"FLOTILLA_SECURITY_API_KEYS_FILE": str(keys), "FLOTILLA_SECURITY_METRICS_OPEN": "true", "FLOTILLA_HUB_ENABLED": "true",
                      "FLOTILLA_HUB_TENANT_LIMITS_DEFAULT_MAX_COLLECTIONS": "1"}
+        # The metrics of models exist only with a model. No check calls it.
+        self.env["FLOTILLA_MODELS_ENDPOINTS"] = '{"unused": {"url": "http://127.0.0.1:1"}}'
 
     def __enter__(self):
         return self

@@ -319,8 +319,16 @@ fn setting_from_text(key: &Key, text: &str) -> Result<Setting, String> {
         ValueKind::Origins if text.split(',').map(str::trim).all(is_origin) => {
             Ok(Setting::Text(text.to_owned()))
         }
+        ValueKind::HubModels if text.split(',').map(str::trim).all(is_hub_model) => Ok(single_line(text)),
+        ValueKind::LocalModels => parse_local_models(text).map(|_| single_line(text)),
+        ValueKind::Endpoints => parse_endpoints(text).map(|_| single_line(text)),
         _ => Err(invalid_value(key, text)),
     }
+}
+
+/// A backup stores each setting on one line.
+fn single_line(text: &str) -> Setting {
+    Setting::Text(text.replace(['\n', '\r'], " "))
 }
 
 /// Whether a browser can send this origin. Any other text would silently match no page.

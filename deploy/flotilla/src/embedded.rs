@@ -77,6 +77,7 @@ impl Options {
         options.router.hub = config.hub.settings();
         options.router.slow_query = config.log.slow_query();
         options.router.server_files = config.server_files.clone();
+        options.router.models = crate::models::open(&config.models)?;
         options.backup = config.backup.schedule();
         options.security = Some(Security::open(&config.security, None)?);
         options.telemetry = Some(Telemetry::open(&config.telemetry, "flotilla")?);
@@ -198,6 +199,8 @@ impl Embedded {
         let page = MetricsPage::default();
         page.register(Box::new(node.metrics()))?;
         node.timings().iter().try_for_each(|timings| page.register_latencies(timings))?;
+        options.router.models.register(page.registry())?;
+        tokio::spawn(options.router.models.clone().preload());
 
         // Callers within this process need no credentials.
         let mut server_options = options.server.clone();

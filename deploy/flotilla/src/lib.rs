@@ -42,6 +42,7 @@ pub mod demo;
 pub mod embedded;
 mod gpu;
 mod lifecycle;
+mod models;
 pub mod node;
 mod open;
 mod operator;

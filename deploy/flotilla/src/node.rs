@@ -31,6 +31,7 @@ use self::port::Readiness;
 use self::scale_in::ScaleInPolicy;
 use crate::config::member::{self, BOOTSTRAP_AFTER, Member};
 use crate::config::reload::{WatchedConfig, reload_signal};
+use crate::models::ModelArgs;
 use crate::security::{self, MemberIdentity, Security};
 use crate::telemetry::{self, Telemetry};
 use crate::{backup, embedded, lifecycle};
@@ -95,6 +96,8 @@ pub struct NodeArgs {
     /// number of shard nodes into it
     #[arg(long, value_name = "NAME")]
     scale_in_policy: Option<String>,
+    #[command(flatten)]
+    models: ModelArgs,
     /// Allow a non-loopback address without credentials and TLS: everyone on the network has full access
     #[arg(long)]
     insecure_bind: bool,
@@ -116,6 +119,7 @@ impl NodeArgs {
             weight: None,
             shard_id: None,
             scale_in_policy: None,
+            models: ModelArgs::default(),
             insecure_bind,
         }
     }
@@ -166,7 +170,11 @@ impl NodeArgs {
             ("server.bind", "--bind", self.bind.clone()),
             ("cluster.shard_id", "--shard-id", self.shard_id.clone()),
         ];
-        flags.into_iter().filter_map(|(key, flag, value)| Some((key, flag, value?))).collect()
+        flags
+            .into_iter()
+            .filter_map(|(key, flag, value)| Some((key, flag, value?)))
+            .chain(self.models.flag())
+            .collect()
     }
 
     /// Returns the configured role, with the flags applied.
@@ -281,6 +289,7 @@ async fn serve(
     let security = Security::open(&config.security, Some(&identity))?;
     let name = if is_replica { "flotilla-replica" } else { "flotilla-node" };
     let telemetry = Telemetry::open(&config.telemetry, name)?;
+    let models = crate::models::open(&config.models)?;
     let data = bind_port(SocketAddr::new(bind, config.server.port))?;
     let peers = bind_port(member.peer_address)?;
     let data_address = data.local_addr()?;
@@ -326,10 +335,15 @@ async fn serve(
     let closed_signal = wait_until_closed(closed.clone());
     let peer_server = tokio::spawn(async move { peer_port.listen(peers, routes, closed_signal).await });
     let port = port::DataPort::new(&node, &ports, &security, &telemetry)?;
+    models.register(port.metrics_page().registry())?;
     let routers_folder = Some(folder.join(ROUTERS_FOLDER));
     let server_files = ServerFiles { routers_folder, ..config.server_files.clone() };
-    let router =
-        flotilla_router::Options { trust: security.trust.clone(), server_files, ..Default::default() };
+    let router = flotilla_router::Options {
+        trust: security.trust.clone(),
+        server_files,
+        models,
+        ..Default::default()
+    };
     let backups = config
         .backup
         .schedule()

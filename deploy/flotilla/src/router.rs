@@ -21,6 +21,7 @@ use crate::config::member::{self, MemberRole};
 use crate::config::reload::{WatchedConfig, reload_signal};
 use crate::embedded::listen_for_qdrant;
 use crate::lifecycle;
+use crate::models::ModelArgs;
 use crate::security::{self, MemberIdentity, Security};
 use crate::telemetry::{self, Telemetry};
 
@@ -41,7 +42,7 @@ pub struct RouterArgs {
     /// Node that provides the placement map, host:port of its data port; can be repeated [default: cluster.shards]
     #[arg(long, value_name = "HOST:PORT")]
     node: Vec<String>,
-    /// YAML configuration file; a router uses server.*, qdrant.*, memory.max_heap_mb, performance.threads, security.*, hub.*, telemetry.*, log.format, log.slow_ms and cluster.shards
+    /// YAML configuration file; a router uses server.*, qdrant.*, memory.max_heap_mb, performance.threads, security.*, hub.*, models.*, telemetry.*, log.format, log.slow_ms and cluster.shards
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Port of gRPC and HTTP [default: 15010]; 0 selects a free port
@@ -56,6 +57,8 @@ pub struct RouterArgs {
     /// At shutdown, report NOT_SERVING but accept calls for this many seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 0)]
     lame_duck: u64,
+    #[command(flatten)]
+    models: ModelArgs,
     /// Allow a non-loopback address without credentials and TLS: everyone on the network has full access
     #[arg(long)]
     insecure_bind: bool,
@@ -71,6 +74,7 @@ impl RouterArgs {
             bind: None,
             zone: String::new(),
             lame_duck: 0,
+            models: ModelArgs::default(),
             insecure_bind,
         }
     }
@@ -102,7 +106,11 @@ impl RouterArgs {
             ("server.port", "--port", self.port.map(|port| port.to_string())),
             ("server.bind", "--bind", self.bind.clone()),
         ];
-        flags.into_iter().filter_map(|(key, flag, value)| Some((key, flag, value?))).collect()
+        flags
+            .into_iter()
+            .filter_map(|(key, flag, value)| Some((key, flag, value?)))
+            .chain(self.models.flag())
+            .collect()
     }
 
     async fn serve(self, watched: WatchedConfig, nodes: Vec<String>) -> anyhow::Result<()> {
@@ -128,10 +136,13 @@ impl RouterArgs {
             hub: config.hub.settings(),
             slow_query: config.log.slow_query(),
             server_files: config.server_files.clone(),
+            models: crate::models::open(&config.models)?,
             zone: self.zone,
             ..Default::default()
         };
         let registry = Registry::new();
+        options.models.register(&registry)?;
+        tokio::spawn(options.models.clone().preload());
         security.register(&registry)?;
         telemetry.register(&registry)?;
         let router = Router::start(options, None, registry)?;

@@ -16,6 +16,7 @@ use crate::config::member;
 use crate::config::reload::{WatchedConfig, reload_signal};
 use crate::embedded::{Embedded, Options};
 use crate::lifecycle::{announce_ready, explain_start_error, stop_signal};
+use crate::models::ModelArgs;
 use crate::node::NodeArgs;
 use crate::router::RouterArgs;
 use crate::security::{self, Security};
@@ -45,6 +46,8 @@ pub struct UpArgs {
     /// Address to listen on [default: 127.0.0.1]
     #[arg(long, value_name = "ADDRESS")]
     bind: Option<String>,
+    #[command(flatten)]
+    models: ModelArgs,
     /// Allow a non-loopback address without credentials and TLS: everyone on the network has full access
     #[arg(long)]
     insecure_bind: bool,
@@ -85,7 +88,11 @@ impl UpArgs {
             ("server.port", "--port", self.port.map(|port| port.to_string())),
             ("server.bind", "--bind", self.bind.clone()),
         ];
-        flags.into_iter().filter_map(|(key, flag, value)| Some((key, flag, value?))).collect()
+        flags
+            .into_iter()
+            .filter_map(|(key, flag, value)| Some((key, flag, value?)))
+            .chain(self.models.flag())
+            .collect()
     }
 }
 
@@ -129,6 +136,7 @@ mod tests {
             config: None,
             port: None,
             bind: Some("0.0.0.0".into()),
+            models: ModelArgs::default(),
             insecure_bind: false,
         };
         let error = args.run().unwrap_err().to_string();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_model::ids::CollectionId;
+use flotilla_models::Models;
 use flotilla_port::{PortLimits, Ports};
 use flotilla_proto::v1::Coverage;
 use flotilla_security::ClusterTrust;
@@ -105,6 +106,8 @@ pub struct Options {
     pub slow_query: Duration,
     /// The configuration that backups contain. Default: none.
     pub server_files: ServerFiles,
+    /// The models for derived vectors and for reranking. Default: none.
+    pub models: Models,
 }
 
 impl Default for Options {
@@ -123,6 +126,7 @@ impl Default for Options {
             hub: None,
             slow_query: Duration::ZERO,
             server_files: ServerFiles::default(),
+            models: Models::default(),
         }
     }
 }
@@ -139,6 +143,7 @@ pub struct Router {
     pub(crate) ids: RequestIds,
     pub(crate) random: Arc<RandomSource>,
     pub(crate) server_files: ServerFiles,
+    pub(crate) models: Models,
     pub(crate) fields: FieldChecker,
     /// The collections with duplicate keys that the log already mentions.
     pub(crate) logged_duplicates: parking_lot::Mutex<BTreeSet<CollectionId>>,
@@ -196,6 +201,7 @@ impl Router {
             ids: RequestIds::new(random.clone()),
             random,
             server_files: options.server_files,
+            models: options.models,
             fields: FieldChecker::default(),
             logged_duplicates: parking_lot::Mutex::default(),
             slow_queries: SlowQueries::new(options.slow_query, traffic.clone()),

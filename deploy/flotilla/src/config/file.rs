@@ -1,5 +1,7 @@
 //! Reads a YAML file into values by dotted key, each with its line number.
 
+use serde_json::Value as Json;
+
 use super::keys::{self, Key, ValueKind};
 use super::member::{Shard, check_unique};
 use super::yaml::{self, Yaml};
@@ -76,17 +78,37 @@ impl Parsed {
 
 /// Returns the value of `key`, or `None` for an empty value, which selects the default.
 fn setting(key: &Key, value: &Yaml) -> Result<Option<Setting>, String> {
-    let is_list = matches!(key.kind, ValueKind::Origins | ValueKind::Hosts);
+    let is_list = matches!(key.kind, ValueKind::Origins | ValueKind::Hosts | ValueKind::HubModels);
+    let is_map = matches!(key.kind, ValueKind::LocalModels | ValueKind::Endpoints);
     let text = match value {
         Yaml::Null => return Ok(None),
         Yaml::List(list) if key.kind == ValueKind::Shards => return shards(list).map(Some),
         Yaml::List(list) if is_list && list.is_empty() => return Ok(None),
         Yaml::List(list) if is_list => &with_commas(list)?,
+        Yaml::Map(_) if is_map => &to_json(value)?.to_string(),
         Yaml::Literal(text) => text,
         Yaml::Text(text) if !matches!(key.kind, ValueKind::Number { .. }) => text,
         other => return Err(format!("expected {}, got {other}", key.kind.allowed_values())),
     };
     setting_from_text(key, text).map(Some)
+}
+
+fn to_json(value: &Yaml) -> Result<Json, String> {
+    match value {
+        Yaml::Null => Ok(Json::Null),
+        Yaml::Literal(literal) => {
+            literal.parse().map_err(|_| format!("expected a finite number, got {literal}"))
+        }
+        Yaml::Text(text) => Ok(text.as_str().into()),
+        Yaml::List(list) => list.iter().map(to_json).collect(),
+        Yaml::Map(fields) => fields
+            .iter()
+            .map(|(name, value)| match &name.value {
+                Yaml::Text(name) => Ok((name.clone(), to_json(value)?)),
+                other => Err(format!("a key must be text, got {other}")),
+            })
+            .collect(),
+    }
 }
 
 fn with_commas(list: &[Yaml]) -> Result<String, String> {

@@ -22,7 +22,15 @@ pub fn config(bytes: &[u8]) {
                 text.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio))
             }
             (
-                Some(ValueKind::Path | ValueKind::Text | ValueKind::Origins | ValueKind::Hosts),
+                Some(
+                    ValueKind::Path
+                    | ValueKind::Text
+                    | ValueKind::Origins
+                    | ValueKind::Hosts
+                    | ValueKind::HubModels
+                    | ValueKind::LocalModels
+                    | ValueKind::Endpoints,
+                ),
                 Setting::Text(text),
             ) => !text.is_empty(),
             (Some(ValueKind::Shards), Setting::Shards(shards)) => member::check_unique(shards).is_ok(),

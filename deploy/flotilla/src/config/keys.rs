@@ -98,6 +98,12 @@ pub enum ValueKind {
     Origins,
     /// Host names, with commas between them.
     Hosts,
+    /// Repositories of the Hugging Face hub, with commas between them.
+    HubModels,
+    /// The settings of local models by name, as JSON.
+    LocalModels,
+    /// The settings of endpoints by name, as JSON.
+    Endpoints,
 }
 
 impl ValueKind {
@@ -121,6 +127,9 @@ impl ValueKind {
             (_, Some("shards")) => ValueKind::Shards,
             (_, Some("origins")) => ValueKind::Origins,
             (_, Some("hosts")) => ValueKind::Hosts,
+            (_, Some("hub-models")) => ValueKind::HubModels,
+            (_, Some("local-models")) => ValueKind::LocalModels,
+            (_, Some("endpoints")) => ValueKind::Endpoints,
             _ => ValueKind::Text,
         }
     }
@@ -142,6 +151,9 @@ impl ValueKind {
                 "a list of host names such as db.example.com or *.example.com, without a port, or *"
                     .to_owned()
             }
+            ValueKind::HubModels => "a list of ORG/NAME or ORG/NAME@REVISION".to_owned(),
+            ValueKind::LocalModels => "a map of names to {hub or folder, ...}".to_owned(),
+            ValueKind::Endpoints => "a map of names to {url, model, api_key_file, ...}".to_owned(),
             ValueKind::Shards => {
                 "a list of {id, address, weight}, or ID=HOST:PORT*WEIGHT with commas between".to_owned()
             }

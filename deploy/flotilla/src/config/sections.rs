@@ -22,10 +22,12 @@ use crate::{security, telemetry};
 
 mod cluster;
 mod data;
+mod models;
 mod serving;
 
 pub use cluster::*;
 pub use data::*;
+pub use models::*;
 pub use serving::*;
 
 pub(super) const KIB: u64 = 1 << 10;
@@ -58,6 +60,8 @@ pub struct Config {
     pub performance: Performance,
     /// Searches and index builds on a GPU.
     pub gpu: Gpu,
+    /// Models for derived vectors and for reranking.
+    pub models: ModelsSection,
     /// Vector indexes.
     pub index: Index,
     /// Compressed vectors of new collections.

@@ -35,6 +35,7 @@ impl Config {
                 problems.record(schedule.repository_options());
             }
         }
+        problems.record(self.models.check_names());
         let serves_api = matches!(role, MemberRole::Standalone | MemberRole::Router);
         if serves_api {
             problems.record(security::check_tenant_authentication(self));
@@ -58,6 +59,7 @@ impl Config {
     /// If a file is missing or damaged, or the other members would reject the certificate. Contains all problems.
     pub(super) fn check_files(&self, role: MemberRole, host: Option<&str>) -> anyhow::Result<()> {
         let mut problems = ProblemList::default();
+        problems.record(self.models.check_files());
         let audit_folder = self.security.audit_file.as_deref().and_then(|file| file.parent());
         let audit_folder = audit_folder.filter(|folder| !folder.as_os_str().is_empty());
         if let Some(folder) = audit_folder.filter(|folder| !folder.is_dir()) {

@@ -1,5 +1,6 @@
 mod certificates;
 mod chart_schema;
+mod models;
 
 use std::time::Duration;
 

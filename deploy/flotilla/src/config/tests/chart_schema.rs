@@ -17,8 +17,11 @@ fn key_schema(key: &Key) -> Json {
         ValueKind::Word(words) => {
             json!({"enum": words.iter().map(|word| word.parse().unwrap_or(json!(word))).collect::<Json>()})
         }
-        ValueKind::Origins | ValueKind::Hosts => {
+        ValueKind::Origins | ValueKind::Hosts | ValueKind::HubModels => {
             json!({"type": ["array", "string"], "items": {"type": "string"}})
+        }
+        ValueKind::LocalModels | ValueKind::Endpoints => {
+            json!({"type": "object", "additionalProperties": {"type": "object"}})
         }
         ValueKind::Path => json!({"$ref": "#/$defs/path"}),
         _ if key.name == "telemetry.otlp_endpoint" => json!({"type": "string", "pattern": "^http://"}),

@@ -1,0 +1,158 @@
+//! The section for models. Its maps of named models are single keys, with JSON as their text form.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use flotilla_models::EndpointConfig;
+use schemars::JsonSchema;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value as Json;
+use smart_default::SmartDefault;
+
+const NAME_BYTES_MAX: usize = 200;
+
+/// `models.*`
+#[derive(Clone, Debug, SmartDefault, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ModelsSection {
+    /// ONNX models of the Hugging Face hub that callers may use, under these names.
+    #[schemars(extend("format" = "hub-models"))]
+    pub allowed: Option<String>,
+    /// ONNX models with their own settings, by the name for callers.
+    #[schemars(extend("format" = "local-models"))]
+    pub local: Option<String>,
+    /// Models behind OpenAI's API for embeddings or the common API for reranking, by the name for callers.
+    #[schemars(extend("format" = "endpoints"))]
+    pub endpoints: Option<String>,
+    /// Folder for downloaded models. The default is the cache of Hugging Face's libraries.
+    #[schemars(extend("format" = "path"))]
+    pub cache_dir: Option<PathBuf>,
+    /// Number of cores that local models use for records; 0 selects it by the available cores.
+    #[schemars(range(max = 1_024))]
+    pub threads: usize,
+    /// Maximum rate at which the cluster embeds existing records in the background.
+    #[default(500)]
+    #[schemars(range(min = 1, max = 1_000_000), extend("unit" = "records per second"))]
+    pub fill_records_per_second: u32,
+}
+
+/// An entry of `models.local`. The files of the model provide the defaults.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "onnx"), allow(dead_code))]
+pub(crate) struct LocalModelConfig {
+    pub hub: Option<String>,
+    pub folder: Option<PathBuf>,
+    pub file: Option<String>,
+    pub pooling: Option<String>,
+    pub max_tokens: Option<u32>,
+    pub query_prefix: Option<String>,
+    pub passage_prefix: Option<String>,
+}
+
+impl LocalModelConfig {
+    fn check(&self) -> Result<(), String> {
+        if self.hub.is_some() == self.folder.is_some() {
+            return Err("requires either hub or folder".to_owned());
+        }
+        if let Some(hub) = self.hub.as_deref().filter(|hub| !is_hub_model(hub)) {
+            return Err(format!("hub: must be ORG/NAME or ORG/NAME@REVISION, got {hub}"));
+        }
+        if let Some(pooling) =
+            self.pooling.as_deref().filter(|name| !matches!(*name, "mean" | "cls" | "last"))
+        {
+            return Err(format!("pooling: must be mean | cls | last, got {pooling}"));
+        }
+        match self.max_tokens {
+            Some(tokens @ (..8 | 8_193..)) => Err(format!("max_tokens: must be 8 to 8192, got {tokens}")),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl ModelsSection {
+    /// Returns the entries of `allowed` and of `local`.
+    pub(crate) fn local_models(&self) -> anyhow::Result<Vec<(String, LocalModelConfig)>> {
+        let ids: BTreeSet<&str> =
+            self.allowed.iter().flat_map(|list| list.split(',')).map(str::trim).collect();
+        let allowed = ids
+            .into_iter()
+            .map(|id| (id.to_owned(), LocalModelConfig { hub: Some(id.to_owned()), ..Default::default() }));
+        let local = parse_local_models(self.local.as_deref().unwrap_or("{}")).map_err(anyhow::Error::msg)?;
+        Ok(allowed.chain(local).collect())
+    }
+
+    pub(crate) fn endpoints(&self) -> anyhow::Result<Vec<(String, EndpointConfig)>> {
+        parse_endpoints(self.endpoints.as_deref().unwrap_or("{}")).map_err(anyhow::Error::msg)
+    }
+
+    /// Rejects a name that two models have.
+    pub(crate) fn check_names(&self) -> anyhow::Result<()> {
+        let local = self.local_models()?.into_iter().map(|(name, _)| name);
+        let mut seen = BTreeSet::new();
+        for name in local.chain(self.endpoints()?.into_iter().map(|(name, _)| name)) {
+            anyhow::ensure!(seen.insert(name.clone()), "models: two models have the name `{name}`");
+        }
+        Ok(())
+    }
+
+    /// Rejects the first missing key or folder.
+    pub(crate) fn check_files(&self) -> anyhow::Result<()> {
+        for (name, endpoint) in self.endpoints()? {
+            endpoint.read_key().map_err(|error| anyhow::anyhow!("models.endpoints: {name}: {error}"))?;
+        }
+        for (name, model) in self.local_models()? {
+            if let Some(folder) = model.folder.filter(|folder| !folder.is_dir()) {
+                anyhow::bail!("models.local: {name}: the folder {} does not exist", folder.display());
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn is_hub_model(text: &str) -> bool {
+    let repository = text.split('@').next().unwrap_or_default();
+    let mut parts = text.split(['/', '@']);
+    is_name(text)
+        && repository.matches('/').count() == 1
+        && parts.all(|part| !part.is_empty() && !part.starts_with('.'))
+}
+
+fn is_name(text: &str) -> bool {
+    (1..=NAME_BYTES_MAX).contains(&text.len())
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./@:".contains(c))
+}
+
+pub(crate) fn parse_local_models(text: &str) -> Result<Vec<(String, LocalModelConfig)>, String> {
+    parse_entries(text, LocalModelConfig::check)
+}
+
+pub(crate) fn parse_endpoints(text: &str) -> Result<Vec<(String, EndpointConfig)>, String> {
+    parse_entries(text, EndpointConfig::check)
+}
+
+fn parse_entries<T: DeserializeOwned>(
+    text: &str,
+    check: fn(&T) -> Result<(), String>,
+) -> Result<Vec<(String, T)>, String> {
+    // The message of the parser can quote the text, which may contain a misplaced key.
+    let entries: BTreeMap<String, serde_json::Map<String, Json>> = serde_json::from_str(text)
+        .map_err(|_| "must be a map of names to settings, in a variable as JSON")?;
+    let mut parsed = Vec::new();
+    for (name, settings) in entries {
+        if !is_name(&name) {
+            return Err(format!(
+                "a name must be 1 to {NAME_BYTES_MAX} of A-Z a-z 0-9 - _ . / @ :, got {name:?}"
+            ));
+        }
+        // Errors of types do not name their field, so each field is first converted alone.
+        for (field, value) in &settings {
+            T::deserialize(serde_json::json!({field: value}))
+                .map_err(|error| format!("{name}: {field}: {error}"))?;
+        }
+        let entry = T::deserialize(Json::Object(settings)).map_err(|error| format!("{name}: {error}"))?;
+        check(&entry).map_err(|error| format!("{name}: {error}"))?;
+        parsed.push((name, entry));
+    }
+    Ok(parsed)
+}
