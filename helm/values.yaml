@@ -25,6 +25,10 @@ image:
 # server.bind, server.port, storage.data_dir and backup.*.
 config: {}
 
+# With config.models: the source of the volume at /var/lib/flotilla-models, such as {persistentVolumeClaim: {claimName: models}}.
+# Empty: each pod downloads its local models into an emptyDir of at most 10 GiB.
+modelVolume: {}
+
 # Secrets with the files that config.security names: keys and certificates. nodeSecret is mounted in the pods that store records,
 # routerSecret in the routers, both at /etc/flotilla-secrets. With config.security.tls and api_keys_file, the API requires TLS and
 # credentials. With config.security.peer_tls, the members of the cluster identify each other. Pods without protection start with
@@ -274,6 +278,9 @@ networkPolicy:
     - ports: [{port: 443, protocol: TCP}]
     - to: [{ipBlock: {cidr: 169.254.0.0/16}}]
       ports: [{port: 80, protocol: TCP}, {port: 988, protocol: TCP}]
+  # Destinations that routers and shard nodes with config.models may call: the model hub and the endpoints.
+  modelEgress:
+    - ports: [{port: 443, protocol: TCP}]
 
 monitoring:
   # Objects of the Prometheus operator. Without the operator, scrape /metrics of every pod: port 15010 for routers, 15002 for all

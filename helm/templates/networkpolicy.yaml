@@ -15,6 +15,7 @@ spec:
     - from: {{- toYaml (concat $clients .Values.networkPolicy.monitoring) | nindent 8 }}
       ports: [{port: api, protocol: TCP}]
   egress: {{- include "flotilla.egress" . | nindent 4 }}
+    {{- include "flotilla.modelEgress" . | nindent 4 }}
     {{- if ne .Values.tier "cluster" }}
     {{- include "flotilla.backupEgress" . | nindent 4 }}
     {{- end }}
@@ -47,6 +48,7 @@ spec:
       ports: [{port: data, protocol: TCP}, {port: peers, protocol: TCP}]
   egress: {{- include "flotilla.egress" $ | nindent 4 }}
     {{- if eq $set "shard" }}
+    {{- include "flotilla.modelEgress" $ | nindent 4 }}
     {{- include "flotilla.backupEgress" $ | nindent 4 }}
     {{- end }}
     {{- if and (eq $set "shard") $.Values.shard.scaleIn.policy }}

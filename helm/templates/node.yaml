@@ -36,6 +36,7 @@ spec:
             - {{ printf "--bind=%s" .Values.bind | quote }}
             {{- include "flotilla.insecure" $at | nindent 12 }}
           env: {{- include "flotilla.env" $at | nindent 12 }}
+            {{- include "flotilla.modelEnv" . | nindent 12 }}
             {{- include "flotilla.backupEnv" .Values.backup | nindent 12 }}
           {{- include "flotilla.backupCredentials" .Values.backup | nindent 10 }}
           ports:
@@ -46,11 +47,13 @@ spec:
             - {name: data, mountPath: /var/lib/flotilla}
             - {name: config, mountPath: /etc/flotilla, readOnly: true}
             {{- include "flotilla.secretMount" $at | nindent 12 }}
+            {{- include "flotilla.modelMount" . | nindent 12 }}
             {{- include "flotilla.backupMounts" .Values.backup | nindent 12 }}
       volumes:
         - name: config
           configMap: {name: {{ include "flotilla.fullname" . }}-config}
         {{- include "flotilla.secretVolume" $at | nindent 8 }}
+        {{- include "flotilla.modelVolume" . | nindent 8 }}
         {{- include "flotilla.backupVolumes" .Values.backup | nindent 8 }}
   {{- include "flotilla.claims" $at | nindent 2 }}
 {{- end }}

@@ -47,6 +47,7 @@ spec:
             - name: FLOTILLA_SERVER_MAX_CONNECTION_AGE_MS
               value: {{ dig "server" "max_connection_age_ms" (mul .Values.router.maxConnectionAgeSeconds 1000) .Values.config | int64 | quote }}
             {{- include "flotilla.env" $at | nindent 12 }}
+            {{- include "flotilla.modelEnv" . | nindent 12 }}
           ports:
             - {name: api, containerPort: 15010}
           {{- include "flotilla.probes" $at | nindent 10 }}
@@ -54,10 +55,12 @@ spec:
           volumeMounts:
             - {name: config, mountPath: /etc/flotilla, readOnly: true}
             {{- include "flotilla.secretMount" $at | nindent 12 }}
+            {{- include "flotilla.modelMount" . | nindent 12 }}
       volumes:
         - name: config
           configMap: {name: {{ $full }}-config}
         {{- include "flotilla.secretVolume" $at | nindent 8 }}
+        {{- include "flotilla.modelVolume" . | nindent 8 }}
 {{- if .Values.router.podDisruptionBudget.enabled }}
 ---
 {{ include "flotilla.budget" $at }}

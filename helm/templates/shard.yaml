@@ -102,6 +102,7 @@ spec: {{- include "flotilla.podSpec" $at | nindent 2 }}
           valueFrom: {fieldRef: {fieldPath: metadata.name}}
         - {name: START_DIR, value: /etc/flotilla-start}
         {{- include "flotilla.env" $at | nindent 8 }}
+        {{- include "flotilla.modelEnv" . | nindent 8 }}
         {{- include "flotilla.backupEnv" .Values.backup | nindent 8 }}
       {{- include "flotilla.backupCredentials" .Values.backup | nindent 6 }}
       ports:
@@ -113,6 +114,7 @@ spec: {{- include "flotilla.podSpec" $at | nindent 2 }}
         - {name: data, mountPath: /var/lib/flotilla}
         - {name: config, mountPath: /etc/flotilla, readOnly: true}
         {{- include "flotilla.secretMount" $at | nindent 8 }}
+        {{- include "flotilla.modelMount" . | nindent 8 }}
         {{- include "flotilla.backupMounts" .Values.backup | nindent 8 }}
         - {name: start, mountPath: /etc/flotilla-start, readOnly: true}
         {{- if .Values.shard.scaleIn.policy }}
@@ -122,6 +124,7 @@ spec: {{- include "flotilla.podSpec" $at | nindent 2 }}
     - name: config
       configMap: {name: {{ $full }}-config}
     {{- include "flotilla.secretVolume" $at | nindent 4 }}
+    {{- include "flotilla.modelVolume" . | nindent 4 }}
     {{- include "flotilla.backupVolumes" .Values.backup | nindent 4 }}
     - name: start
       configMap: {name: {{ $full }}-start}
