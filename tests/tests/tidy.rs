@@ -66,8 +66,16 @@ const LAYERS: &[(&str, &[&str])] = &[
 const WITHOUT_LAYER: &[&str] = &["lib", "fuzz", "planted_bug", "tests"];
 
 /// Source folders whose top-level modules have no import cycles.
-const ACYCLIC: &[&str] =
-    &["proto/src", "proto/model/src", "router/qdrant/src", "client/cli/src", "client/formats/src"];
+const ACYCLIC: &[&str] = &[
+    "proto/src",
+    "proto/model/src",
+    "router/mcp/src",
+    "router/models/src",
+    "router/onnx/src",
+    "router/qdrant/src",
+    "client/cli/src",
+    "client/formats/src",
+];
 
 /// Crates that must not depend on each other: (crate, forbidden names).
 const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
@@ -76,7 +84,10 @@ const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("node/storage", &["flotilla_proto", "tonic", "prost"]),
     ("node/query", &["flotilla_proto", "tonic", "prost"]),
     ("node", &["flotilla_router", "flotilla_client", "flotilla_cli"]),
-    ("router", &["flotilla_node", "flotilla_client", "flotilla_cli"]),
+    ("router", &["flotilla_node", "flotilla_client", "flotilla_cli", "flotilla_mcp", "flotilla_onnx"]),
+    ("router/mcp", &["flotilla_node", "flotilla_qdrant"]),
+    ("router/models", &["flotilla_proto", "flotilla_model", "flotilla_router", "tonic"]),
+    ("router/onnx", &["flotilla_proto", "flotilla_model", "flotilla_router", "tonic"]),
     ("client", &["flotilla_node", "flotilla_router", "flotilla_cli"]),
     ("client/cli", &["flotilla_node", "flotilla_router"]),
     ("client/formats", &["flotilla_node", "flotilla_router", "flotilla_client", "flotilla_cli"]),
@@ -347,16 +358,33 @@ fn ignored_tests_are_slow_or_manual() {
 /// Maximum number of external crates in the default build. Each crate increases the build time.
 const EXTERNAL_CRATES_MAX: usize = 361;
 
+/// Runs `cargo tree`. Each line of the result starts with the name and the version of a crate.
+fn dependencies(selection: &[&str]) -> String {
+    let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
+    let arguments = ["tree", "--locked", "--prefix", "none"];
+    let output = std::process::Command::new(cargo)
+        .args(arguments)
+        .args(selection)
+        .current_dir(root())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn builds_without_features_compile_no_model_runtime_and_no_mcp() {
+    // The workspace with its tests includes the default build.
+    let lines = dependencies(&["--workspace", "--edges", "normal,build,dev"]);
+    let found =
+        lines.lines().filter(|line| ["rten", "tokenizers", "rmcp"].iter().any(|name| line.starts_with(name)));
+    assert_no_findings(found.map(str::to_owned).collect(), "crates that require a feature");
+}
+
 #[test]
 fn default_build_has_few_external_crates() {
-    let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
-    let arguments =
-        ["tree", "--locked", "--package", "flotilla", "--edges", "normal,build", "--prefix", "none"];
-    let output = std::process::Command::new(cargo).args(arguments).current_dir(root()).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let lines = String::from_utf8(output.stdout).unwrap();
+    let lines = dependencies(&["--package", "flotilla", "--edges", "normal,build"]);
     let external = lines.lines().filter(|line| !line.is_empty() && !line.starts_with("flotilla"));
-    // A line starts with the name and the version.
     let crates: BTreeSet<Vec<&str>> = external.map(|line| line.split(' ').take(2).collect()).collect();
     assert!(
         crates.len() <= EXTERNAL_CRATES_MAX,
