@@ -11,7 +11,7 @@ COPY . .
 # The final image does not contain this stage. The caches speed up the next build.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
-    cargo build --profile dist --locked -p flotilla --features operator,gpu \
+    cargo build --profile dist --locked -p flotilla --features operator,gpu,onnx,mcp \
     && cp target/dist/flotilla /flotilla
 
 FROM debian:bookworm-slim AS root
@@ -28,6 +28,7 @@ RUN apt-get update \
     && install -d -o 65532 -g 65532 /var/lib/flotilla
 COPY --from=build /flotilla /usr/local/bin/flotilla
 ENV NVIDIA_DRIVER_CAPABILITIES=compute,graphics,utility
+ENV HF_HOME=/var/lib/flotilla/models
 USER 65532:65532
 VOLUME /var/lib/flotilla
 EXPOSE 15002 15003 15010
@@ -37,6 +38,7 @@ CMD ["up", "--data=/var/lib/flotilla/data", "--bind=0.0.0.0", "--insecure-bind"]
 FROM scratch
 COPY --from=root /rootfs /
 ENV PATH=/usr/local/bin
+ENV HF_HOME=/var/lib/flotilla/models
 USER 65532:65532
 # Data folder, owned by the user above.
 VOLUME /var/lib/flotilla
