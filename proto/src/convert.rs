@@ -5,6 +5,7 @@ mod aggregate;
 mod backup;
 mod collection;
 mod collection_change;
+mod embedding;
 mod encoded;
 mod encoder;
 mod fast_decoder;
@@ -19,6 +20,7 @@ mod query;
 mod query_source;
 mod record;
 mod record_hash;
+mod rerank;
 mod search;
 mod tenant;
 mod term_query;
@@ -48,6 +50,7 @@ pub use placement::{
     map_from_wire, map_to_wire, node_from_wire, node_to_wire, placement_from_wire, placement_to_wire,
 };
 pub use query::query_from_wire;
+pub use query_source::check_model_query;
 pub use record::{
     key_from_wire, key_to_wire, record_from_wire, record_to_wire, value_from_wire, value_to_wire,
     vector_from_wire, vector_to_wire, write_mode_from_wire,

@@ -2,6 +2,7 @@
 
 pub mod aggregate;
 mod execute;
+mod model_results;
 pub mod search;
 pub(crate) mod search_batch;
 mod shared_calls;

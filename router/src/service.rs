@@ -3,6 +3,7 @@
 mod backups;
 mod cluster;
 mod collections;
+pub mod documents;
 mod pipeline;
 mod records;
 mod search;

@@ -13,6 +13,7 @@ mod http_port;
 mod pipeline;
 mod prefixes;
 mod queries;
+mod reranking;
 mod scan_order;
 mod search_batch;
 mod search_by_example;
@@ -57,21 +58,25 @@ struct TestRouter {
 
 impl TestRouter {
     async fn new() -> TestRouter {
+        TestRouter::with_options(Options::default()).await
+    }
+
+    async fn with_options(options: Options) -> TestRouter {
         let fake = FakeNode::new(1, &["inproc"]);
         let (connector, listener) = inproc::pair();
         fake.serve(listener);
-        TestRouter::with_node(fake, NodeChannel::remote(connector.channel())).await
+        TestRouter::with_node(fake, NodeChannel::remote(connector.channel()), options).await
     }
 
     /// Creates a router with the node in the same process.
     async fn with_local_node() -> TestRouter {
         let fake = FakeNode::new(1, &["inproc"]);
         let node_channel = NodeChannel::local(fake.routes().into(), fake.clone(), fake.maps());
-        TestRouter::with_node(fake, node_channel).await
+        TestRouter::with_node(fake, node_channel, Options::default()).await
     }
 
-    async fn with_node(fake: FakeNode, node_channel: NodeChannel) -> TestRouter {
-        let router = Router::start(Options::default(), Some(node_channel), Registry::new()).unwrap();
+    async fn with_node(fake: FakeNode, node_channel: NodeChannel, options: Options) -> TestRouter {
+        let router = Router::start(options, Some(node_channel), Registry::new()).unwrap();
         router.ready(SOON).await.unwrap();
         let channel = server::in_process(router.clone(), server::Options::default());
         TestRouter {

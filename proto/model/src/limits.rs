@@ -184,6 +184,16 @@ pub const STAGE_INPUTS_MAX: usize = 64;
 pub const INPUT_LIMIT_DEFAULT: u32 = 100;
 /// Hits from which a stage selects diverse ones. It reads the vectors of all of them.
 pub const DIVERSIFIED_HITS_MAX: usize = 1_000;
+/// Text fields of a derived vector.
+pub const EMBEDDED_FIELDS_MAX: usize = 16;
+/// Size of a prefix of a derived vector, and of each other text in its definition, in bytes.
+pub const EMBEDDING_SETTING_BYTES_MAX: usize = 1 << 10;
+/// Hits that models rerank, in all stages of a query together.
+pub const RERANKED_HITS_MAX: usize = 1_000;
+/// Hits that a search reranks by default.
+pub const RERANKED_HITS_DEFAULT: usize = 50;
+/// Size of the text of a query for a model, in bytes.
+pub const MODEL_QUERY_BYTES_MAX: usize = 64 << 10;
 /// Named conditions of a formula.
 pub const FORMULA_CONDITIONS_MAX: usize = 1_000;
 /// Size of the text of a formula, in bytes.

@@ -8,6 +8,7 @@ pub mod examples;
 pub mod formula;
 pub mod fuse;
 pub mod matches;
+pub mod rerank;
 pub mod similarity;
 pub mod text;
 
@@ -18,10 +19,11 @@ use self::diversify::Diversity;
 use self::examples::Examples;
 use self::formula::Formula;
 use self::fuse::{Fusion, FusionMethod};
+use self::rerank::Reranker;
 use self::text::TextQuery;
 use crate::filter::Filter;
 use crate::group::GroupBy;
-use crate::limits::{DIVERSIFIED_HITS_MAX, LIMIT_MAX, QUERY_HITS_MAX};
+use crate::limits::{DIVERSIFIED_HITS_MAX, LIMIT_MAX, QUERY_HITS_MAX, RERANKED_HITS_MAX};
 use crate::record::{Key, Value, Vector};
 use crate::schema::VectorSpec;
 
@@ -88,6 +90,8 @@ pub enum Operation {
     Fuse(Fusion),
     /// Computes new scores.
     Formula(Arc<Formula>),
+    /// Scores the texts of the hits with a model.
+    Rerank(Reranker),
     /// Selects hits that differ from each other.
     Diversify(Diversity),
 }
@@ -97,6 +101,8 @@ pub enum Operation {
 pub enum Source {
     /// By the distance to a vector.
     Nearest(VectorField, Vector),
+    /// By the distance to the vector of this text, which the model of a derived vector computes.
+    NearText(VectorField, String),
     /// By BM25.
     Text(Text),
     /// In the order of a field or of the keys. All records have the score 1.
@@ -186,7 +192,8 @@ impl Query {
     /// Creates a query. For groups, multiplies the limit of each input by the size of a group, as far as the limits allow.
     pub fn new(mut root: Stage, page: Page) -> Query {
         if let Page::Groups(grouping) = &page {
-            root.widen_inputs(grouping.size, root.stage_count());
+            let rerank_factor = (RERANKED_HITS_MAX / root.reranked_hits().max(1)).min(grouping.size);
+            root.widen_inputs(grouping.size, rerank_factor, root.stage_count());
         }
         Query { root, page, highlighted: Vec::new(), warnings: Vec::new() }
     }
@@ -203,7 +210,7 @@ impl Stage {
     /// Returns the name of the operation in an execution plan.
     pub fn kind(&self) -> &'static str {
         match &self.operation {
-            Operation::Source(Source::Nearest(..)) => "nearest",
+            Operation::Source(Source::Nearest(..) | Source::NearText(..)) => "nearest",
             Operation::Source(Source::Text(_) | Source::Nothing) => "text",
             Operation::Source(Source::Scan(_)) => "scan",
             Operation::Source(Source::Sample(_)) => "sample",
@@ -211,6 +218,7 @@ impl Stage {
             Operation::Rescore(..) => "rescore",
             Operation::Fuse(_) => "fuse",
             Operation::Formula(_) => "formula",
+            Operation::Rerank(_) => "rerank",
             Operation::Diversify(_) => "diversify",
         }
     }
@@ -219,8 +227,22 @@ impl Stage {
     pub fn source(&self) -> Option<&Source> {
         match &self.operation {
             Operation::Source(source) | Operation::Rescore(source, _) => Some(source),
-            Operation::Fuse(_) | Operation::Formula(_) | Operation::Diversify(_) => None,
+            Operation::Fuse(_) | Operation::Formula(_) | Operation::Rerank(_) | Operation::Diversify(_) => {
+                None
+            }
         }
+    }
+
+    /// Calls `visit` with each source in the tree of this stage.
+    pub fn visit_sources<'a>(&'a self, visit: &mut impl FnMut(&'a Source)) {
+        self.source().into_iter().for_each(&mut *visit);
+        self.inputs.iter().for_each(|input| input.visit_sources(visit));
+    }
+
+    /// Returns the maximum number of hits that models rerank in the tree of this stage.
+    pub fn reranked_hits(&self) -> usize {
+        let reranks = matches!(self.operation, Operation::Rerank(_));
+        self.inputs.iter().map(|input| input.reranked_hits() + if reranks { input.limit } else { 0 }).sum()
     }
 
     /// Whether the score reaches the threshold. It is rounded as in a response, so the score of a hit is a threshold that keeps it.
@@ -251,11 +273,12 @@ impl Stage {
         limit_max.min(QUERY_HITS_MAX / query_stages / self.lists_per_hit())
     }
 
-    fn widen_inputs(&mut self, factor: usize, query_stages: usize) {
+    fn widen_inputs(&mut self, factor: usize, rerank_factor: usize, query_stages: usize) {
+        let own_factor = if matches!(self.operation, Operation::Rerank(_)) { rerank_factor } else { factor };
         let limit_max = self.input_limit_max(query_stages);
         for input in &mut self.inputs {
-            input.limit = input.limit.max((input.limit * factor).min(limit_max));
-            input.widen_inputs(factor, query_stages);
+            input.limit = input.limit.max((input.limit * own_factor).min(limit_max));
+            input.widen_inputs(factor, rerank_factor, query_stages);
         }
     }
 }
@@ -264,7 +287,7 @@ impl Source {
     /// Returns the searched vector, if the scores are those of a search for a single vector.
     pub fn nearest_field(&self) -> Option<&VectorField> {
         match self {
-            Source::Nearest(field, _) => Some(field),
+            Source::Nearest(field, _) | Source::NearText(field, _) => Some(field),
             Source::Examples(field, examples) if examples.is_average() => Some(field),
             _ => None,
         }

@@ -8,7 +8,7 @@ use flotilla_model::group::{GroupBy, group_size};
 use flotilla_model::limits::{
     DIVERSIFIED_HITS_MAX, FORMULA_CONDITIONS_MAX, FUSION_WEIGHT_MAX, INHERITED_FILTER_BYTES_MAX,
     INPUT_LIMIT_DEFAULT, LIMIT_DEFAULT, LIMIT_MAX, QUERY_DEPTH_MAX, QUERY_HITS_MAX, QUERY_STAGES_MAX,
-    STAGE_INPUTS_MAX,
+    RERANKED_HITS_MAX, STAGE_INPUTS_MAX,
 };
 use flotilla_model::query::diversify::{DIVERSITY_DEFAULT, Diversity};
 use flotilla_model::query::formula::Formula;
@@ -21,8 +21,9 @@ use prost::Message as _;
 
 use super::filter::filter_from_wire;
 use super::fulltext::text_query_from_wire;
-use super::query_source::{examples_from_wire, nearest_from_wire, scan_from_wire};
+use super::query_source::{examples_from_wire, nearest_from_wire, scan_from_wire, stored_vector_name};
 use super::record::value_from_wire;
+use super::rerank::{complete_reranker, full_texts, reranker_from_wire};
 use crate::v1;
 use crate::v1::fuse::Method;
 use crate::v1::query_stage::Kind;
@@ -35,6 +36,7 @@ pub fn query_from_wire(request: &v1::QueryRequest, spec: &CollectionSpec) -> Res
     let stage = request.stage.as_ref().ok_or_else(|| Violation::new("stage", "is missing"))?;
     let mut reader = QueryReader { sums_squares: request.sum_squares, ..QueryReader::new(spec) };
     let root = reader.stage(stage, "stage".to_owned(), &Ancestors::default())?;
+    check_max("stage", "hits in the inputs of all rerank stages", RERANKED_HITS_MAX, root.reranked_hits())?;
     let page = match &request.page {
         None => Page::Offset(0),
         Some(v1::query_request::Page::Offset(offset)) => offset_page(*offset, root.limit)?,
@@ -58,7 +60,8 @@ impl v1::QueryStage {
             Some(
                 Kind::Fuse(v1::Fuse { inputs, .. })
                 | Kind::Formula(v1::Formula { inputs, .. })
-                | Kind::Rescore(v1::Rescore { inputs, .. }),
+                | Kind::Rescore(v1::Rescore { inputs, .. })
+                | Kind::Rerank(v1::Rerank { inputs, .. }),
             ) => inputs,
             Some(Kind::Diversify(diversify)) => diversify.input.as_deref().map_or(&[], std::slice::from_ref),
             Some(Kind::Source(_)) | None => &[],
@@ -71,7 +74,8 @@ impl v1::QueryStage {
             Some(
                 Kind::Fuse(v1::Fuse { inputs, .. })
                 | Kind::Formula(v1::Formula { inputs, .. })
-                | Kind::Rescore(v1::Rescore { inputs, .. }),
+                | Kind::Rescore(v1::Rescore { inputs, .. })
+                | Kind::Rerank(v1::Rerank { inputs, .. }),
             ) => inputs,
             Some(Kind::Diversify(diversify)) => {
                 diversify.input.as_deref_mut().map_or(&mut [], std::slice::from_mut)
@@ -166,6 +170,10 @@ impl<'a> QueryReader<'a> {
         }
         match &mut operation {
             Operation::Diversify(diversity) => adapt_to_input(diversity, &inputs[0])?,
+            Operation::Rerank(reranker) => {
+                complete_reranker(reranker, &inputs, full_texts(wire.inputs()), self.spec)
+                    .map_err(|violation| violation.with_prefix(format!("{path}.rerank.by")))?
+            }
             // Each filter is valid, but together they can be too large.
             Operation::Source(_) if lineage.filters.len() > 1 => {
                 let all = Filter::All(lineage.filters.iter().map(|filter| Filter::clone(filter)).collect());
@@ -231,6 +239,10 @@ impl<'a> QueryReader<'a> {
                     rescore.filter.as_ref().map(|filter| self.filter(filter).map(Arc::new)).transpose();
                 let filter = filter.map_err(|violation| violation.with_prefix("rescore"))?;
                 Operation::Rescore(self.source(rescore.by.as_ref(), path, "rescore.by")?, filter)
+            }
+            Kind::Rerank(rerank) => {
+                let reranker = reranker_from_wire(rerank.by.as_ref());
+                Operation::Rerank(reranker.map_err(|violation| violation.with_prefix("rerank.by"))?)
             }
             Kind::Fuse(fuse) => Operation::Fuse(fusion_from_wire(fuse)?),
             Kind::Formula(formula) => Operation::Formula(Arc::new(formula_from_wire(formula, self.spec)?)),
@@ -339,6 +351,7 @@ fn inputs_of(kind: &Kind) -> Result<Vec<(String, &v1::QueryStage)>, Violation> {
         Kind::Fuse(fuse) => ("fuse.inputs", &fuse.inputs),
         Kind::Formula(formula) => ("formula.inputs", &formula.inputs),
         Kind::Rescore(rescore) => ("rescore.inputs", &rescore.inputs),
+        Kind::Rerank(rerank) => ("rerank.inputs", &rerank.inputs),
     };
     if !(1..=STAGE_INPUTS_MAX).contains(&inputs.len()) {
         return Err(Violation::range(name, 1, format!("{STAGE_INPUTS_MAX} stages"), inputs.len()));
@@ -438,7 +451,7 @@ fn formula_from_wire(wire: &v1::Formula, spec: &CollectionSpec) -> Result<Formul
 }
 
 fn diversity_from_wire(wire: &v1::Diversify, spec: &CollectionSpec) -> Result<Diversity, Violation> {
-    let (name, vector) = spec.vector(&wire.vector_name)?;
+    let (name, vector) = spec.vector(stored_vector_name(&wire.vector_name, spec))?;
     let diversity = wire.diversity.unwrap_or(DIVERSITY_DEFAULT);
     if !(0.0..=1.0).contains(&diversity) {
         return Err(Violation::range("diversity", 0, 1, diversity));

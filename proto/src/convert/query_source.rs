@@ -1,7 +1,7 @@
 //! Converts the sources of a query.
 
 use flotilla_model::Violation;
-use flotilla_model::limits::{EF_MAX, EXAMPLES_MAX, OVERSAMPLING_MAX};
+use flotilla_model::limits::{EF_MAX, EXAMPLES_MAX, MODEL_QUERY_BYTES_MAX, OVERSAMPLING_MAX};
 use flotilla_model::query::examples::{Example, Examples, Objective};
 use flotilla_model::query::{Effort, ScanOrder, Source, VectorField};
 use flotilla_model::record::Vector;
@@ -13,9 +13,59 @@ use super::record::{key_from_wire, value_from_wire, vector_from_wire};
 use crate::v1;
 
 pub(super) fn nearest_from_wire(wire: &v1::Nearest, spec: &CollectionSpec) -> Result<Source, Violation> {
-    let field = vector_field(&wire.vector_name, effort_from_wire(wire.effort.as_ref())?, spec)?;
-    let vector = checked_vector("vector", wire.vector.as_ref(), &field.spec)?;
-    Ok(Source::Nearest(field, vector))
+    let effort = effort_from_wire(wire.effort.as_ref())?;
+    if wire.text.is_empty() {
+        let field = vector_field(&wire.vector_name, effort, spec)?;
+        let vector = checked_vector("vector", wire.vector.as_ref(), &field.spec)?;
+        return Ok(Source::Nearest(field, vector));
+    }
+    if wire.vector.is_some() {
+        return Err(Violation::new("text", "cannot be combined with vector: set only one of them"));
+    }
+    check_model_query("text", &wire.text)?;
+    Ok(Source::NearText(derived_field(&wire.vector_name, effort, spec)?, wire.text.clone()))
+}
+
+/// Rejects the text of a query for a model if it is blank or too long.
+pub fn check_model_query(location: &str, text: &str) -> Result<(), Violation> {
+    if text.trim().is_empty() {
+        return Err(Violation::new(location, "is blank, but a model needs a text"));
+    }
+    check_max(location, "bytes", MODEL_QUERY_BYTES_MAX, text.len())
+}
+
+/// Returns the vector for a search by text.
+pub(super) fn derived_field(
+    name: &str,
+    effort: Effort,
+    spec: &CollectionSpec,
+) -> Result<VectorField, Violation> {
+    let name = if name.is_empty() { spec.default_derived_vector()? } else { name };
+    let field = vector_field(name, effort, spec)?;
+    if !spec.embeddings.contains_key(name) {
+        let reason = format!("vector `{name}` is not derived from text fields, so a search needs a vector");
+        return Err(Violation::new("vector_name", reason));
+    }
+    Ok(field)
+}
+
+/// Resolves an empty name for a stage that compares only stored vectors. It follows a change of the model, like a search by text.
+pub(super) fn stored_vector_name<'a>(name: &'a str, spec: &'a CollectionSpec) -> &'a str {
+    if !name.is_empty() || spec.vector("").is_ok_and(|(name, _)| !spec.embeddings.contains_key(name)) {
+        return name;
+    }
+    spec.default_derived_vector().unwrap_or(name)
+}
+
+/// Returns the vector for a search by these examples.
+pub(super) fn examples_field<'a>(
+    name: &str,
+    mut examples: impl Iterator<Item = &'a v1::Example>,
+    effort: Effort,
+    spec: &CollectionSpec,
+) -> Result<VectorField, Violation> {
+    let has_vector = examples.any(|example| matches!(example.kind, Some(v1::example::Kind::Vector(_))));
+    vector_field(if has_vector { name } else { stored_vector_name(name, spec) }, effort, spec)
 }
 
 pub(super) fn scan_from_wire(wire: &v1::ScanOrder, spec: &CollectionSpec) -> Result<Source, Violation> {
@@ -42,7 +92,18 @@ pub(super) fn examples_from_wire(
     path: &str,
     spec: &CollectionSpec,
 ) -> Result<Source, Violation> {
-    let field = vector_field(&wire.vector_name, effort_from_wire(wire.effort.as_ref())?, spec)?;
+    let given: Vec<&v1::Example> = match &wire.objective {
+        None => Vec::new(),
+        Some(v1::examples::Objective::Recommend(wire)) => {
+            wire.positive.iter().chain(&wire.negative).collect()
+        }
+        Some(v1::examples::Objective::Discover(wire)) => {
+            let pairs = wire.context.iter().flat_map(|pair| pair.positive.iter().chain(&pair.negative));
+            pairs.chain(&wire.target).collect()
+        }
+    };
+    let effort = effort_from_wire(wire.effort.as_ref())?;
+    let field = examples_field(&wire.vector_name, given.into_iter(), effort, spec)?;
     let examples = match &wire.objective {
         None => return Err(Violation::new("", "is empty: set recommend or discover")),
         Some(v1::examples::Objective::Recommend(recommend)) => recommend_from_wire(recommend, &field.spec)?,
@@ -52,11 +113,14 @@ pub(super) fn examples_from_wire(
 }
 
 pub(super) fn vector_field(
-    name: &str,
+    requested: &str,
     effort: Effort,
     spec: &CollectionSpec,
 ) -> Result<VectorField, Violation> {
-    let (name, vector) = spec.vector(name)?;
+    let (name, vector) = spec.vector(requested)?;
+    if requested.is_empty() {
+        spec.check_unnamed_vector("vector_name", name)?;
+    }
     Ok(VectorField {
         name: name.to_owned(),
         spec: *vector,

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use flotilla_model::Violation;
-use flotilla_model::limits::{FUSION_WEIGHT_MAX, INPUT_LIMIT_DEFAULT, LIMIT_DEFAULT, LIMIT_MAX};
+use flotilla_model::limits::{
+    FUSION_WEIGHT_MAX, INPUT_LIMIT_DEFAULT, LIMIT_DEFAULT, LIMIT_MAX, RERANKED_HITS_DEFAULT,
+    RERANKED_HITS_MAX,
+};
 use flotilla_model::query::fuse::{Fusion, FusionMethod, RANK_CONSTANT_DEFAULT};
 use flotilla_model::query::{Effort, Operation, Page, Query, Source, Stage};
 use flotilla_model::schema::{CollectionSpec, TargetRecall};
@@ -11,10 +14,17 @@ use flotilla_model::schema::{CollectionSpec, TargetRecall};
 use super::query::{
     QueryReader, check_threshold, checked_limit, grouped_page, offset_page, without_examples,
 };
-use super::query_source::{checked_candidates, checked_vector, recommend_from_wire, vector_field};
+use super::query_source::{
+    check_model_query, checked_candidates, checked_vector, derived_field, examples_field,
+    recommend_from_wire, vector_field,
+};
+use super::rerank::{complete_reranker, reranker_from_wire};
 use crate::v1;
 
-/// Converts a search. It becomes a source or, for a hybrid search, the fusion of two sources.
+const SHIFTED_PAGE: &str = "this page reranks more hits than the previous one, so it may repeat or omit hits: set the same \
+                            rerank_candidates for all pages";
+
+/// Converts a search. It becomes a source or, for a hybrid search, the fusion of two sources. A rerank stage can follow.
 ///
 /// # Errors
 /// A violation with the field, its limit and its value.
@@ -26,11 +36,14 @@ pub fn query_from_search(request: &v1::SearchRequest, spec: &CollectionSpec) -> 
     let mut reader = QueryReader::new(spec);
     let filter = request.filter.as_ref().map(|filter| reader.filter(filter)).transpose()?;
     let filters: Vec<_> = filter.map(Arc::new).into_iter().collect();
-    let has_vector = request.vector.is_some() || request.recommend.is_some();
+    let has_vector = request.vector.is_some() || request.recommend.is_some() || !request.near_text.is_empty();
     let mut inputs = Vec::new();
     let mut operation = match (request.sample_seed, &request.fusion, &request.text) {
         (Some(_), _, text) if has_vector || text.is_some() => {
-            return Err(Violation::new("sample_seed", "cannot be combined with vector, recommend or text"));
+            return Err(Violation::new(
+                "sample_seed",
+                "cannot be combined with vector, near_text, recommend or text",
+            ));
         }
         (_, fusion, Some(text)) if has_vector => {
             let fusion = &fusion.unwrap_or_default();
@@ -52,7 +65,7 @@ pub fn query_from_search(request: &v1::SearchRequest, spec: &CollectionSpec) -> 
             Operation::Fuse(fusion_of(fusion)?)
         }
         (_, Some(_), _) => {
-            return Err(Violation::new("fusion", "requires text and also vector or recommend"));
+            return Err(Violation::new("fusion", "requires text and also vector, near_text or recommend"));
         }
         (_, None, Some(text)) => Operation::Source(reader.text(text)?),
         (Some(seed), None, None) => Operation::Source(Source::Sample(seed)),
@@ -62,7 +75,57 @@ pub fn query_from_search(request: &v1::SearchRequest, spec: &CollectionSpec) -> 
     reader.limit_statistics(request.statistics_filter.as_ref(), operations)?;
     let root =
         Stage { path: String::new(), operation, inputs, filters, limit, threshold: request.score_threshold };
-    reader.finish(root, page, request.highlight.as_ref())
+    let mut query = reader.finish(with_reranking(root, request, spec)?, page, request.highlight.as_ref())?;
+    if request.offset > 0
+        && request.rerank_candidates == 0
+        && query.root.reranked_hits() > RERANKED_HITS_DEFAULT
+    {
+        query.warnings.push(SHIFTED_PAGE.to_owned());
+    }
+    Ok(query)
+}
+
+/// Appends the rerank stage, if the request has one. It receives the limit and the threshold of `input`.
+fn with_reranking(
+    mut input: Stage,
+    request: &v1::SearchRequest,
+    spec: &CollectionSpec,
+) -> Result<Stage, Violation> {
+    let limit = input.limit;
+    let end = request.offset as usize + limit;
+    input.limit = match (&request.rerank, request.rerank_candidates as usize) {
+        (None, 0) => return Ok(input),
+        (None, count) => {
+            return Err(Violation::new("rerank_candidates", format!("is {count}, but requires rerank")));
+        }
+        _ if end > RERANKED_HITS_MAX => {
+            return Err(Violation::range(
+                "offset + limit",
+                1,
+                format!("{RERANKED_HITS_MAX} with rerank"),
+                end,
+            ));
+        }
+        (_, 0) => end.max(RERANKED_HITS_DEFAULT),
+        (_, count) if (end..=RERANKED_HITS_MAX).contains(&count) => count,
+        (_, count) => return Err(Violation::range("rerank_candidates", end, RERANKED_HITS_MAX, count)),
+    };
+    let threshold = input.threshold.take();
+    let filters = input.filters.clone();
+    let inputs = vec![input];
+    let mut reranker =
+        reranker_from_wire(request.rerank.as_ref()).map_err(|violation| violation.with_prefix("rerank"))?;
+    let full_texts = request.text.iter().map(|text| text.query.as_str()).collect();
+    complete_reranker(&mut reranker, &inputs, full_texts, spec)
+        .map_err(|violation| violation.with_prefix("rerank"))?;
+    Ok(Stage {
+        path: String::new(),
+        operation: Operation::Rerank(reranker),
+        inputs,
+        filters,
+        limit,
+        threshold,
+    })
 }
 
 /// Checks the ranges of `ef`, `target_recall` and `oversampling`, and rejects invalid combinations.
@@ -100,18 +163,28 @@ fn vector_source(
     effort: Effort,
     spec: &CollectionSpec,
 ) -> Result<Source, Violation> {
-    let field = vector_field(&request.vector_name, effort, spec);
+    let name = &request.vector_name;
     match (&request.vector, &request.recommend) {
-        (None, None) => Err(Violation::new("vector", "is missing: a search needs vector, text or recommend")),
+        (None, None) if !request.near_text.is_empty() => {
+            check_model_query("near_text", &request.near_text)?;
+            Ok(Source::NearText(derived_field(name, effort, spec)?, request.near_text.clone()))
+        }
+        _ if !request.near_text.is_empty() => {
+            Err(Violation::new("near_text", "cannot be combined with vector or recommend"))
+        }
+        (None, None) => {
+            Err(Violation::new("vector", "is missing: a search needs vector, near_text, text or recommend"))
+        }
         (Some(_), Some(_)) => {
             Err(Violation::new("recommend", "cannot be combined with vector: set only one of them"))
         }
         (Some(vector), None) => {
-            let field = field?;
+            let field = vector_field(name, effort, spec)?;
             checked_vector("vector", Some(vector), &field.spec).map(|vector| Source::Nearest(field, vector))
         }
         (None, Some(recommend)) => {
-            let field = field?;
+            let field =
+                examples_field(name, recommend.positive.iter().chain(&recommend.negative), effort, spec)?;
             recommend_from_wire(recommend, &field.spec).map(|examples| Source::Examples(field, examples))
         }
     }

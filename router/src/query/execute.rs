@@ -1,4 +1,5 @@
-//! The executor of the [query tree](flotilla_model::query). It runs one attempt of a query, with one placement map.
+//! The executor of the [query tree](flotilla_model::query). It runs one attempt of a query, with one placement map. After the models have
+//! [embedded](embed) its texts, the steps are:
 //!
 //! 1. The [stages](stage) run from the sources to the root. They exchange keys and scores, but no records. The first call to a
 //!    partition pins its [view](views), and all later calls read that view.
@@ -10,6 +11,7 @@
 //! a hit has changed in the meantime, the attempt fails. The router never drops a hit silently.
 
 mod diversify;
+mod embed;
 mod examples;
 mod execution;
 mod formula;
@@ -21,6 +23,7 @@ mod output;
 mod page;
 mod ranking;
 mod records;
+mod rerank;
 mod scan;
 mod stage;
 mod summary;
@@ -57,6 +60,10 @@ pub(super) async fn execute(attempt: Attempt<'_>) -> Result<passed::SearchRespon
     let mut execution = Execution::new(attempt)?;
     summary::check(&execution)?;
     // The rare steps are boxed, so that plain searches do not reserve space for them.
+    let mut embed_plan = None;
+    if !attempt.context.placement.spec.embeddings.is_empty() {
+        embed_plan = Some(Box::pin(embed::embed_texts(&mut execution, attempt.query_vectors)).await?);
+    }
     let (hits, groups) = match &attempt.query.page {
         Page::Offset(offset) => (page::hits(&mut execution, *offset).await?, Vec::new()),
         Page::Groups(grouping) => {
@@ -90,6 +97,7 @@ pub(super) async fn execute(attempt: Attempt<'_>) -> Result<passed::SearchRespon
     if execution.output.highlight.is_some() {
         Box::pin(add_highlights(&mut execution)).await?;
     }
+    execution.response.stages.extend(embed_plan.filter(|plan| attempt.output.explain && plan.hits > 0));
     Ok(execution.finish()?)
 }
 

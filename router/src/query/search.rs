@@ -7,13 +7,15 @@ use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{query_from_search, query_from_wire};
 use flotilla_proto::{passed, v1};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::execute::{Attempt, Interruption, Output, execute};
+use super::model_results::{QueryVectors, RerankScores};
 use super::shared_calls::SharedCalls;
 use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::read_options::ReadOptions;
+use crate::records::derived_vectors;
 use crate::records::read::keys::{self, ContainsKeys};
 use crate::request::read_context::ReadContext;
 use crate::request::scope::ScopedRequest;
@@ -66,7 +68,9 @@ impl QueryMessage for v1::SearchRequest {
     }
 
     fn searched_fields(&self) -> RequestFields<'_> {
-        let fields = RequestFields::of_filter(self.filter.as_ref()).and([&self.group_by]);
+        let fields = RequestFields::of_filter(self.filter.as_ref())
+            .and([&self.group_by])
+            .and(self.rerank.iter().flat_map(|reranker| &reranker.fields));
         self.statistics_filter.iter().fold(fields, RequestFields::and_filter)
     }
 }
@@ -96,12 +100,19 @@ pub fn search(
     run(router, request, deadline, None)
 }
 
-/// Runs a query. With `shared`, it can share its first node calls with the other searches of a batch.
+/// The work that a search shares with the other searches of a batch.
+#[derive(Clone, Copy)]
+pub(crate) struct SharedWork<'a> {
+    pub(super) calls: Option<&'a SharedCalls>,
+    pub(super) vectors: Option<&'a QueryVectors>,
+}
+
+/// Runs a query, alone or in a batch.
 pub(crate) async fn run(
     router: &Router,
     mut request: impl QueryMessage,
     deadline: Deadline,
-    shared: Option<&SharedCalls>,
+    shared: Option<SharedWork<'_>>,
 ) -> Result<passed::SearchResponse, Status> {
     let options = ReadOptions::new(request.read()).map_err(invalid)?;
     keys::convert_read(router, &mut request, &options, deadline).await?;
@@ -109,6 +120,8 @@ pub(crate) async fn run(
     let mut placements = router.placement.sequence(request.collection(), deadline);
     let mut failed_attempts = 0;
     let mut has_older_node = false;
+    let own_vectors = QueryVectors::default();
+    let rerank_scores = RerankScores::default();
     while failed_attempts < ATTEMPTS_MAX {
         let placement = placements.next().await?;
         let query = request.to_query(&placement.spec).map_err(invalid)?;
@@ -117,11 +130,19 @@ pub(crate) async fn run(
             context,
             query: &query,
             output,
-            shared,
+            shared: shared.and_then(|shared| shared.calls),
+            query_vectors: shared.and_then(|shared| shared.vectors).unwrap_or(&own_vectors),
+            rerank_scores: &rerank_scores,
             is_first: failed_attempts == 0,
             has_older_node,
         };
-        match execute(attempt).await {
+        let result = execute(attempt).await;
+        if !placement.spec.embeddings.is_empty()
+            && Box::pin(has_lost_vector(context, result.as_ref().err())).await
+        {
+            continue;
+        }
+        match result {
             Ok(mut response) => {
                 let fields =
                     request.searched_fields().and_aggregations(output.aggregations).and(output.fields);
@@ -148,4 +169,16 @@ pub(crate) async fn run(
     let reason =
         format!("hits changed before they were fetched, in {ATTEMPTS_MAX} attempts; repeat the search");
     Err(ApiError::Aborted(reason).into())
+}
+
+/// Whether a derived vector was dropped during an attempt. A node can apply the drop just after it has accepted the placement.
+async fn has_lost_vector(context: ReadContext<'_>, interruption: Option<&Interruption>) -> bool {
+    let ReadContext { router, placement, deadline, .. } = context;
+    let newest = match interruption {
+        Some(Interruption::Failed(status)) if status.code() == Code::InvalidArgument => {
+            router.placement.sequence_after(placement, deadline).next().await
+        }
+        _ => router.placement.pinned(&placement.spec.name, deadline).await,
+    };
+    newest.is_ok_and(|newest| !derived_vectors::dropped(&placement.spec, &newest.spec).is_empty())
 }

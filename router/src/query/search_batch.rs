@@ -2,8 +2,9 @@
 //!
 //! Each search is a [step](crate::request::steps) of the call, with the caller's rights and its own permits and metrics. All of them have the deadline of the
 //! call. The number of hits is limited for the whole call, so that its response is not larger than that of a single search.
-//! Consecutive searches share their calls to the partitions ([`SharedCalls`]).
+//! Consecutive searches share their calls to the partitions ([`SharedCalls`]), and all searches those to models ([`QueryVectors`]).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_model::Violation;
@@ -11,6 +12,7 @@ use flotilla_model::limits::{
     GROUP_SIZE_DEFAULT, LIMIT_DEFAULT, LIMIT_MAX, PARTITION_SEARCHES_MAX, SEARCHES_MAX,
 };
 use flotilla_proto::api_error::{invalid, rewrite_status};
+use flotilla_proto::convert::check_model_query;
 use flotilla_proto::{passed, v1};
 use futures::future::{BoxFuture, join_all};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -19,7 +21,8 @@ use tonic::Status;
 use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::task::run_on_task;
-use crate::query::search::run;
+use crate::query::model_results::QueryVectors;
+use crate::query::search::{SharedWork, run};
 use crate::query::shared_calls::SharedCalls;
 use crate::request::router::Operation;
 use crate::request::scope::Scope;
@@ -28,6 +31,9 @@ use crate::request::scope::Scope;
 const SEARCHES_PER_TASK: usize = PARTITION_SEARCHES_MAX;
 /// Maximum number of tasks of one call that run at once. Each of their searches has its own admission permit.
 const CONCURRENT_TASKS_MAX: usize = 4;
+
+/// By collection and vector name, as in the request.
+type BatchVectors = BTreeMap<String, BTreeMap<String, QueryVectors>>;
 
 /// Runs the searches and returns their responses in the same order.
 ///
@@ -41,12 +47,13 @@ pub(crate) async fn search_batch(
 ) -> Result<passed::SearchBatchResponse, Status> {
     check(&request.searches).map_err(invalid)?;
     let scope = Arc::new(scope.for_steps());
+    let vectors = Arc::new(collect_texts(&request.searches));
     let count = request.searches.len();
     let mut searches = request.searches.into_iter().enumerate();
     let mut groups: Vec<BoxFuture<'static, Result<Vec<passed::SearchResponse>, Status>>> = Vec::new();
     for _ in 0..count.div_ceil(SEARCHES_PER_TASK) {
         let group: Vec<(usize, v1::SearchRequest)> = searches.by_ref().take(SEARCHES_PER_TASK).collect();
-        let responses = run_searches(router.clone(), scope.clone(), group, deadline);
+        let responses = run_searches(router.clone(), scope.clone(), vectors.clone(), group, deadline);
         // A new task would not belong to the trace of the call.
         groups.push(if flotilla_trace::is_traced() {
             Box::pin(responses)
@@ -63,14 +70,18 @@ pub(crate) async fn search_batch(
 async fn run_searches(
     router: Arc<Router>,
     scope: Arc<Scope>,
+    vectors: Arc<BatchVectors>,
     searches: Vec<(usize, v1::SearchRequest)>,
     deadline: Deadline,
 ) -> Result<Vec<passed::SearchResponse>, Status> {
     let router = &*router;
     let scope = &*scope;
     let shared = SharedCalls::default();
-    let shared = (searches.len() > 1).then_some(&shared);
+    let vectors = &*vectors;
+    let calls = (searches.len() > 1).then_some(&shared);
     let running = searches.into_iter().map(|(n, message)| async move {
+        let vectors = vectors.get(&message.collection).and_then(|vectors| vectors.get(&message.vector_name));
+        let shared = Some(SharedWork { calls, vectors });
         let search = |message, deadline| run(router, message, deadline, shared);
         let result = router.run_as(Operation::read("search"), scope, message, deadline, search).await;
         result.map_err(|status| {
@@ -78,6 +89,18 @@ async fn run_searches(
         })
     });
     join_all(running).await.into_iter().collect()
+}
+
+/// Omits invalid texts, which fail their own searches.
+fn collect_texts(searches: &[v1::SearchRequest]) -> BatchVectors {
+    let mut vectors = BatchVectors::new();
+    for search in searches {
+        if !search.near_text.is_empty() && check_model_query("near_text", &search.near_text).is_ok() {
+            let by_name = vectors.entry(search.collection.clone()).or_default();
+            by_name.entry(search.vector_name.clone()).or_default().batch_texts.push(search.near_text.clone());
+        }
+    }
+    vectors
 }
 
 fn check(searches: &[v1::SearchRequest]) -> Result<(), Violation> {

@@ -80,6 +80,7 @@ pub(crate) struct Outcome<'a> {
     pub(crate) coverage: Option<&'a v1::Coverage>,
     /// The execution plan of a search.
     pub(crate) plans: &'a [v1::PartitionPlan],
+    pub(crate) stages: &'a [v1::StagePlan],
 }
 
 fn name_of(collection: &mut Option<v1::Collection>) -> Option<&mut String> {
@@ -100,7 +101,7 @@ macro_rules! impl_scoped_response {
 impl_scoped_response!(
     BackupJobsResponse, ListBackupsResponse, StartBackupJobResponse,
     CommitRestoreResponse, ConsistentCut, KeepCutResponse, PartitionContent, ReadCutResponse, StageResponse,
-    AnalyzeResponse, CompactCollectionResponse,
+    AnalyzeResponse, ListModelsResponse, CompactCollectionResponse,
     ApplyResponse, ControlResponse, DeleteCollectionResponse, NodesResponse, PlanResponse, ScaleResponse,
     StatusResponse, SummaryResponse, UpdateAliasesResponse, UpsertResponse, UsageResponse;
     CreateCollectionResponse, GetCollectionResponse, UpdateCollectionResponse
@@ -112,7 +113,7 @@ macro_rules! impl_record_response {
         $(impl ScopedResponse for $messages::$message {
             fn outcome(&self) -> Outcome<'_> {
                 let records = self.$records $(.$len() as u64)?;
-                Outcome { records, coverage: self.coverage.as_ref(), plans: &[] }
+                Outcome { records, coverage: self.coverage.as_ref(), plans: &[], stages: &[] }
             }
         })*
     };
@@ -131,7 +132,7 @@ impl ScopedResponse for passed::SearchResponse {
     fn outcome(&self) -> Outcome<'_> {
         let grouped = self.groups.iter().map(|group| group.hits.len()).sum::<usize>();
         let records = (self.hits.len() + grouped) as u64;
-        Outcome { records, coverage: self.coverage.as_ref(), plans: &self.plans }
+        Outcome { records, coverage: self.coverage.as_ref(), plans: &self.plans, stages: &self.stages }
     }
 
     fn remove_plan(&mut self) {
@@ -327,6 +328,12 @@ impl ScopedRequest for v1::CompactCollectionRequest {
 
     fn collection_name_mut(&mut self) -> Option<&mut String> {
         Some(&mut self.name)
+    }
+}
+
+impl ScopedRequest for v1::ListModelsRequest {
+    fn target(&self) -> RequestTarget<'_> {
+        RequestTarget::Visible
     }
 }
 

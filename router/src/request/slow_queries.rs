@@ -133,6 +133,8 @@ impl ObservedQuery {
             matches = plan.as_ref().and_then(|plan| plan.matches),
             node_ms = plan.as_ref().map(|plan| plan.node_ms),
             wait_ms = plan.as_ref().map(|plan| plan.wait_ms),
+            embed_ms = stage_ms(outcome.stages, "embed"),
+            rerank_ms = stage_ms(outcome.stages, "rerank"),
             "slow query"
         );
         v1::SlowQuery {
@@ -172,6 +174,11 @@ impl PlanSummary {
             methods: methods.into_iter().collect::<Vec<_>>().join(","),
         })
     }
+}
+
+/// Returns the time of the slowest stage of this kind, including its inputs.
+fn stage_ms(stages: &[v1::StagePlan], kind: &str) -> Option<u64> {
+    stages.iter().filter(|stage| stage.kind == kind).map(|stage| stage.micros / 1_000).max()
 }
 
 /// Formats an encoded filter, shortened to [`FILTER_CHARS_MAX`].

@@ -74,6 +74,9 @@ impl<'a> RequestFields<'a> {
         if let Some(Kind::Formula(formula)) = &stage.kind {
             self = formula.conditions.values().fold(self, RequestFields::and_filter);
         }
+        if let Some(Kind::Rerank(v1::Rerank { by: Some(reranker), .. })) = &stage.kind {
+            self = self.and(&reranker.fields);
+        }
         if let Some(v1::source::Kind::Scan(scan)) = source.and_then(|source| source.kind.as_ref()) {
             self = self.and(scan.then_by.iter().map(|sort| &sort.field).chain([&scan.order_by]));
         }

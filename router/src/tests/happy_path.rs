@@ -161,7 +161,7 @@ async fn invalid_search_is_rejected() {
         ),
         (
             v1::SearchRequest { vector: None, ..nearest(1.0, 1) },
-            "vector: is missing: a search needs vector, text or recommend",
+            "vector: is missing: a search needs vector, near_text, text or recommend",
         ),
         (nearest(f32::NAN, 1), "vector: component 0 is NaN"),
         (v1::SearchRequest { vector_name: "x".into(), ..nearest(1.0, 1) }, "vector_name: collection `vms`"),

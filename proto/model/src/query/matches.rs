@@ -36,7 +36,7 @@ fn stage_filter<'a>(
     match &stage.operation {
         Operation::Rescore(_, filter) => conditions.extend(filter.as_deref().cloned()),
         Operation::Diversify(diversity) => conditions.push(Filter::HasVector(diversity.vector_name.clone())),
-        Operation::Source(_) | Operation::Fuse(_) | Operation::Formula(_) => {}
+        Operation::Source(_) | Operation::Fuse(_) | Operation::Formula(_) | Operation::Rerank(_) => {}
     }
     let inputs: Vec<Filter> =
         stage.inputs.iter().map(|input| stage_filter(input, stage.filters.len(), keys_of)).collect();
@@ -53,7 +53,7 @@ fn conditions_of(source: &Source) -> Option<Vec<Filter>> {
         return None;
     }
     Some(match source {
-        Source::Nearest(field, _) => vec![Filter::HasVector(field.name.clone())],
+        Source::Nearest(field, _) | Source::NearText(field, _) => vec![Filter::HasVector(field.name.clone())],
         Source::Examples(field, examples) => {
             vec![Filter::HasVector(field.name.clone()), Filter::Not(Box::new(Filter::Keys(examples.keys())))]
         }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Annotations, CollectionSpec, FieldType, TargetRecall, TextSettings, VectorSpec};
+use super::{Annotations, CollectionSpec, Embedding, FieldType, TargetRecall, TextSettings, VectorSpec};
 use crate::Violation;
 use crate::limits::VECTOR_SLOTS_MAX;
 
@@ -62,6 +62,9 @@ pub struct CollectionChange {
     /// Annotations to set. An empty value removes the key. Serialization omits this field.
     #[serde(skip)]
     pub annotations: Annotations,
+    /// The definitions of the derived vectors among `add_vectors`, by name. Serialization omits this field.
+    #[serde(skip)]
+    pub embeddings: BTreeMap<String, Embedding>,
     /// New number of voting replicas of each partition: 1, 2, 3 or 5. The cluster adds or removes them in the background. Serialization
     /// omits this field, and [`CollectionSpec::changed`] ignores it.
     #[serde(skip)]
@@ -101,6 +104,21 @@ impl CollectionSpec {
         self.vector_slots.iter().find(|slot| slot.stores(name)).map_or(name, |slot| &slot.column)
     }
 
+    /// Checks that a vector without a name in a request may refer to the vector `name`.
+    ///
+    /// # Errors
+    /// `name` is a derived vector that was added later. The caller may still compute its vectors with the previous model.
+    pub fn check_unnamed_vector(&self, location: &str, name: &str) -> Result<(), Violation> {
+        let Some(embedding) = self.embeddings.get(name).filter(|_| self.column_name(name) != name) else {
+            return Ok(());
+        };
+        let reason = format!(
+            "is missing, and the model of the collection has changed: set it to `{name}` if the vector is from model `{}`",
+            embedding.model
+        );
+        Err(Violation::new(location, reason))
+    }
+
     /// Returns the description after a change.
     ///
     /// # Errors
@@ -109,6 +127,7 @@ impl CollectionSpec {
         let mut spec = self.clone();
         spec.change_fields(&change)?;
         spec.change_vectors(&change)?;
+        spec.change_embeddings(&change)?;
         spec.change_annotations(&change);
         for (vector, ef) in change.ef_search {
             let Some(hnsw) = spec.vectors.get_mut(&vector).and_then(|vector| vector.index.hnsw_mut()) else {

@@ -1,6 +1,6 @@
 //! The state that the steps of one attempt share.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,7 +8,7 @@ use flotilla_model::Violation;
 use flotilla_model::fulltext::TermQuery;
 use flotilla_model::ids::PartitionId;
 use flotilla_model::query::{Query, Text};
-use flotilla_model::record::Key;
+use flotilla_model::record::{Key, Vector};
 use flotilla_proto::{passed, v1};
 use tokio::time::Instant;
 use tonic::Status;
@@ -16,6 +16,7 @@ use tonic::Status;
 use super::output::{CheckedOutput, Output};
 use super::text::{count_words, text_plan};
 use super::views::{Interruption, PinnedViews};
+use crate::query::model_results::{QueryVectors, RerankScores};
 use crate::query::shared_calls::SharedCalls;
 use crate::request::read_context::ReadContext;
 
@@ -31,6 +32,8 @@ pub(crate) struct Attempt<'a> {
     pub(crate) output: Output<'a>,
     /// The calls of the other searches of a batch.
     pub(crate) shared: Option<&'a SharedCalls>,
+    pub(crate) query_vectors: &'a QueryVectors,
+    pub(crate) rerank_scores: &'a RerankScores,
     /// Whether no earlier attempt has lost a view.
     pub(crate) is_first: bool,
     /// See [`Interruption::OlderNode`].
@@ -43,6 +46,11 @@ pub(super) struct Execution<'a> {
     pub(super) output: CheckedOutput<'a>,
     pub(super) views: PinnedViews<'a>,
     pub(super) shared: Option<&'a SharedCalls>,
+    /// See [`Attempt::is_first`].
+    pub(super) is_first: bool,
+    /// By the name of the derived vector, and by the text.
+    pub(super) text_vectors: BTreeMap<(&'a String, &'a String), Vector>,
+    pub(super) rerank_scores: &'a RerankScores,
     /// The encoded records that a partition returned with its hits.
     pub(super) records: HashMap<Key, Bytes>,
     /// The parts of the response that are complete.
@@ -70,6 +78,9 @@ impl<'a> Execution<'a> {
             output: CheckedOutput::new(attempt.output, &attempt.context.placement.spec)?,
             views: PinnedViews::new(attempt.context, attempt.has_older_node),
             shared: attempt.shared,
+            is_first: attempt.is_first,
+            text_vectors: BTreeMap::new(),
+            rerank_scores: attempt.rerank_scores,
             records: HashMap::new(),
             response: passed::SearchResponse::default(),
             warnings: attempt.query.warnings.clone(),

@@ -132,7 +132,7 @@ async fn group_in_router<'a>(
     let result_hits = root.limit * grouping.size;
     let (mut count, can_grow) = match &root.operation {
         Operation::Fuse(fusion) if fusion.can_grow => (result_hits.max(root.inputs[0].limit), true),
-        Operation::Fuse(_) | Operation::Formula(_) => (usize::MAX, false),
+        Operation::Fuse(_) | Operation::Formula(_) | Operation::Rerank(_) => (usize::MAX, false),
         // The selection of diverse hits does not rank the others.
         Operation::Diversify(_) => (result_hits, false),
         Operation::Source(_) | Operation::Rescore(..) => (estimated_candidates(result_hits), false),

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::execution::Execution;
 use super::node_search::{self, NodeSearch, RecordScope};
 use super::views::Interruption;
-use super::{diversify, examples, formula, fuse, scan};
+use super::{diversify, examples, formula, fuse, rerank, scan};
 
 /// The hits of a stage.
 pub(super) type Hits = Result<Vec<Candidate>, Interruption>;
@@ -44,6 +44,10 @@ pub(super) fn run<'a, 'e>(
             Operation::Formula(formula) => {
                 let lists = input_hits(execution, stage).await?;
                 formula::score(execution, formula, &stage.path, lists).await?
+            }
+            Operation::Rerank(reranker) => {
+                let hits = input_hits(execution, stage).await?.concat();
+                Box::pin(rerank::score(execution, stage, reranker, hits)).await?
             }
             Operation::Diversify(diversity) => {
                 let hits = input_hits(execution, stage).await?.concat();
@@ -92,6 +96,10 @@ pub(super) async fn prepare<'a>(
     // Boxed, so that searches by vector do not reserve space for the other calls.
     let mut search = match stage.source() {
         Some(Source::Nearest(field, vector)) => NodeSearch::nearest(execution, field, vector.clone()).await?,
+        Some(Source::NearText(field, text)) => {
+            let vector = execution.text_vectors[&(&field.name, text)].clone();
+            NodeSearch::nearest(execution, field, vector).await?
+        }
         Some(Source::Text(text)) => Box::pin(NodeSearch::text(execution, text)).await?,
         Some(Source::Sample(seed)) => NodeSearch::sample(*seed),
         Some(Source::Examples(
@@ -127,7 +135,11 @@ pub(super) async fn run_source<'a>(
         Source::Examples(field, examples) if !examples.is_average() => {
             examples::compare(execution, field, examples, scope, count).await
         }
-        Source::Nearest(..) | Source::Text(_) | Source::Sample(_) | Source::Examples(..) => {
+        Source::Nearest(..)
+        | Source::NearText(..)
+        | Source::Text(_)
+        | Source::Sample(_)
+        | Source::Examples(..) => {
             let search = prepare(execution, stage, scope, count).await?;
             node_search::search(execution, &search).await
         }

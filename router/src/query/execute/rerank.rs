@@ -1,0 +1,96 @@
+//! The stage that scores the texts of its inputs' hits with a model.
+
+use std::collections::BTreeSet;
+
+use flotilla_model::query::rerank::{Reranker, rank};
+use flotilla_model::query::{Candidate, Stage};
+use flotilla_model::schema::joined_text;
+use flotilla_proto::shard;
+
+use super::execution::Execution;
+use super::records::{decode, read_hits};
+use super::views::Interruption;
+
+/// Size after which the router cuts the text of a hit, in bytes.
+const TEXT_BYTES_MAX: usize = 64 << 10;
+/// Number of records per read. They fit into one message even with the largest payloads.
+const RECORDS_PER_READ: usize = 50;
+
+/// Returns each hit once, with its new score, best first.
+pub(super) async fn score(
+    execution: &mut Execution<'_>,
+    stage: &Stage,
+    reranker: &Reranker,
+    hits: Vec<Candidate>,
+) -> Result<Vec<Candidate>, Interruption> {
+    let mut keys = BTreeSet::new();
+    let hits: Vec<&Candidate> = hits.iter().filter(|hit| keys.insert(&hit.key)).collect();
+    let HitTexts { with_text, texts, mut without_text } = read_texts(execution, reranker, &hits).await?;
+    let outputs =
+        execution.rerank_scores.score(execution.views.context, &stage.path, reranker, &texts).await?;
+    let mut scored = Vec::with_capacity(hits.len());
+    let mut truncated = 0;
+    for ((hit, is_cut), output) in with_text.into_iter().zip(outputs) {
+        truncated += usize::from(is_cut || output.is_truncated);
+        scored.push(Candidate { score: output.value.into(), ..hit });
+    }
+    let total = hits.len();
+    if truncated > 0 {
+        let model = &reranker.model;
+        execution.warnings.push(format!(
+            "{truncated} of {total} reranked texts are too long for model `{model}`, and were truncated"
+        ));
+    }
+    if let count @ 1.. = without_text.len() {
+        let effect = if stage.threshold.is_some() {
+            without_text.clear();
+            "the score threshold omits them"
+        } else {
+            "they are ranked last"
+        };
+        let fields = reranker.fields.join(", ");
+        execution
+            .warnings
+            .push(format!("{count} of {total} hits have no text to rerank in `{fields}`: {effect}"));
+    }
+    Ok(rank(scored, without_text))
+}
+
+/// The hits of the partitions that still respond.
+#[derive(Default)]
+struct HitTexts {
+    /// Each hit, and whether the router has cut its text.
+    with_text: Vec<(Candidate, bool)>,
+    /// In the order of `with_text`.
+    texts: Vec<String>,
+    without_text: Vec<Candidate>,
+}
+
+async fn read_texts(
+    execution: &mut Execution<'_>,
+    reranker: &Reranker,
+    hits: &[&Candidate],
+) -> Result<HitTexts, Interruption> {
+    let parts =
+        shard::GetRequest { with_payload: true, fields: reranker.fields.clone(), ..Default::default() };
+    let response_parts = execution.output.record_parts();
+    let mut result = HitTexts::default();
+    for hits in hits.chunks(RECORDS_PER_READ) {
+        let records = read_hits(execution, &parts, hits).await?;
+        if !execution.is_first && (response_parts.with_payload || response_parts.with_vectors) {
+            // An earlier attempt has lost a view while the model ran, so this one reads all possible results before.
+            let records = read_hits(execution, &response_parts, hits).await?;
+            execution.records.extend(records);
+        }
+        for hit in hits.iter().copied() {
+            let Some(record) = records.get(&hit.key) else { continue };
+            let Some(text) = joined_text(&decode(record)?.payload, &reranker.fields) else {
+                result.without_text.push(hit.clone());
+                continue;
+            };
+            result.with_text.push((hit.clone(), text.len() > TEXT_BYTES_MAX));
+            result.texts.push(text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned());
+        }
+    }
+    Ok(result)
+}

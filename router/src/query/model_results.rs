@@ -1,0 +1,91 @@
+//! The results of models, which outlive an attempt of a query. A repeated attempt calls a model only for new texts, so it is short
+//! enough to keep its views.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_model::ids::CollectionId;
+use flotilla_model::query::rerank::Reranker;
+use flotilla_models::{Output, Priority};
+use flotilla_port::budget::RequestAccount;
+use futures::FutureExt as _;
+use tonic::Status;
+
+use crate::request::embedding;
+use crate::request::read_context::ReadContext;
+
+type OutputsByText<T> = BTreeMap<String, Output<T>>;
+/// Contains the error if the model has failed, so that each search of a batch need not wait for the same failure.
+type EmbeddedTexts = Result<OutputsByText<Vec<f32>>, Status>;
+
+/// The vectors of the texts of a query, or of the searches of a batch with the same collection and vector name.
+#[derive(Debug, Default)]
+pub(crate) struct QueryVectors {
+    /// The first search that is authorized and valid embeds all these texts together.
+    pub(super) batch_texts: Vec<String>,
+    /// By column, because the name of a vector can refer to another model later.
+    known: tokio::sync::Mutex<BTreeMap<(CollectionId, String), EmbeddedTexts>>,
+}
+
+impl QueryVectors {
+    /// Returns the vector of each text for the derived vector `name`.
+    pub(super) async fn embed(
+        &self,
+        context: ReadContext<'_>,
+        name: &str,
+        texts: &BTreeSet<&String>,
+    ) -> Result<Vec<Output<Vec<f32>>>, Status> {
+        let ReadContext { router, placement, deadline, .. } = context;
+        let mut known = match self.known.try_lock() {
+            Ok(known) => known,
+            // Another search of the batch calls the model.
+            Err(_) => embedding::call_model(router, deadline, |_| self.known.lock().map(Ok)).await?,
+        };
+        let column = (placement.id, placement.spec.column_name(name).to_owned());
+        let entry = known.entry(column).or_insert_with(|| Ok(BTreeMap::new()));
+        let vectors = entry.as_mut().map_err(|status| status.clone())?;
+        if !texts.iter().all(|text| vectors.contains_key(*text)) {
+            let all: BTreeSet<&String> = self.batch_texts.iter().chain(texts.iter().copied()).collect();
+            let all: Vec<String> = all.into_iter().cloned().collect();
+            RequestAccount::reserve_for_response(2 * all.len() * placement.spec.vectors[name].bytes_max())?;
+            match embedding::embed(router, &placement.spec, name, all.clone(), Priority::Search, deadline)
+                .await
+            {
+                Ok(outputs) => vectors.extend(all.into_iter().zip(outputs)),
+                Err(status) => {
+                    *entry = Err(status.clone());
+                    return Err(status);
+                }
+            }
+        }
+        Ok(texts.iter().map(|text| vectors[*text].clone()).collect())
+    }
+}
+
+/// The scores of the rerank stages of a query, by the path of the stage.
+#[derive(Debug, Default)]
+pub(crate) struct RerankScores(tokio::sync::Mutex<BTreeMap<String, OutputsByText<f32>>>);
+
+impl RerankScores {
+    /// Returns the score of each text. The model reads equal texts once.
+    pub(super) async fn score(
+        &self,
+        context: ReadContext<'_>,
+        path: &str,
+        reranker: &Reranker,
+        texts: &[String],
+    ) -> Result<Vec<Output<f32>>, Status> {
+        let ReadContext { router, deadline, .. } = context;
+        let mut stages = self.0.lock().await;
+        let scores = stages.entry(path.to_owned()).or_default();
+        let missing: BTreeSet<&String> = texts.iter().filter(|text| !scores.contains_key(*text)).collect();
+        // The caller, the model and this cache each have a copy.
+        RequestAccount::reserve_for_response(3 * missing.iter().map(|text| text.len()).sum::<usize>())?;
+        let copies = missing.iter().copied().cloned().collect();
+        let outputs = embedding::call_model(router, deadline, |deadline| {
+            router.models.rerank(&reranker.model, reranker.query.clone(), copies, deadline)
+        });
+        let outputs = outputs.await?;
+        scores.extend(missing.into_iter().cloned().zip(outputs));
+        Ok(texts.iter().map(|text| scores[text].clone()).collect())
+    }
+}

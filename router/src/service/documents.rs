@@ -1,0 +1,163 @@
+//! Embeds texts for other APIs, before their searches and writes. These are no methods of the public services.
+
+use bytes::Bytes;
+use flotilla_model::Violation;
+use flotilla_model::record::Vector;
+use flotilla_model::schema::{Datatype, VectorForm};
+use flotilla_models::{Output, Priority};
+use flotilla_port::budget::RequestAccount;
+use flotilla_proto::api_error::invalid;
+use flotilla_proto::convert::check_model_query;
+use flotilla_proto::passed;
+use tonic::{Request, Response, Status};
+
+use super::PublicApi;
+use crate::Router;
+use crate::nodes::deadline::Deadline;
+use crate::nodes::read_options::ReadOptions;
+use crate::records::derived_vectors::Derivation;
+use crate::request::embedding::{self, call_model};
+use crate::request::read_context::ReadContext;
+use crate::request::router::Operation;
+use crate::request::scope::{RequestTarget, ScopedRequest, ScopedResponse};
+
+/// Texts for one vector of a collection.
+#[derive(Debug)]
+pub struct EmbedRequest {
+    /// A name or an alias.
+    pub collection: String,
+    /// A dense vector with the dimensions of the model. A derived vector accepts only its own model.
+    pub vector_name: String,
+    /// In any case of letters.
+    pub model: String,
+    /// Without prefixes.
+    pub texts: Vec<String>,
+    /// Selects the prefix and the priority of queries instead of those of records.
+    pub is_query: bool,
+}
+
+/// The result of [`PublicApi::embed`].
+#[derive(Debug)]
+pub struct EmbedResponse {
+    /// In the order of the texts.
+    pub vectors: Vec<Vector>,
+    /// Present if the model has truncated a text.
+    pub warning: Option<String>,
+}
+
+impl ScopedRequest for EmbedRequest {
+    fn target(&self) -> RequestTarget<'_> {
+        RequestTarget::Collection(&self.collection)
+    }
+
+    fn collection_name_mut(&mut self) -> Option<&mut String> {
+        Some(&mut self.collection)
+    }
+}
+
+impl ScopedResponse for EmbedResponse {}
+
+/// The result of [`PublicApi::derive`].
+#[derive(Debug)]
+pub struct DerivedRecords {
+    /// Encoded, in the order of the request.
+    pub records: Vec<Bytes>,
+    /// The first warning about a text.
+    pub warning: Option<String>,
+}
+
+impl ScopedResponse for DerivedRecords {}
+
+impl PublicApi {
+    /// Adds the derived vectors to the checked records of an upsert, and writes nothing.
+    ///
+    /// # Errors
+    /// Those of the upsert.
+    pub async fn derive(
+        &self,
+        request: Request<passed::UpsertRequest>,
+    ) -> Result<Response<DerivedRecords>, Status> {
+        let router = &*self.0;
+        let response = router.run(Operation::read("embed"), request, |message, deadline| async move {
+            let placement = router.placement.pinned(&message.collection, deadline).await?;
+            let context =
+                ReadContext { router, placement: &placement, options: &ReadOptions::default(), deadline };
+            let mut records = message.records;
+            let mut derivation = Derivation::new(Default::default());
+            derivation.add_to_records(context, &mut records).await?;
+            RequestAccount::reserve_for_request(records.iter().map(Bytes::len).sum())?;
+            Ok(DerivedRecords { records, warning: derivation.warnings.sentences().next() })
+        });
+        response.await
+    }
+
+    /// Computes vectors, after the authorization and the admission of the caller.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if the model is not allowed or does not fit the vector, and the errors of the model.
+    pub async fn embed(&self, request: Request<EmbedRequest>) -> Result<EmbedResponse, Status> {
+        let response = self.0.run(Operation::read("embed"), request, |message, deadline| async move {
+            let model = configured_name(&self.0, &message.model);
+            let outputs = embed(&self.0, EmbedRequest { model: model.clone(), ..message }, deadline).await?;
+            let truncated = outputs.iter().filter(|output| output.is_truncated).count();
+            let warning = (truncated > 0).then(|| {
+                format!(
+                    "{truncated} of {} texts are too long for model `{model}`, and were truncated",
+                    outputs.len()
+                )
+            });
+            let vectors = outputs.into_iter().map(|output| Vector::Dense(output.value)).collect();
+            Ok(EmbedResponse { vectors, warning })
+        });
+        Ok(response.await?.into_inner())
+    }
+}
+
+/// Returns the operator's spelling of a name. Prefers an exact match.
+fn configured_name(router: &Router, requested: &str) -> String {
+    let similar =
+        router.models.list().map(|(name, _)| name).filter(|name| name.eq_ignore_ascii_case(requested));
+    similar.max_by_key(|name| *name == requested).unwrap_or(requested).to_owned()
+}
+
+async fn embed(
+    router: &Router,
+    request: EmbedRequest,
+    deadline: Deadline,
+) -> Result<Vec<Output<Vec<f32>>>, Status> {
+    let EmbedRequest { collection, vector_name, model, mut texts, is_query } = request;
+    let placement = router.placement.pinned(&collection, deadline).await?;
+    let (name, vector) = placement.spec.vector(&vector_name).map_err(invalid)?;
+    if !matches!(vector.form, VectorForm::Dense(Datatype::F32 | Datatype::F16)) {
+        return Err(wrong_model(format!("vector `{name}` is not a dense vector of floats")));
+    }
+    if is_query {
+        texts.iter().try_for_each(|text| check_model_query("text", text)).map_err(invalid)?;
+    }
+    // The caller encodes a copy of each vector.
+    RequestAccount::reserve_for_request(2 * texts.len() * vector.dims as usize * size_of::<f32>())?;
+    let priority = if is_query { Priority::Search } else { Priority::Write };
+    if let Some(derived) = placement.spec.embeddings.get(name) {
+        if derived.model != model {
+            return Err(wrong_model(format!(
+                "vector `{name}` requires `{}`, got `{model:.200}`",
+                derived.model
+            )));
+        }
+        return embedding::embed(router, &placement.spec, name, texts, priority, deadline).await;
+    }
+    let description =
+        call_model(router, deadline, |deadline| router.models.describe(&model, deadline)).await?;
+    if description.dims != vector.dims {
+        let reason =
+            format!("`{model}` has {} dimensions, but vector `{name}` has {}", description.dims, vector.dims);
+        return Err(wrong_model(reason));
+    }
+    let prefix = if is_query { description.query_prefix } else { description.passage_prefix };
+    texts.iter_mut().for_each(|text| text.insert_str(0, &prefix));
+    call_model(router, deadline, |deadline| router.models.embed(&model, texts, priority, deadline)).await
+}
+
+fn wrong_model(reason: String) -> Status {
+    invalid(Violation::new("model", reason))
+}
