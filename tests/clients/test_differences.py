@@ -75,10 +75,6 @@ def matching(engine, condition):
     return ids(engine.scroll({"filter": {"must": [condition]}})[0])
 
 
-def stored_vectors(engine):
-    return engine.retrieve({"ids": [1], "with_vector": True})[0]["vectors"]
-
-
 def scores(engine, request):
     return {point["id"]: point["score"] for point in engine.query(request)}
 
@@ -115,6 +111,15 @@ def test_indexed_path_with_brackets_also_finds_a_single_value(create):
 
 def test_integer_matches_an_equal_float(create):
     flotilla, qdrant = create(with_payloads({"size": 5}, {"size": 5.0}))
+    assert matching(flotilla, equals("size", 5)) == [1, 2]
+    assert matching(qdrant, equals("size", 5)) == [1]
+    for engine in (flotilla, qdrant):
+        engine.create_index("size", "integer")
+        assert matching(engine, equals("size", 5)) == [1, 2]
+
+
+def test_conditions_enter_lists_in_lists(create):
+    flotilla, qdrant = create(with_payloads({"size": [5]}, {"size": [[5]]}))
     assert matching(flotilla, equals("size", 5)) == [1, 2]
     assert matching(qdrant, equals("size", 5)) == [1]
 
@@ -203,19 +208,20 @@ def test_groups_only_use_values_that_fit_a_uuid_index(create):
     assert ids(flotilla.groups({"query": NEAREST, "group_by": "team"})) == []
 
 
-def test_zero_cosine_vector_and_empty_sparse_vector_are_not_stored(create):
-    vectors = {"": {"size": 2, "distance": "Cosine"}, "words": {}}
-    flotilla, qdrant = create(with_vectors({"": [0.0, 0.0], "words": sparse()}), vectors)
-    assert (stored_vectors(flotilla), scores(flotilla, {"query": NEAREST})) == ({}, {})
-    assert (stored_vectors(qdrant), scores(qdrant, {"query": NEAREST})) == ({"": [0.0, 0.0], "words": {}}, {1: 0.0})
-
-
 @pytest.mark.parametrize("distance", ["Euclid", "Manhattan"])
-def test_dbsf_prefers_near_points(create, distance):
+def test_dbsf_of_distances_has_a_warning(http, create, distance):
     flotilla, qdrant = create(with_payloads({}, {}, {}), {"": {"size": 2, "distance": distance}})
     request = {"prefetch": [{"query": NEAREST}], "query": {"fusion": "dbsf"}}
-    assert ids(flotilla.query(request)) == [1, 2, 3]
-    assert ids(qdrant.query(request)) == [3, 2, 1]
+    assert ids(flotilla.query(request)) == [3, 2, 1]
+    assert scores(flotilla, request) == approx(scores(qdrant, request))
+    assert "distant" in http.post(f"/collections/{flotilla.name}/points/query", json=request).headers["flotilla-warning"]
+
+
+def test_mmr_compares_bytes_by_cosine(http, create):
+    flotilla, qdrant = create(with_vectors([3.0, 0.0], [90.0, 90.0]), {"": {"size": 2, "distance": "Cosine", "datatype": "uint8"}})
+    request = {"query": {**NEAREST, "mmr": {"diversity": 0.0, "candidates_limit": 2}}}
+    assert (ids(flotilla.query(request)), ids(qdrant.query(request))) == ([1, 2], [2, 1])
+    assert "uint8" in http.post(f"/collections/{flotilla.name}/points/query", json=request).headers["flotilla-warning"]
 
 
 def test_idf_does_not_count_deleted_points(create):
@@ -282,7 +288,7 @@ def test_query_above_a_limit_is_rejected(create, query):
     [
         ("shard key", "PUT", "/shards", {"shard_key": "north"}),
         ("snapshot", "POST", "/shards/1/snapshots", None),
-        ("text", "POST", "/points/query", {"query": {"text": "disks", "model": "small"}}),
+        ("image", "POST", "/points/query", {"query": {"image": "disk.png", "model": "small"}}),
     ],
 )
 def test_missing_feature_is_rejected_by_name(http, create, feature, method, path, body):

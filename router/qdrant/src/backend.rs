@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue};
+use flotilla_model::record::Vector;
 use flotilla_proto::access::{Authenticator, AuthorizedCall, Caller, Right, Rights, check_port};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::passed::records_server::Records;
@@ -14,7 +15,8 @@ use flotilla_proto::v1::cluster_server::Cluster;
 use flotilla_proto::v1::collections_server::Collections;
 use flotilla_proto::{call_timeout, passed, v1};
 use flotilla_router::nodes::placement::PinnedPlacement;
-use flotilla_router::{PublicApi, RequestSteps};
+use flotilla_router::request::zero_vectors::ZeroVectors;
+use flotilla_router::{DerivedRecords, EmbedRequest, PublicApi, RequestSteps};
 use percent_encoding::{CONTROLS, utf8_percent_encode};
 use tokio::time::Instant;
 use tonic::{Request, Status};
@@ -119,6 +121,7 @@ impl_calls! {
     describe_cluster = Cluster::describe, "flotilla.v1.Cluster/Describe", v1::DescribeRequest => v1::DescribeResponse;
     summary = Cluster::summary, "flotilla.v1.Cluster/Summary", v1::SummaryRequest => v1::SummaryResponse;
     partitions = Cluster::partitions, "flotilla.v1.Cluster/Partitions", v1::PartitionsRequest => v1::PartitionsResponse;
+    derive = PublicApi::derive, "flotilla.v1.Records/Upsert", passed::UpsertRequest => DerivedRecords;
     upsert = Records::upsert, "flotilla.v1.Records/Upsert", passed::UpsertRequest => v1::UpsertResponse, coverage;
     get = Records::get, "flotilla.v1.Records/Get", v1::GetRequest => passed::GetResponse, coverage;
     delete = Records::delete, "flotilla.v1.Records/Delete", v1::DeleteRequest => v1::DeleteResponse, coverage;
@@ -176,6 +179,14 @@ impl Backend {
         }
     }
 
+    /// Computes the vectors of texts. Requires the right for the search or the write that uses them.
+    pub(crate) async fn embed(&self, message: EmbedRequest) -> Result<Vec<Vector>, Failure> {
+        let method = if message.is_query { "flotilla.v1.Search/Query" } else { "flotilla.v1.Records/Upsert" };
+        let response = self.api.embed(self.request(method, message)?).await?;
+        response.warning.iter().for_each(|warning| self.warn(warning));
+        Ok(response.vectors)
+    }
+
     /// Adds a warning to the response, unless it already has one.
     pub(crate) fn warn(&self, text: &str) {
         self.coverage.1.get_or_init(|| text.to_owned());
@@ -216,6 +227,7 @@ impl Backend {
             request.extensions_mut().insert(call);
         }
         request.extensions_mut().insert(self.steps.clone());
+        request.extensions_mut().insert(ZeroVectors::Stored);
         Ok(request)
     }
 }

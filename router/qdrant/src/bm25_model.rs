@@ -10,10 +10,11 @@ use flotilla_model::parse_memory::take_memory;
 use flotilla_model::record::Vector;
 use murmurhash32::murmurhash3_with_seed;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use crate::text_options::TextOptions;
 
-/// Whether `model` names the only model that the server computes.
+/// Whether `model` names this model, which needs no configuration.
 pub(crate) fn is_bm25(model: &str) -> bool {
     model.eq_ignore_ascii_case("qdrant/bm25")
 }
@@ -35,6 +36,9 @@ pub(crate) struct Bm25Model {
     language: Option<String>,
     #[serde(flatten)]
     options: TextOptions,
+    /// The options that this model ignores.
+    #[serde(flatten)]
+    pub(crate) others: BTreeMap<String, IgnoredAny>,
 }
 
 impl Bm25Model {

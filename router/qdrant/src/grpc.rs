@@ -26,7 +26,6 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::HeaderMap;
 use axum::response::Response;
 use axum::routing::post;
 use bytes::Bytes;
@@ -233,7 +232,7 @@ impl MethodCall {
         let MethodCall { server, method, endpoint, identity, coverage } = self;
         let started = Instant::now();
         let client_timeout = call_timeout::of(message.metadata());
-        let message = message.into_inner();
+        let (metadata, _, message) = message.into_parts();
         let encoded = message.len();
         // The request has reserved the encoded and the decoded message.
         let decoded = RequestAccount::request_bytes().saturating_sub(encoded);
@@ -248,7 +247,7 @@ impl MethodCall {
             parameters,
             query: String::new(),
             state: server.state.clone(),
-            headers: HeaderMap::new(),
+            headers: metadata.into_headers(),
             body: Mutex::new(CallBody::Message(body, size)),
             reader: server.reader,
             usage: server.usage.clone(),

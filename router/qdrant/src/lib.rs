@@ -17,7 +17,7 @@
 //! description                             the state and the settings of a collection
 //! payload_index, cluster, optimizations   indexes, the cluster and segments
 //! write                                   carries out checked writes
-//! pages                                   pages of records
+//! pages, documents                        pages of records, dense vectors from texts
 //! call                                    path, parameters and body of a request
 //! usage                                   rates and sizes that the strict mode limits
 //! selection, target                       requested parts of points, the collection of a request
@@ -53,6 +53,7 @@ mod cluster;
 mod collections;
 mod constraints;
 mod description;
+mod documents;
 mod endpoints;
 mod facet;
 mod failure;

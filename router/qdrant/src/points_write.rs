@@ -1,12 +1,14 @@
 //! Writes of points. A request, or a list of operations, is read and checked completely before its first part is written. The parts are then
 //! written one after another; each part is atomic for each partition.
 
+mod computed_vectors;
 mod encoder;
 mod operation;
 
 use std::marker::PhantomData;
 
 use flotilla_model::payload_change::PayloadChange;
+use flotilla_proto::v1;
 use serde::de::DeserializeOwned;
 
 use self::encoder::UpsertSeed;
@@ -28,8 +30,9 @@ pub(crate) async fn upsert(mut call: RestCall) -> Result<Answer, Failure> {
 
 pub(crate) async fn batch(mut call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
-    let operations = call.json_with(OperationsSeed(collection.clone())).await??;
+    let mut operations = call.json_with(OperationsSeed(collection.clone())).await??;
     admit(&call, &collection, &operations).await?;
+    computed_vectors::add(&call, &collection, &mut operations).await?;
     let mut results = Vec::with_capacity(operations.len());
     for operation in operations {
         operation.apply(&call.backend, &collection).await?;
@@ -109,13 +112,16 @@ async fn admit(call: &RestCall, collection: &TargetCollection, writes: &[PointWr
             }
             PointWrite::Delete(target)
             | PointWrite::ChangePayload { target, .. }
-            | PointWrite::DeleteVectors { target, .. } => {
-                if let Target::Ids(ids) = target {
-                    ids.len()
-                } else {
-                    1
+            | PointWrite::DeleteVectors { target, .. } => match target {
+                Target::Ids(ids) => ids.len(),
+                Target::Filter(_) if collection.strict_mode.write_rate_limit.is_none() => 1,
+                Target::Filter(filter) => {
+                    let filter = Some(filter.clone());
+                    let request =
+                        v1::CountRequest { collection: collection.name.clone(), filter, read: None };
+                    Box::pin(call.backend.count(request)).await?.count.max(1) as usize
                 }
-            }
+            },
         };
     }
     call.usage.charge_write(collection, cost)?;
@@ -136,8 +142,13 @@ fn adds_data(write: &PointWrite) -> bool {
     }
 }
 
-async fn apply(call: &RestCall, collection: &TargetCollection, write: PointWrite) -> Result<Answer, Failure> {
+async fn apply(
+    call: &RestCall,
+    collection: &TargetCollection,
+    mut write: PointWrite,
+) -> Result<Answer, Failure> {
     admit(call, collection, std::slice::from_ref(&write)).await?;
+    computed_vectors::add(call, collection, std::slice::from_mut(&mut write)).await?;
     write.apply(&call.backend, collection).await?;
     Answer::json(&call.written())
 }

@@ -2,6 +2,7 @@
 //! the result to the form that they have in Qdrant.
 
 mod admission;
+mod document_examples;
 mod examples;
 mod feedback;
 mod formula;
@@ -23,6 +24,7 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, try_join_all};
 use serde::de::DeserializeOwned;
 
+use self::document_examples::embed_documents;
 pub(crate) use self::matrix::{matrix_offsets, matrix_pairs};
 use self::plan::{PlannedCall, QueryPlan, page_of_all_matches, run_query};
 use self::reader::RecordReader;
@@ -165,11 +167,12 @@ impl QueryResult {
 async fn answer(
     call: &RestCall,
     collection: &TargetCollection,
-    request: QueryRequest,
+    mut request: QueryRequest,
     form: ResultForm,
 ) -> Result<Answer, Failure> {
-    admission::admit(call, collection, std::slice::from_ref(&request))?;
+    admission::admit(call, collection, std::slice::from_ref(&request)).await?;
     check_lookups(&call.backend, std::slice::from_ref(&request)).await?;
+    embed_documents(call, collection, std::slice::from_mut(&mut request)).await?;
     let reader = RecordReader { backend: &call.backend, collection };
     match (run(reader, request.plan(collection)?, form).await?, call.hits_encoder) {
         (result, Some(encoder)) => result.encode(encoder).await.map(Answer::Encoded),
@@ -210,12 +213,13 @@ async fn run(
 async fn run_batch(
     call: RestCall,
     collection: TargetCollection,
-    queries: Vec<QueryRequest>,
+    mut queries: Vec<QueryRequest>,
     form: ResultForm,
 ) -> Result<Answer, Failure> {
-    admission::admit(&call, &collection, &queries)?;
+    admission::admit(&call, &collection, &queries).await?;
+    check_lookups(&call.backend, &queries).await?;
+    embed_documents(&call, &collection, &mut queries).await?;
     let backend = call.backend;
-    check_lookups(&backend, &queries).await?;
     if let Some(encoder) = call.hits_encoder {
         let mut batch =
             Batch::new(RecordReader { backend: &backend, collection: &collection }, queries, form)?;
@@ -295,6 +299,11 @@ async fn run_group(
     }
     let responses = reader.backend.search_batch(v1::SearchBatchRequest { searches }).await?.responses;
     let results = plans.into_iter().zip(responses).map(|(plan, mut response)| {
+        response
+            .coverage
+            .iter()
+            .flat_map(|coverage| &coverage.warnings)
+            .for_each(|text| reader.backend.warn(text));
         plan.scores.convert_hits(&mut response.hits);
         QueryResult::Hits(response.hits, plan.selection)
     });

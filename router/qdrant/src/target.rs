@@ -12,7 +12,7 @@ use flotilla_router::nodes::placement::PinnedPlacement;
 
 use crate::backend::Backend;
 use crate::failure::Failure;
-use crate::names::{stored_collection, stored_vector};
+use crate::names::{shown_vector, stored_collection, stored_vector};
 use crate::settings;
 use crate::strict_mode::StrictMode;
 
@@ -65,6 +65,18 @@ impl TargetCollection {
         vector_field(self, using)
     }
 
+    /// Like [`TargetCollection::vector`], for a document. If no vector fits an empty name, returns the only one with this model.
+    pub(crate) fn document_vector(&self, using: &str, model: &str) -> Result<VectorField<'_>, Failure> {
+        let named = self.vector(using);
+        let is_plain = named.as_ref().is_ok_and(|field| !self.embeddings.contains_key(field.stored));
+        let mut derived =
+            self.embeddings.iter().filter(|(_, embedding)| embedding.model.eq_ignore_ascii_case(model));
+        match (derived.next(), derived.next()) {
+            (Some((stored, _)), None) if using.is_empty() && !is_plain => self.vector(&shown_vector(stored)),
+            _ => named,
+        }
+    }
+
     /// Returns the failure for a point that violates the schema, without the name of the tenant.
     pub(crate) fn violation(&self, violation: &Violation) -> Failure {
         let text = violation.to_string().replace(&self.placement.spec.name, &self.name);
@@ -82,6 +94,7 @@ impl Deref for TargetCollection {
 
 fn vector_field<'a>(spec: &'a CollectionSpec, using: &str) -> Result<VectorField<'a>, Failure> {
     let only = spec.vectors.first_key_value().filter(|_| using.is_empty() && spec.vectors.len() == 1);
+    let only = only.filter(|(name, _)| spec.check_unnamed_vector("using", name).is_ok());
     let found = spec.vectors.get_key_value(&*stored_vector(using)).or(only);
     let (stored, vector) = found.ok_or_else(|| Failure::no_vector(using))?;
     let is_uint8 = vector.form.datatype() == Datatype::F16 && settings::datatype(spec, stored) == "uint8";
@@ -104,26 +117,10 @@ impl VectorField<'_> {
         matches!(self.spec.distance, Distance::Euclidean | Distance::Manhattan | Distance::Hamming)
     }
 
-    /// Whether it is a zero vector with the distance cosine. Qdrant stores such vectors, Flotilla does not.
-    pub(crate) fn is_without_direction(&self, vector: &Vector) -> bool {
-        self.spec.distance == Distance::Cosine
-            && vector
-                .dense()
-                .is_some_and(|values| !values.is_empty() && values.iter().all(|value| *value == 0.0))
-    }
-
-    /// Whether Flotilla stores a point without this vector, because it is not similar to any other.
-    pub(crate) fn is_left_out(&self, vector: &Vector) -> bool {
-        match vector {
-            Vector::Sparse(pairs) => pairs.is_empty() && self.spec.form == VectorForm::Sparse,
-            vector => self.is_without_direction(vector),
-        }
-    }
-
-    /// Checks a vector of a query. `location` is its position in the request.
+    /// Checks a vector of a request. `location` is its position in the request.
     pub(crate) fn check(&self, location: &str, vector: &Vector) -> Result<(), Failure> {
         self.check_dimensions(vector)?;
-        self.spec.check_vector(location, vector).map_err(Failure::bad_input)
+        self.spec.check_stored_vector(location, vector).map_err(Failure::bad_input)
     }
 
     /// Scales a stored vector to the length that it has in Qdrant.
@@ -150,6 +147,11 @@ impl VectorField<'_> {
             Vector::Dense(values) if matches!(self.spec.form, VectorForm::Multi(_)) => {
                 *vector = Vector::Multi(vec![std::mem::take(values)]);
                 None
+            }
+            Vector::Dense(values) if values.is_empty() && self.spec.form == VectorForm::Sparse => {
+                return Err(Failure::bad_input(format!(
+                    "{location}: expected a sparse vector, got a dense one"
+                )));
             }
             Vector::Multi(rows) if rows.iter().any(Vec::is_empty) => {
                 Some("all vectors must be non-empty".to_owned())
@@ -214,23 +216,6 @@ mod tests {
         for (names, using) in [(&["image", "text"][..], ""), (&["default"][..], "image"), (&[][..], "")] {
             let failure = found(names, using).unwrap_err();
             assert_eq!(failure.text, format!("Wrong input: Not existing vector name error: {using}"));
-        }
-    }
-
-    #[test]
-    fn vectors_that_resemble_no_other_are_left_out() {
-        let cosine = VectorSpec::new(2, Distance::Cosine, IndexKind::Flat);
-        let sparse =
-            VectorSpec { form: VectorForm::Sparse, ..VectorSpec::new(0, Distance::Dot, IndexKind::Flat) };
-        for (spec, vector, expected) in [
-            (&cosine, Vector::from(vec![0.0, 0.0]), true),
-            (&cosine, vec![0.0, 1.0].into(), false),
-            (&cosine, Vector::Sparse(vec![]), false),
-            (&sparse, Vector::Sparse(vec![]), true),
-            (&sparse, vec![(7, 0.0)].into(), false),
-        ] {
-            let field = VectorField { stored: "default", spec, is_uint8: false };
-            assert_eq!(field.is_left_out(&vector), expected, "{vector:?}");
         }
     }
 

@@ -1,16 +1,16 @@
-//! Vectors in JSON: a list of numbers, a list of such lists, or an object with `indices` and `values`. A point has one vector, or an
-//! object with vectors by name.
+//! Vectors in JSON: a list of numbers, a list of such lists, or an object with `indices` and `values`. In a request, also a
+//! text with its model. A point has one vector, or an object with vectors by name.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-use flotilla_model::limits::MULTI_VALUES_MAX;
+use flotilla_model::limits::{MULTI_VALUES_MAX, PAYLOAD_BYTES_MAX};
 use flotilla_model::parse_memory::take_memory;
 use flotilla_model::record::Vector;
 use flotilla_port::decoded_size::map_entry_bytes;
 use flotilla_proto::v1;
 use serde::de::value::MapAccessDeserializer;
-use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess, Unexpected, Visitor};
 use serde::ser::SerializeMap as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -18,28 +18,93 @@ use crate::bm25_model::{Bm25Model, TextRole, is_bm25};
 use crate::failure::INVALID_BODY;
 use crate::names::shown_vector;
 
+const EXPECTED_VECTOR: &str =
+    "a vector: a list of numbers, a list of such lists, or an object with indices and values";
+
+/// A text for one of the operator's models.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Document {
+    pub(crate) text: String,
+    pub(crate) model: String,
+}
+
 /// A vector in a request.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct VectorJson(pub(crate) Vector);
+pub(crate) enum VectorJson {
+    Vector(Vector),
+    Document(Box<Document>),
+}
+
+impl VectorJson {
+    /// Computes the vector of the model `Qdrant/bm25`. Other models run after the whole request is read.
+    ///
+    /// # Errors
+    /// A description for the client. It contains no value of an unknown option, which can be a key.
+    pub(crate) fn of_document(
+        document: Document,
+        options: Bm25Model,
+        role: TextRole,
+    ) -> Result<VectorJson, String> {
+        let Document { text, model } = &document;
+        if is_bm25(model) {
+            return options.embed(text, role).map(VectorJson::Vector);
+        }
+        if let Some(name) = options.others.keys().next() {
+            return Err(format!(
+                "options.{name:.64}: is not allowed; only the operator configures the keys, addresses and settings of models"
+            ));
+        }
+        if text.trim().is_empty() {
+            return Err("text: is blank, but a model needs a text".to_owned());
+        }
+        if text.len() > PAYLOAD_BYTES_MAX {
+            return Err(format!("text: {} bytes, the limit is {PAYLOAD_BYTES_MAX}", text.len()));
+        }
+        Ok(VectorJson::Document(Box::new(document)))
+    }
+}
 
 impl<'de> Deserialize<'de> for VectorJson {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<VectorJson, D::Error> {
+        VectorOrText::deserialize(deserializer)?.into_vector()
+    }
+}
+
+/// The member `text` or `model` of a point's vectors: a vector with this name, or a part of a document.
+enum VectorOrText {
+    Vector(VectorJson),
+    Text(String),
+}
+
+impl VectorOrText {
+    fn into_vector<E: Error>(self) -> Result<VectorJson, E> {
+        match self {
+            VectorOrText::Vector(vector) => Ok(vector),
+            VectorOrText::Text(_) => Err(E::invalid_type(Unexpected::Other("string"), &EXPECTED_VECTOR)),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for VectorOrText {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<VectorOrText, D::Error> {
         struct VectorVisitor;
         impl<'de> Visitor<'de> for VectorVisitor {
-            type Value = VectorJson;
+            type Value = VectorOrText;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(
-                    "a vector: a list of numbers, a list of such lists, or an object with indices and values",
-                )
+                f.write_str(EXPECTED_VECTOR)
             }
 
-            fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<VectorJson, A::Error> {
-                read_list(list).map(VectorJson)
+            fn visit_str<E: Error>(self, text: &str) -> Result<VectorOrText, E> {
+                Ok(VectorOrText::Text(text.to_owned()))
             }
 
-            fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<VectorJson, A::Error> {
-                read_object(map).map(VectorJson)
+            fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<VectorOrText, A::Error> {
+                read_list(list).map(VectorJson::Vector).map(VectorOrText::Vector)
+            }
+
+            fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<VectorOrText, A::Error> {
+                read_object(map).map(VectorOrText::Vector)
             }
         }
         deserializer.deserialize_any(VectorVisitor)
@@ -144,17 +209,19 @@ struct SparseJson {
     object: Option<IgnoredAny>,
 }
 
-/// Reads or computes a sparse vector. Its indices can have any order.
-fn read_object<'de, A: MapAccess<'de>>(map: A) -> Result<Vector, A::Error> {
+/// Reads a document, or a sparse vector with indices in any order.
+fn read_object<'de, A: MapAccess<'de>>(map: A) -> Result<VectorJson, A::Error> {
     let vector = match SparseJson::deserialize(MapAccessDeserializer::new(map))? {
-        SparseJson { indices: Some(indices), values: Some(values), .. } => sparse_vector(indices, values),
-        SparseJson { text: Some(text), model: Some(model), options, .. } if is_bm25(&model) => {
-            options.unwrap_or_default().embed(&text, TextRole::Point)
+        SparseJson { indices: Some(indices), values: Some(values), .. } => {
+            sparse_vector(indices, values).map(VectorJson::Vector)
+        }
+        SparseJson { text: Some(text), model: Some(model), options, .. } => {
+            VectorJson::of_document(Document { text, model }, options.unwrap_or_default(), TextRole::Point)
         }
         SparseJson { text: None, image: None, object: None, .. } => {
             Err("a sparse vector has the members `indices` and `values`".to_owned())
         }
-        _ => Err("the server does not compute embeddings, except for the model `Qdrant/bm25`: send vectors"
+        _ => Err("the server does not compute embeddings, except of a `text` with a `model`: send vectors"
             .to_owned()),
     };
     vector.map_err(A::Error::custom)
@@ -178,36 +245,84 @@ pub(crate) fn sparse_vector(indices: Vec<u32>, values: Vec<f32>) -> Result<Vecto
     Ok(Vector::Sparse(pairs))
 }
 
-/// The vectors of a point in a request, by name. The vector without a name has an empty one.
+/// The vectors of a point in a response, by name. The vector without a name has an empty one.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct NamedVectors(pub(crate) BTreeMap<String, Vector>);
 
 impl<'de> Deserialize<'de> for NamedVectors {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<NamedVectors, D::Error> {
+        let vectors =
+            VectorInputs::deserialize(deserializer)?.0.into_iter().map(|(name, input)| match input {
+                VectorJson::Vector(vector) => Ok((name, vector)),
+                VectorJson::Document(_) => Err(D::Error::invalid_type(Unexpected::Map, &EXPECTED_VECTOR)),
+            });
+        vectors.collect::<Result<_, _>>().map(NamedVectors)
+    }
+}
+
+/// Like [`NamedVectors`], in a request.
+#[derive(Debug, Default)]
+pub(crate) struct VectorInputs(pub(crate) BTreeMap<String, VectorJson>);
+
+impl<'de> Deserialize<'de> for VectorInputs {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<VectorInputs, D::Error> {
         struct VectorsVisitor;
         impl<'de> Visitor<'de> for VectorsVisitor {
-            type Value = NamedVectors;
+            type Value = VectorInputs;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("a vector, or an object with vectors by name")
             }
 
-            fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<NamedVectors, A::Error> {
-                Ok(NamedVectors(BTreeMap::from([(String::new(), read_list(list)?)])))
+            fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<VectorInputs, A::Error> {
+                Ok(VectorInputs(BTreeMap::from([(String::new(), VectorJson::Vector(read_list(list)?))])))
             }
 
-            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<NamedVectors, A::Error> {
-                let mut vectors = BTreeMap::new();
-                while let Some((name, VectorJson(vector))) = map.next_entry::<String, VectorJson>()? {
-                    vectors.insert(name, vector);
-                }
-                Ok(NamedVectors(vectors))
+            fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<VectorInputs, A::Error> {
+                read_named(map).map(VectorInputs)
             }
         }
         // A change of vectors keeps such a map for each point.
         take_memory::<D::Error>(map_entry_bytes(1, size_of::<(String, v1::Vector)>()))?;
         deserializer.deserialize_any(VectorsVisitor)
     }
+}
+
+/// Reads vectors by name, or a document for the vector without a name.
+fn read_named<'de, A: MapAccess<'de>>(mut map: A) -> Result<BTreeMap<String, VectorJson>, A::Error> {
+    let mut vectors = BTreeMap::new();
+    let mut text = None;
+    let mut model = None;
+    let mut options: Option<serde_json::Value> = None;
+    while let Some(name) = map.next_key::<String>()? {
+        // Only the other members show whether this is the name of a vector.
+        if name == "options" {
+            options = map.next_value()?;
+            continue;
+        }
+        match map.next_value()? {
+            VectorOrText::Text(value) if name == "text" => text = Some(value),
+            VectorOrText::Text(value) if name == "model" => model = Some(value),
+            value => drop(vectors.insert(name, value.into_vector()?)),
+        }
+    }
+    match (text, model) {
+        (None, None) => {
+            let vector = options.map(VectorJson::deserialize).transpose().map_err(A::Error::custom)?;
+            vectors.extend(vector.map(|vector| ("options".to_owned(), vector)));
+        }
+        (Some(text), Some(model)) if vectors.is_empty() => {
+            let options = options.map(Bm25Model::deserialize).transpose().map_err(A::Error::custom)?;
+            let vector = VectorJson::of_document(
+                Document { text, model },
+                options.unwrap_or_default(),
+                TextRole::Point,
+            );
+            vectors.insert(String::new(), vector.map_err(A::Error::custom)?);
+        }
+        _ => return Err(A::Error::custom("a document has the members `text` and `model`, and no vectors")),
+    }
+    Ok(vectors)
 }
 
 /// A vector in a response.
@@ -270,6 +385,8 @@ mod tests {
             ("[1, -2.5, 3]", one("", vec![1.0, -2.5, 3.0].into())),
             ("[]", one("", Vector::Dense(vec![]))),
             ("[[1, 2], [3.0, 4]]", one("", vec![vec![1.0, 2.0], vec![3.0, 4.0]].into())),
+            (r#"{"text": [1]}"#, one("text", vec![1.0].into())),
+            (r#"{"options": [1]}"#, one("options", vec![1.0].into())),
             ("{}", Ok(BTreeMap::new())),
             ("{\"\": [1.0]}", one("", vec![1.0].into())),
             (
@@ -294,7 +411,9 @@ mod tests {
             ("{\"a\": {\"indices\": [1, 2], \"values\": [1]}}", "Validation error in JSON body: [values"),
             ("{\"a\": {\"indices\": [-1], \"values\": [1]}}", "expected u32"),
             ("{\"a\": {\"indices\": [1]}}", "`values`"),
-            ("{\"a\": {\"text\": \"fox\", \"model\": \"m\"}}", "does not compute embeddings"),
+            ("{\"a\": {\"image\": \"fox\", \"model\": \"m\"}}", "does not compute embeddings"),
+            (r#"{"text": "fox"}"#, "`text` and `model`"),
+            (r#"{"options": {"url": "u"}, "text": "fox", "model": "m"}"#, "options.url: is not allowed"),
             (long.as_str(), "more than 262144 numbers"),
         ] {
             let error = vectors(json).unwrap_err();

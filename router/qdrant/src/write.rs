@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::payload_change::{CONDITION_FAILED, PayloadChange};
-use flotilla_proto::convert::{change_to_wire, decode_key, key_from_wire, key_to_wire};
+use flotilla_proto::convert::{
+    change_to_wire, decode_key, key_from_wire, key_to_wire, record_from_encoded, record_to_encoded,
+};
 use flotilla_proto::v1::{delete_request, patch_request};
 use flotilla_proto::{passed, v1};
 
@@ -17,13 +19,14 @@ use crate::failure::Failure;
 use crate::ids::PointId;
 use crate::pages::RecordPages;
 use crate::target::TargetCollection;
+use crate::vectors::Document;
 
 /// Maximum number of components of the vectors in one message, so that it is smaller than the limit.
 const MESSAGE_VALUES_MAX: usize = 2 << 20;
+/// Size above which no further record is added to a batch, in bytes.
+const BATCH_BYTES: usize = 8 << 20;
 /// Maximum number of bytes that one call adds to payloads.
 const CHANGED_BYTES_MAX: usize = 8 << 20;
-const LEFT_OUT_WARNING: &str =
-    "zero vectors with the distance Cosine and empty sparse vectors are not stored";
 
 /// The points of a write.
 #[derive(Clone, Debug, PartialEq)]
@@ -33,12 +36,24 @@ pub(crate) enum Target {
     Filter(v1::Filter),
 }
 
+/// A vector of a write that a model has yet to compute.
+#[derive(Debug)]
+pub(crate) struct PointDocument {
+    /// The position of the point in its write.
+    pub(crate) point: usize,
+    /// The name of the vector in the request.
+    pub(crate) using: String,
+    pub(crate) document: Box<Document>,
+}
+
 /// A checked write.
 #[derive(Debug)]
 pub(crate) enum PointWrite {
     Upsert {
         mode: v1::WriteMode,
         batches: Vec<RecordBatch>,
+        /// In the order of the points.
+        documents: Vec<PointDocument>,
         /// Existing points are only replaced if they match.
         condition: Option<v1::Filter>,
     },
@@ -51,6 +66,7 @@ pub(crate) enum PointWrite {
     },
     UpdateVectors {
         patches: Vec<v1::Patch>,
+        documents: Vec<PointDocument>,
         /// Only the points that match are changed.
         condition: Option<v1::Filter>,
     },
@@ -67,11 +83,20 @@ pub(crate) struct RecordBatch {
     buffer: Vec<u8>,
     /// The end of each record.
     ends: Vec<usize>,
-    /// Whether a record lacks a vector of the request.
-    pub(crate) has_left_out_vectors: bool,
+    /// The first warning about a record.
+    pub(crate) warning: Option<String>,
 }
 
 impl RecordBatch {
+    /// Returns the batch for the next record. Adds one if the last one is full.
+    pub(crate) fn open(batches: &mut Vec<RecordBatch>) -> &mut RecordBatch {
+        if batches.last().is_none_or(|batch| batch.len() == BATCH_MAX || batch.bytes() >= BATCH_BYTES) {
+            batches.push(RecordBatch::default());
+        }
+        let last = batches.len() - 1;
+        &mut batches[last]
+    }
+
     pub(crate) fn push(&mut self, record: &[u8]) {
         self.buffer.extend_from_slice(record);
         self.ends.push(self.buffer.len());
@@ -86,7 +111,7 @@ impl RecordBatch {
         self.buffer.len()
     }
 
-    fn into_records(self) -> Vec<Bytes> {
+    pub(crate) fn into_records(self) -> Vec<Bytes> {
         let buffer = Bytes::from(self.buffer);
         let mut start = 0;
         self.ends.into_iter().map(|end| buffer.slice(std::mem::replace(&mut start, end)..end)).collect()
@@ -104,14 +129,15 @@ impl PointWrite {
     pub(crate) async fn apply(self, backend: &Backend, collection: &TargetCollection) -> Result<(), Failure> {
         let writer = PointWriter { backend, collection };
         match self {
-            PointWrite::Upsert { mode, batches, condition } => {
-                if batches.iter().any(|batch| batch.has_left_out_vectors) {
-                    backend.warn(LEFT_OUT_WARNING);
+            PointWrite::Upsert { mode, batches, condition, documents } => {
+                debug_assert!(documents.is_empty(), "documents are embedded before the first write");
+                if let Some(warning) = batches.iter().find_map(|batch| batch.warning.as_ref()) {
+                    backend.warn(warning);
                 }
                 for batch in batches {
                     let request = passed::UpsertRequest {
                         collection: collection.name.clone(),
-                        records: batch.into_records(),
+                        records: writer.without_dropped_vectors(batch.into_records()).await?,
                         mode: mode.into(),
                         condition: condition.clone(),
                         ..Default::default()
@@ -126,10 +152,7 @@ impl PointWrite {
                     PointChange { payload: Some(change_to_wire(&change)), unset_vectors: Vec::new() };
                 writer.change(target, &change, batch_max).await
             }
-            PointWrite::UpdateVectors { patches, condition } => {
-                if patches.iter().any(|patch| !patch.unset_vectors.is_empty()) {
-                    backend.warn(LEFT_OUT_WARNING);
-                }
+            PointWrite::UpdateVectors { patches, condition, .. } => {
                 for patches in split_patches(patches) {
                     let list = v1::PatchList { patches, condition: condition.clone(), change: None };
                     writer.patch(list).await?.into_iter().try_for_each(check_conflict)?;
@@ -169,6 +192,23 @@ struct PointWriter<'a> {
 }
 
 impl PointWriter<'_> {
+    /// Removes the derived vectors that a change of the model has dropped since the start of the request.
+    async fn without_dropped_vectors(self, mut records: Vec<Bytes>) -> Result<Vec<Bytes>, Failure> {
+        for name in self.collection.embeddings.keys() {
+            let newest = self.backend.collection(&self.collection.name).await?;
+            if newest.spec.vector_ordinal(name) == self.collection.vector_ordinal(name) {
+                continue;
+            }
+            for encoded in &mut records {
+                let mut record =
+                    record_from_encoded(|| "point".to_owned(), encoded).map_err(Failure::internal)?;
+                record.vectors.remove(name);
+                *encoded = record_to_encoded(&record).into();
+            }
+        }
+        Ok(records)
+    }
+
     async fn delete(self, target: Target) -> Result<(), Failure> {
         let targets = match target {
             Target::Filter(filter) => vec![delete_request::Target::Filter(filter)],

@@ -3,7 +3,6 @@
 
 use std::fmt;
 
-use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::parse_memory::{take_memory, with_temporary_memory};
 use flotilla_model::record::Record;
 use flotilla_proto::convert::{record_from_encoded, record_to_encoded};
@@ -14,22 +13,20 @@ use serde::{Deserialize, Deserializer};
 
 use crate::call::NoShardKey;
 use crate::failure::{Failure, INVALID_BODY};
-use crate::filter::FilterJson;
+use crate::filter::{FilterJson, IndexedPaths};
 use crate::ids::PointId;
 use crate::metered::MemberName;
 use crate::payload::PayloadJson;
 use crate::target::TargetCollection;
-use crate::vectors::{NamedVectors, VectorJson};
-use crate::write::{PointWrite, RecordBatch};
-
-/// Size above which no further record is added to a batch, in bytes.
-const BATCH_BYTES: usize = 8 << 20;
+use crate::vectors::{Document, VectorInputs, VectorJson};
+use crate::write::{PointDocument, PointWrite, RecordBatch};
 
 #[derive(Debug, Deserialize)]
 struct PointJson {
     id: PointId,
+    /// Optional if the collection has a derived vector.
     #[serde(alias = "vectors")]
-    vector: NamedVectors,
+    vector: Option<VectorInputs>,
     payload: Option<PayloadJson>,
 }
 
@@ -83,14 +80,15 @@ enum UpdateMode {
 pub(super) struct EncodedPoints {
     mode: WriteMode,
     batches: Vec<RecordBatch>,
+    documents: Vec<PointDocument>,
     /// Existing points are only replaced if they match.
     update_filter: Option<v1::Filter>,
 }
 
 impl From<EncodedPoints> for PointWrite {
     fn from(points: EncodedPoints) -> PointWrite {
-        let EncodedPoints { mode, batches, update_filter } = points;
-        PointWrite::Upsert { mode, batches, condition: update_filter }
+        let EncodedPoints { mode, batches, documents, update_filter } = points;
+        PointWrite::Upsert { mode, batches, documents, condition: update_filter }
     }
 }
 
@@ -113,7 +111,14 @@ impl<'de> Visitor<'de> for UpsertSeed {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-        let mut encoder = PointEncoder { collection: self.0, batches: Vec::new(), count: 0, failure: None };
+        let mut encoder = PointEncoder {
+            indexed_paths: IndexedPaths::of(&self.0),
+            collection: self.0,
+            batches: Vec::new(),
+            documents: Vec::new(),
+            count: 0,
+            failure: None,
+        };
         let mut mode = UpdateMode::default();
         let mut has_points = false;
         let mut update_filter = None;
@@ -149,13 +154,16 @@ impl<'de> Visitor<'de> for UpsertSeed {
             UpdateMode::InsertOnly => WriteMode::InsertOnly,
             UpdateMode::UpdateOnly => WriteMode::UpdateOnly,
         };
-        Ok(encoder.failure.map_or(Ok(EncodedPoints { mode, batches: encoder.batches, update_filter }), Err))
+        let PointEncoder { batches, documents, failure, .. } = encoder;
+        Ok(failure.map_or(Ok(EncodedPoints { mode, batches, documents, update_filter }), Err))
     }
 }
 
 struct PointEncoder {
+    indexed_paths: IndexedPaths,
     collection: TargetCollection,
     batches: Vec<RecordBatch>,
+    documents: Vec<PointDocument>,
     /// Number of encoded points.
     count: usize,
     /// The first error. No further points are encoded after it.
@@ -195,8 +203,12 @@ impl<'de> DeserializeSeed<'de> for PointSeed<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
-        let bytes =
-            with_temporary_memory(|| PointJson::deserialize(deserializer).map(|point| self.0.add(point)));
+        let bytes = with_temporary_memory(|| match PointJson::deserialize(deserializer)? {
+            PointJson { vector: None, .. } if self.0.collection.embeddings.is_empty() => {
+                Err(D::Error::missing_field("vector"))
+            }
+            point => Ok(self.0.add(point)),
+        });
         // Only the vectors of a point have validation errors. The path has the form of Qdrant's errors.
         take_memory(bytes.map_err(
             |error| match error.to_string().strip_prefix(&format!("{INVALID_BODY}[")) {
@@ -212,20 +224,23 @@ impl<'de> DeserializeSeed<'de> for PointSeed<'_> {
 impl PointEncoder {
     /// Returns the memory of the encoded point, in bytes.
     fn add(&mut self, point: PointJson) -> usize {
-        let vector_count = point.vector.0.len();
+        let earlier_documents = self.documents.len();
         match self.checked_record(point) {
             Ok(record) => {
                 let encoded = record_to_encoded(&record);
-                let last = self.batches.last();
-                if last.is_none_or(|batch| batch.len() == BATCH_MAX || batch.bytes() >= BATCH_BYTES) {
-                    self.batches.push(RecordBatch::default());
-                }
-                if let Some(batch) = self.batches.last_mut() {
-                    batch.push(&encoded);
-                    batch.has_left_out_vectors |= record.vectors.len() < vector_count;
-                }
+                let batch = RecordBatch::open(&mut self.batches);
+                batch.push(&encoded);
+                batch.warning = batch.warning.take().or_else(|| self.indexed_paths.warning(&record.payload));
                 self.count += 1;
-                encoded.len() + size_of::<usize>()
+                let documents = self.documents[earlier_documents..].iter().map(
+                    |PointDocument { using, document, .. }| {
+                        size_of::<(PointDocument, Document)>()
+                            + using.len()
+                            + document.text.len()
+                            + document.model.len()
+                    },
+                );
+                encoded.len() + size_of::<usize>() + documents.sum::<usize>()
             }
             Err(failure) => {
                 self.failure = self.failure.take().or(Some(failure));
@@ -234,15 +249,20 @@ impl PointEncoder {
         }
     }
 
-    fn checked_record(&self, PointJson { id, vector, payload }: PointJson) -> Result<Record, Failure> {
+    fn checked_record(&mut self, PointJson { id, vector, payload }: PointJson) -> Result<Record, Failure> {
         let mut record = Record::new(id.0);
-        for (name, mut vector) in vector.0 {
+        for (name, input) in vector.unwrap_or_default().0 {
+            let mut vector = match input {
+                VectorJson::Vector(vector) => vector,
+                VectorJson::Document(document) => {
+                    self.documents.push(PointDocument { point: self.count, using: name, document });
+                    continue;
+                }
+            };
             let field = self.collection.vector(&name)?;
             field.fit(format_args!("points[{}].vector", self.count), &mut vector)?;
             self.collection.strict_mode.check_vector(field.stored, &vector)?;
-            if !field.is_left_out(&vector) {
-                record.vectors.insert(field.stored.to_owned(), vector);
-            }
+            record.vectors.insert(field.stored.to_owned(), vector);
         }
         record.payload = payload.unwrap_or_default().0;
         let checked = self.collection.check_record_at(self.count, &record);
@@ -268,8 +288,8 @@ impl PointEncoder {
         let mut payloads = payloads.unwrap_or_default().into_iter();
         for id in ids {
             let vectors =
-                columns.iter_mut().filter_map(|(name, vectors)| Some((name.clone(), vectors.next()?.0)));
-            let vector = NamedVectors(vectors.collect());
+                columns.iter_mut().filter_map(|(name, vectors)| Some((name.clone(), vectors.next()?)));
+            let vector = Some(VectorInputs(vectors.collect()));
             let bytes = self.add(PointJson {
                 id,
                 vector,

@@ -4,7 +4,7 @@ use std::fmt;
 
 use flotilla_model::parse_memory::with_temporary_copies;
 use flotilla_model::payload_change::PayloadChange;
-use flotilla_model::record::{Payload, Value};
+use flotilla_model::record::{Payload, Value, Vector};
 use flotilla_model::schema::FieldType;
 use flotilla_port::decoded_size::PATCH_COPIES;
 use flotilla_proto::convert::vector_to_wire;
@@ -22,8 +22,8 @@ use crate::list_memory::ListMemory;
 use crate::metered::MemberName;
 use crate::payload::PayloadJson;
 use crate::target::TargetCollection;
-use crate::vectors::NamedVectors;
-use crate::write::{PointWrite, Target};
+use crate::vectors::{VectorInputs, VectorJson};
+use crate::write::{PointDocument, PointWrite, Target};
 
 /// The points to change: a list of ids, or a filter.
 #[derive(Debug, Deserialize)]
@@ -78,7 +78,7 @@ pub(super) struct UpdateVectorsJson {
 struct PointVectors {
     id: PointId,
     #[serde(alias = "vectors")]
-    vector: NamedVectors,
+    vector: VectorInputs,
 }
 
 fn changed_payload<'de, D: Deserializer<'de>>(deserializer: D) -> Result<PayloadJson, D::Error> {
@@ -173,29 +173,30 @@ impl UpdateVectorsJson {
         }
         let condition = self.update_filter.unwrap_or_default().convert(collection)?;
         let mut patches = Vec::with_capacity(self.points.len());
+        let mut documents = Vec::new();
         for (index, PointVectors { id, vector }) in self.points.into_iter().enumerate() {
-            if vector.0.values().all(|vector| matches!(vector.dense(), Some([]))) {
+            if vector.0.values().all(|vector| *vector == VectorJson::Vector(Vector::Dense(Vec::new()))) {
                 let reason = "must specify vectors to update for point";
                 return Err(Failure::invalid(&format!("points[{index}].vector"), reason));
             }
             let mut patch = v1::Patch { key: Some(id.to_wire()), ..Default::default() };
-            for (name, mut vector) in vector.0 {
+            for (name, input) in vector.0 {
+                let mut vector = match input {
+                    VectorJson::Vector(vector) => vector,
+                    VectorJson::Document(document) => {
+                        documents.push(PointDocument { point: index, using: name, document });
+                        continue;
+                    }
+                };
                 let field = collection.vector(&name)?;
                 field.fit(format_args!("points[{index}].vector"), &mut vector)?;
                 collection.strict_mode.check_vector(field.stored, &vector)?;
-                // If a point has a vector several times, the last one counts.
-                patch.vectors.remove(field.stored);
-                patch.unset_vectors.retain(|name| name != field.stored);
-                if field.is_left_out(&vector) {
-                    patch.unset_vectors.push(field.stored.to_owned());
-                } else {
-                    field.check("vector", &vector)?;
-                    patch.vectors.insert(field.stored.to_owned(), vector_to_wire(vector));
-                }
+                field.check("vector", &vector)?;
+                patch.vectors.insert(field.stored.to_owned(), vector_to_wire(vector));
             }
             patches.push(patch);
         }
-        Ok(PointWrite::UpdateVectors { patches, condition })
+        Ok(PointWrite::UpdateVectors { patches, documents, condition })
     }
 }
 

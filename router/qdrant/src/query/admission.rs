@@ -1,13 +1,16 @@
-//! Applies the [strict mode](crate::strict_mode) of a collection to queries and their prefetches.
+//! Applies the [strict mode](crate::strict_mode) of a collection to queries and their prefetches, and adds warnings.
+
+use std::collections::BTreeMap;
 
 use flotilla_model::limits::GROUP_SIZE_DEFAULT;
-use flotilla_model::record::Vector;
-use flotilla_model::schema::{AnnotationSubject, CollectionSpec, VectorForm};
+use flotilla_model::record::{Key, Vector};
+use flotilla_model::schema::{AnnotationSubject, CollectionSpec, Distance, VectorForm};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::examples::Example;
-use super::input::QueryInput;
+use super::input::{Fusion, QueryInput};
+use super::reader::RecordReader;
 use super::request::QueryRequest;
 use crate::call::RestCall;
 use crate::failure::Failure;
@@ -35,16 +38,72 @@ const CONDITION_MEMBERS: [&str; 10] = [
 const INDICES_PER_TOKEN: usize = 64;
 
 /// Checks all queries of a request, and charges their cost.
-pub(super) fn admit(
+pub(super) async fn admit(
     call: &RestCall,
     collection: &TargetCollection,
     queries: &[QueryRequest],
 ) -> Result<(), Failure> {
+    for query in queries {
+        query.visit(&mut |part| {
+            if let Some(text) = warning(collection, part) {
+                call.backend.warn(text);
+            }
+        });
+    }
     if !collection.strict_mode.is_enabled {
         return Ok(());
     }
     check_limit("search batch size", Some(queries.len()), collection.strict_mode.search_max_batchsize)?;
-    call.usage.charge_read(collection, check_all(collection, queries)?)
+    let mut cost = check_all(collection, queries)?;
+    if collection.strict_mode.read_rate_limit.is_some() {
+        cost += Box::pin(further_rows(RecordReader { backend: &call.backend, collection }, queries)).await?;
+    }
+    call.usage.charge_read(collection, cost)
+}
+
+/// Counts the rows after the first in the multivectors of the points that are queries.
+async fn further_rows(reader: RecordReader<'_>, queries: &[QueryRequest]) -> Result<usize, Failure> {
+    let mut keys: BTreeMap<&str, Vec<Key>> = BTreeMap::new();
+    for query in queries {
+        query.visit(&mut |part| {
+            if let (Some(QueryInput::Point(id)), None) = (&part.query, &part.lookup_from)
+                && let Ok(field) = reader.collection.vector(part.using.as_deref().unwrap_or_default())
+                && matches!(field.spec.form, VectorForm::Multi(_))
+            {
+                keys.entry(field.stored).or_default().push(id.0.clone());
+            }
+        });
+    }
+    let mut rows = 0;
+    for (name, keys) in keys {
+        let vectors = reader.vectors(name, &keys).await?;
+        let found = keys.iter().filter_map(|key| vectors.get(key));
+        rows += found.map(|vector| vector_cost(vector).saturating_sub(1)).sum::<usize>();
+    }
+    Ok(rows)
+}
+
+/// Returns a warning for a query that Qdrant ranks in an unexpected order.
+fn warning(collection: &TargetCollection, query: &QueryRequest) -> Option<&'static str> {
+    let field_of = |query: &QueryRequest| collection.vector(query.using.as_deref().unwrap_or_default()).ok();
+    match query.query.as_ref()? {
+        QueryInput::Fusion(Fusion::DistributionBased) => {
+            let searches = query.prefetches().iter().filter(|prefetch| match &prefetch.query {
+                Some(QueryInput::Examples(examples)) => examples.averaged().is_some(),
+                other => matches!(
+                    other,
+                    Some(QueryInput::Vector(_) | QueryInput::Point(_) | QueryInput::Diverse(..))
+                ),
+            });
+            searches.filter_map(field_of).any(|field| field.has_distances()).then_some(
+                "with Euclid and Manhattan, `dbsf` prefers distant points, as in Qdrant: use `rrf`",
+            )
+        }
+        QueryInput::Diverse(..) => field_of(query)
+            .is_some_and(|field| field.is_uint8 && field.spec.distance == Distance::Cosine)
+            .then_some("`mmr` compares these `uint8` vectors by cosine; Qdrant prefers long vectors"),
+        _ => None,
+    }
 }
 
 /// Returns the cost in tokens.
@@ -71,7 +130,7 @@ fn check(collection: &TargetCollection, query: &QueryRequest) -> Result<usize, F
     }
     let vectors = match &query.query {
         Some(QueryInput::Vector(vector)) => vector_cost(vector),
-        Some(QueryInput::Point(_)) => 1,
+        Some(QueryInput::Point(_) | QueryInput::Document(_)) => 1,
         Some(QueryInput::Diverse(example, _)) => example_cost(example),
         Some(QueryInput::Examples(input)) => input.examples.iter().map(example_cost).sum(),
         Some(QueryInput::Feedback(input)) => input.examples().map(example_cost).sum(),
@@ -121,7 +180,8 @@ fn check_graph(collection: &TargetCollection, query: &QueryRequest) -> Result<()
         return Ok(());
     };
     let place = if using.is_empty() { String::new() } else { format!(" on '{using}'") };
-    let help = "Filter by a tenant, change `hnsw_config`, or enable `search_allow_exact`.";
+    let help = "Use tenant-specific filter, enable global vector indexing or enable strict mode \
+        `search_allow_exact` option";
     Err(rejection(format!("Request is forbidden{place} because {reason}"), help))
 }
 

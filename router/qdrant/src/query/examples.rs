@@ -20,12 +20,20 @@ use crate::call::NoShardKey;
 use crate::failure::Failure;
 use crate::ids::PointId;
 use crate::target::{TargetCollection, VectorField, collection_name};
+use crate::vectors::Document;
 
 /// A vector, or the vector of a point.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Example {
     Vector(Vector),
     Point(PointId),
+    /// Becomes a vector before the translation.
+    Document(Box<Document>),
+}
+
+/// The error for a document that reaches the translation.
+pub(super) fn not_embedded() -> Failure {
+    Failure::unsupported("A document in this place is")
 }
 
 /// A query by examples.
@@ -105,6 +113,7 @@ impl ExampleQuery {
         self.examples.iter_mut().try_for_each(|example| match example {
             Example::Vector(vector) => field.fit("query", vector).and_then(|()| field.check("query", vector)),
             Example::Point(_) => Ok(()),
+            Example::Document(_) => Err(not_embedded()),
         })
     }
 
@@ -134,6 +143,7 @@ impl ExampleQuery {
         for example in self.examples {
             vectors.push(match example {
                 Example::Vector(vector) => vector,
+                Example::Document(_) => return Err(not_embedded()),
                 Example::Point(id) => id.find_in(&found).cloned().ok_or_else(|| {
                     Failure::not_found(format!(
                         "No point with id {} found that has the vector of the query",
@@ -204,6 +214,8 @@ impl Example {
         let kind = match self {
             Example::Vector(vector) => v1::example::Kind::Vector(vector_to_wire(vector)),
             Example::Point(id) => v1::example::Kind::Key(id.to_wire()),
+            // The router rejects an empty example.
+            Example::Document(_) => return v1::Example::default(),
         };
         v1::Example { kind: Some(kind) }
     }

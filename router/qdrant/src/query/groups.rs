@@ -10,6 +10,7 @@ use flotilla_proto::convert::{decode_key, value_from_wire};
 use flotilla_proto::{passed, v1};
 
 use super::admission::admit;
+use super::document_examples::embed_documents;
 use super::plan::run_query;
 use super::reader::RecordReader;
 use super::request::{QueryRequest, WithLookup, check_lookups};
@@ -33,13 +34,14 @@ pub(super) async fn answer(
     collection: &TargetCollection,
     mut request: QueryRequest,
 ) -> Result<Answer, Failure> {
-    admit(call, collection, std::slice::from_ref(&request))?;
+    admit(call, collection, std::slice::from_ref(&request)).await?;
     let path = request.group_by.take().ok_or_else(|| Failure::bad_input("the request needs `group_by`"))?;
     let field = path
         .dotted()
         .ok_or_else(|| Failure::bad_input(format!("`group_by` does not support the path `{path}`")))?;
     let size = at_least("group_size", request.group_size.unwrap_or(GROUP_SIZE_DEFAULT), 1)?;
     check_lookups(&call.backend, std::slice::from_ref(&request)).await?;
+    embed_documents(call, collection, std::slice::from_mut(&mut request)).await?;
     let lookup = request.with_lookup.take();
     // Groups have no offset, as in Qdrant.
     request.offset = None;

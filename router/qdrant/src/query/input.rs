@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::examples::{Example, ExampleKind, ExampleQuery};
 use super::feedback::FeedbackInput;
 use super::text::TextInput;
-use crate::bm25_model::{Bm25Model, TextRole, is_bm25};
+use crate::bm25_model::{Bm25Model, TextRole};
 use crate::failure::{Failure, INVALID_BODY};
 use crate::filter::OneOrMany;
 use crate::ids::PointId;
@@ -20,7 +20,7 @@ use crate::metered::MeteredBox;
 use crate::payload::PayloadJson;
 use crate::scroll::OrderBy;
 use crate::text_or_object::TextOrObject;
-use crate::vectors::{read_list, sparse_vector};
+use crate::vectors::{Document, VectorJson, read_list, sparse_vector};
 
 /// The parameter `k` of reciprocal rank fusion if the request has none.
 const RANK_CONSTANT_DEFAULT: u32 = 2;
@@ -29,6 +29,8 @@ const RANK_CONSTANT_DEFAULT: u32 = 2;
 #[derive(Debug)]
 pub(super) enum QueryInput {
     Vector(Vector),
+    /// Contains a document until its vector is computed.
+    Document(Example),
     /// The points that are nearest to the example, but not similar to each other.
     Diverse(Example, Diversity),
     /// The vector of this point, without the point itself.
@@ -49,6 +51,22 @@ pub(super) enum QueryInput {
 }
 
 impl QueryInput {
+    /// Returns the parts that can be documents.
+    pub(super) fn examples_mut(&mut self) -> Vec<&mut Example> {
+        match self {
+            QueryInput::Document(example) | QueryInput::Diverse(example, _) => vec![example],
+            QueryInput::Examples(query) => query.examples.iter_mut().collect(),
+            QueryInput::Feedback(input) => input
+                .feedback
+                .0
+                .iter_mut()
+                .map(|rated| &mut rated.example)
+                .chain([&mut input.target])
+                .collect(),
+            _ => Vec::new(),
+        }
+    }
+
     /// Returns the ids of the examples that are points.
     pub(super) fn points(&self) -> Vec<&PointId> {
         match self {
@@ -84,6 +102,7 @@ impl<'de> Deserialize<'de> for Example {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Example, D::Error> {
         match QueryInput::deserialize(deserializer)? {
             QueryInput::Vector(vector) => Ok(Example::Vector(vector)),
+            QueryInput::Document(example) => Ok(example),
             QueryInput::Point(id) => Ok(Example::Point(id)),
             QueryInput::Unsupported(feature) => Err(D::Error::custom(Failure::unsupported(feature).text)),
             _ => Err(D::Error::custom("expected a vector or a point ID")),
@@ -216,12 +235,14 @@ impl QueryObject {
             }
             QueryObject { nearest: Some(Example::Vector(vector)), .. } => Ok(QueryInput::Vector(vector)),
             QueryObject { nearest: Some(Example::Point(id)), .. } => Ok(QueryInput::Point(id)),
+            QueryObject { nearest: Some(document), .. } => Ok(QueryInput::Document(document)),
             QueryObject { text: Some(text), model: None, .. } => Ok(QueryInput::Text(text.into())),
             QueryObject { text: Some(TextOrObject::Text(text)), model: Some(model), options, .. } => {
-                if !is_bm25(&model) {
-                    return Ok(QueryInput::Unsupported("A `text` with another model than `Qdrant/bm25` is"));
-                }
-                options.unwrap_or_default().embed(&text, TextRole::Query).map(QueryInput::Vector)
+                let document = Document { text, model };
+                Ok(match VectorJson::of_document(document, *options.unwrap_or_default(), TextRole::Query)? {
+                    VectorJson::Vector(vector) => QueryInput::Vector(vector),
+                    VectorJson::Document(document) => QueryInput::Document(Example::Document(document)),
+                })
             }
             QueryObject { recommend: Some(input), .. } => match input.into() {
                 QueryInput::Examples(query) if query.examples.is_empty() => Err(format!(

@@ -110,9 +110,16 @@ async fn nearest_points(mut call: RestCall) -> Result<NearestPoints, Failure> {
     };
     let mut nearest = Vec::with_capacity(sample.len());
     for vectors in vectors.chunks(PARTITION_SEARCHES_MAX) {
-        let searches = vectors.iter().map(|vector| v1::SearchRequest {
-            vector: Some(vector_to_wire(vector.clone())),
-            ..search.clone()
+        let searches = vectors.iter().zip(&sample[nearest.len()..]).map(|(vector, key)| {
+            if !field.spec.lacks_direction(vector) {
+                return v1::SearchRequest { vector: Some(vector_to_wire(vector.clone())), ..search.clone() };
+            }
+            // Flotilla searches for such a vector only by the key of its record.
+            let positive = vec![v1::Example { kind: Some(v1::example::Kind::Key(key_to_wire(key))) }];
+            v1::SearchRequest {
+                recommend: Some(v1::Recommend { positive, ..Default::default() }),
+                ..search.clone()
+            }
         });
         let responses = if field.spec.can_sum_squares() {
             let mut responses = Vec::with_capacity(vectors.len());
@@ -144,7 +151,7 @@ fn with_summed_squares(search: v1::SearchRequest) -> v1::QueryRequest {
     let v1::SearchRequest { collection, vector_name, vector, filter, limit, .. } = search;
     let effort = Some(v1::Effort { kind: Some(v1::effort::Kind::Exact(true)) });
     let source = Stage::source(
-        v1::source::Kind::Nearest(v1::Nearest { vector_name, vector, effort }),
+        v1::source::Kind::Nearest(v1::Nearest { vector_name, vector, effort, text: String::new() }),
         ScoreForm::Same,
     );
     let stage = Some(v1::QueryStage { filter, limit, ..source.wire });

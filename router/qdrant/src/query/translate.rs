@@ -13,14 +13,14 @@ use flotilla_proto::v1::query_stage::Kind;
 use flotilla_proto::v1::source::Kind as SourceKind;
 use prost::Message;
 
-use super::examples::{Example, ExampleKind, ExampleQuery, LookupLocation};
+use super::examples::{Example, ExampleKind, ExampleQuery, LookupLocation, not_embedded};
 use super::feedback::{FeedbackInput, SCORE_MIN};
 use super::formula;
 use super::input::{Diversity, Fusion, QueryInput};
 use super::request::{QueryRequest, SearchParams};
 use super::stage::{LoweredLimit, PendingExamples, ScoreForm, Stage};
 use crate::failure::{Failure, in_range};
-use crate::filter::{all, any, keys, not, restricted};
+use crate::filter::{all, any, has_vector, keys, not, restricted};
 use crate::ids::PointId;
 use crate::list_memory::{ListMemory, take_memory};
 use crate::scroll::{LIMIT_DEFAULT, ordered_scan};
@@ -161,20 +161,8 @@ impl<'a> Translator<'a> {
                     FilterPlace::InInputs,
                 )
             }
-            Some(QueryInput::Vector(mut vector)) => {
-                let options = options?;
-                options.field.fit("query", &mut vector)?;
-                if options.field.is_left_out(&vector) {
-                    // All points have the score 0 for a vector without direction. An empty sparse vector finds no points.
-                    if threshold.is_some_and(|threshold| threshold >= 0.0)
-                        || matches!(vector, Vector::Sparse(_))
-                    {
-                        return Ok(all_points(0.0).with_limit(0));
-                    }
-                    among(inputs, all_points(0.0), end, FilterPlace::InInputs)
-                } else {
-                    among(inputs, options.nearest(vector)?, end, FilterPlace::InInputs)
-                }
+            Some(QueryInput::Vector(vector) | QueryInput::Document(Example::Vector(vector))) => {
+                options?.nearest(inputs, vector, end)?
             }
             Some(QueryInput::Text(text)) => {
                 let text = SourceKind::Text(text.translate(self.collection, using.as_deref())?);
@@ -207,6 +195,7 @@ impl<'a> Translator<'a> {
                     threshold,
                 )
             }
+            Some(QueryInput::Document(_)) => return Err(not_embedded()),
             Some(QueryInput::Unsupported(feature)) => return Err(Failure::unsupported(feature)),
         };
         if let Some(condition) = stage.wire.filter.take() {
@@ -296,12 +285,35 @@ impl<'a> VectorOptions<'a> {
         Ok(VectorOptions { field, effort: v1::Effort { kind: Some(kind) }, lookup, scoring })
     }
 
-    fn nearest(self, vector: Vector) -> Result<Stage<'a>, Failure> {
+    /// `count` is the number of points that the query needs.
+    fn nearest(
+        self,
+        prefetches: Vec<Stage<'a>>,
+        mut vector: Vector,
+        count: usize,
+    ) -> Result<Stage<'a>, Failure> {
+        self.field.fit("query", &mut vector)?;
         self.field.check("query", &vector)?;
         let vector_name = self.field.stored.to_owned();
-        let nearest =
-            v1::Nearest { vector_name, vector: Some(vector_to_wire(vector)), effort: Some(self.effort) };
-        Ok(self.scoring.source(SourceKind::Nearest(nearest), ScoreForm::of(self.field)))
+        if self.field.spec.lacks_direction(&vector) {
+            // Flotilla rejects such a query. All vectors have the score 0, and a sparse search omits those without a common index.
+            if matches!(vector, Vector::Sparse(_))
+                || self.scoring.threshold.is_some_and(|threshold| threshold >= 0.0)
+            {
+                return Ok(no_points());
+            }
+            let mut source = all_points(0.0);
+            source.wire.filter = Some(has_vector(vector_name));
+            return Ok(among(prefetches, source, count, FilterPlace::AfterInputs));
+        }
+        let nearest = v1::Nearest {
+            vector_name,
+            vector: Some(vector_to_wire(vector)),
+            effort: Some(self.effort),
+            text: String::new(),
+        };
+        let source = self.scoring.source(SourceKind::Nearest(nearest), ScoreForm::of(self.field));
+        Ok(among(prefetches, source, count, FilterPlace::InInputs))
     }
 
     fn examples(self, mut query: ExampleQuery, collection: &TargetCollection) -> Result<Stage<'a>, Failure> {
@@ -322,7 +334,7 @@ impl<'a> VectorOptions<'a> {
         };
         // The searches for candidates share the highest limit.
         let capacity = LIMIT_MAX as usize / query.averaged().map_or(query.examples.len() + 1, |_| 1);
-        if self.lookup.is_none() && !query.depends_on_lengths(self.field) {
+        if self.lookup.is_none() && (query.examples.len() == 1 || !query.depends_on_lengths(self.field)) {
             let examples = v1::Examples { objective: Some(query.into_wire()), ..examples };
             return Ok(Stage { capacity, ..self.scoring.source(SourceKind::Examples(examples), scores) });
         }
@@ -430,21 +442,14 @@ fn diverse<'a>(
     }
     let vector_name = options.field.stored.to_owned();
     let source = match example {
-        Example::Vector(vector @ Vector::Sparse(_)) if options.field.is_left_out(&vector) => {
-            return Ok(no_points());
+        Example::Vector(vector) => options.nearest(prefetches, vector, count)?,
+        point => {
+            let source = options.examples(ExampleQuery::nearest(point), collection)?;
+            among(prefetches, source, count, FilterPlace::InInputs)
         }
-        Example::Vector(mut vector) => {
-            options.field.fit("query", &mut vector)?;
-            options.nearest(vector)?
-        }
-        point => options.examples(ExampleQuery::nearest(point), collection)?,
     };
     let scores = source.scores;
-    let input = if count == 0 {
-        no_points()
-    } else {
-        among(prefetches, source, count, FilterPlace::InInputs).with_limit(count)
-    };
+    let input = if count == 0 { no_points() } else { source.with_limit(count) };
     Ok(Stage::new(vec![input], scores, |mut inputs| {
         Kind::Diversify(Box::new(v1::Diversify { input: inputs.pop().map(Box::new), vector_name, diversity }))
     }))
@@ -520,7 +525,7 @@ fn fused(mut prefetches: Vec<Stage<'_>>, fusion: Fusion) -> Result<Stage<'_>, Fa
             weights: weights.into_iter().map(|weight| weight.clamp(0.0, FUSION_WEIGHT_MAX)).collect(),
         }),
         Fusion::DistributionBased => {
-            prefetches = prefetches.into_iter().map(without_random_scores).collect();
+            prefetches = prefetches.into_iter().map(with_qdrant_scores).collect();
             v1::fuse::Method::Distribution(v1::DistributionFusion {})
         }
     };
@@ -529,11 +534,15 @@ fn fused(mut prefetches: Vec<Stage<'_>>, fusion: Fusion) -> Result<Stage<'_>, Fa
     }))
 }
 
-/// Gives all points of a prefetch the same score if they have it in Qdrant. The scores of Flotilla's samples differ.
-fn without_random_scores(prefetch: Stage<'_>) -> Stage<'_> {
-    let ScoreForm::Constant(score) = prefetch.scores else { return prefetch };
+/// Gives the points of a prefetch the scores that they have in Qdrant, which fuses distances like similarities.
+fn with_qdrant_scores(prefetch: Stage<'_>) -> Stage<'_> {
+    let expression = match prefetch.scores {
+        ScoreForm::Same => return prefetch,
+        ScoreForm::Negated => "0 - $score".to_owned(),
+        ScoreForm::Constant(score) => score.to_string(),
+    };
     let limit = prefetch.wire.limit.unwrap_or(1) as usize;
-    let formula = v1::Formula { expression: score.to_string(), ..Default::default() };
+    let formula = v1::Formula { expression, ..Default::default() };
     Stage::new(vec![prefetch], ScoreForm::Same, |inputs| Kind::Formula(v1::Formula { inputs, ..formula }))
         .with_limit(limit)
 }
