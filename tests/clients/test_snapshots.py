@@ -7,6 +7,7 @@ import socket
 import subprocess
 import tarfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
 import httpx
@@ -131,6 +132,22 @@ def test_recovery_replaces_the_collection_and_keeps_its_aliases(server, client, 
     client.delete_collection(copy)
 
 
+def test_readers_find_the_old_or_the_new_points_during_a_recovery(client, http, name):
+    file = download(http, name)
+    client.delete(name, list(range(100)))
+    counts = [client.count(name).count]
+    with ThreadPoolExecutor() as pool:
+        recovery = pool.submit(upload, http, name, file)
+        while not recovery.done():
+            response = http.post(f"/collections/{name}/points/count", json={})
+            if "during the request" not in response.text:
+                assert response.is_success, response.text
+                counts.append(response.json()["result"]["count"])
+    recovery.result().raise_for_status()
+    counts.append(client.count(name).count)
+    assert counts == sorted(counts) and set(counts) == {POINTS - 100, POINTS}
+
+
 def with_header_field(file, entry, offset, value):
     """Changes the header of an entry in a tar file, and corrects its checksum."""
     header = bytearray(file[entry.offset : entry.offset_data])
@@ -182,6 +199,7 @@ def test_server_reads_no_location_of_the_caller(http, name, tmp_path):
         ]:
             response = http.put(f"/collections/{name}/snapshots/recover", json={"location": location})
             assert response.status_code == 400 and text in response.text
+        assert http.put(f"/collections/{name}/snapshots/recover", json={"location": "file:///absent"}).status_code == 403
         listener.setblocking(False)
         pytest.raises(BlockingIOError, listener.accept)
 
@@ -210,6 +228,8 @@ def test_snapshots_need_a_role_on_all_collections(start, tmp_path, has_tenants):
     assert upload(http, "secret", download(http, "secret")).is_success
     http.headers["authorization"] = f"Bearer {backup}"
     assert upload(http, "own", download(http, "secret")).status_code == 403
+    refusal = http.post("/v1/backups/commit", json={"replaced_id": "0" * 32})
+    assert refusal.status_code == 403 and "Admin" in refusal.text
     for other in [writer, limited]:
         http.headers["authorization"] = f"Bearer {other}"
         for method, rest in [("GET", ""), ("POST", ""), ("GET", "/a.snapshot"), ("DELETE", "/a.snapshot")]:
@@ -234,6 +254,7 @@ def test_reports_describe_the_collections(start, tmp_path):
     assert counted.vectors == POINTS - 1
     assert (configured.id, configured.config.params) == ("my notes", client.get_collection("my notes").config.params)
     assert sum(shard.local.num_points for shard in sharded.shards) == POINTS
+    assert all(shard.local.update_queue.op_num > 0 for shard in sharded.shards)
     report = client.get_optimizations("my notes", with_=["queued", "idle_segments"])
     assert (report.running, report.queued, report.completed) == ([], [], None)
     assert report.summary.idle_segments == len({segment.uuid for segment in report.idle_segments})

@@ -155,7 +155,7 @@ impl ArchiveFolder {
     }
 
     /// Creates or replaces `collection` from an untrusted archive with one collection. An existing collection
-    /// stays until the nodes have checked all data. Do not drop the future: this can leave neither of both.
+    /// stays until the nodes have checked all data. Dropping the future leaves temporary files for 24 hours.
     pub async fn restore(
         &self,
         server: &Connection,

@@ -312,7 +312,7 @@ impl RestoreRun<'_> {
         for collection in staged {
             let target = collection.target;
             let collection = collection.finish().await.with_context(|| failure_context(target))?;
-            let skipped = collection.commit().await.with_context(|| failure_context(target))?;
+            let skipped = collection.commit(None).await.with_context(|| failure_context(target))?;
             let warnings = skipped
                 .iter()
                 .map(|alias| format!("the alias `{alias}` was not restored, because its name is in use"));

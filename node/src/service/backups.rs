@@ -144,15 +144,19 @@ impl BackupService {
         }
         let owner = schema.tenancy.map(tenancy_from_wire).transpose()?;
         let restored = RestoredCollection {
-            id: collection_id(&request.collection_id)?,
+            id: parse_id("collection_id", &request.collection_id)?,
             spec,
             slots,
             nodes: request.nodes.into_iter().map(NodeId).collect(),
             owner: owner.map(|Tenancy { tenant, class, isolation, .. }| Owner { tenant, class, isolation }),
             aliases: schema.aliases.clone(),
         };
+        let change = match request.replaced_id.as_str() {
+            "" => Change::Restore(restored),
+            id => Change::RestoreOver(restored, parse_id("replaced_id", id)?),
+        };
         // The retries end before the deadline, so that the caller receives the reason of a rejection.
-        self.meta.submit(Change::Restore(restored), timeout / 2).await?;
+        self.meta.submit(change, timeout / 2).await?;
         let map = self.meta.read_map(timeout).await?;
         self.registry.wait_for_epoch(map.epoch, timeout).await?;
         Ok(schema.aliases.into_iter().filter(|alias| map.aliases.get(alias) != Some(&name)).collect())
@@ -169,8 +173,8 @@ fn write_router_files(folder: &Path, files: &shard::RouterFilesRequest) -> std::
     Ok(())
 }
 
-fn collection_id(text: &str) -> Result<CollectionId, Violation> {
-    text.parse().map_err(|_| Violation::new("collection_id", format!("`{text}` is not an id")))
+fn parse_id(field: &str, text: &str) -> Result<CollectionId, Violation> {
+    text.parse().map_err(|_| Violation::new(field, format!("`{text}` is not an id")))
 }
 
 fn linearizable(timeout: Duration) -> ReadFreshness {
@@ -221,7 +225,7 @@ impl backups_server::Backups for BackupService {
                     && placement.spec == *spec
             });
             if is_current
-                && collection_id(&target.collection_id).map_err(invalid)? == replica.collection()
+                && parse_id("collection_id", &target.collection_id).map_err(invalid)? == replica.collection()
                 && let Some((log_index, history)) =
                     self.registry.cuts().pin_idle(cut, replica, Epoch(target.epoch))?
             {
@@ -322,7 +326,7 @@ impl backups_server::Backups for BackupService {
         let timeout = time_left(&request);
         let request = request.into_inner();
         let id = StagedId {
-            collection: collection_id(&request.collection_id).map_err(invalid)?,
+            collection: parse_id("collection_id", &request.collection_id).map_err(invalid)?,
             ordinal: request.ordinal,
         };
         if id.ordinal >= PARTITIONS_MAX {

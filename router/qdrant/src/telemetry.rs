@@ -84,6 +84,7 @@ async fn collection_report(backend: &Backend, listed: v1::Collection, level: u64
         json!({"id": shown_collection(&collection.name), "init_time_ms": null, "config": config});
     if level > 2 {
         report["shards"] = partitions(backend, &collection).await?.iter().map(shard_report).collect();
+        ["transfers", "resharding"].into_iter().for_each(|member| report[member] = Value::Null);
     }
     Ok(report)
 }
@@ -116,9 +117,27 @@ fn shard_report(partition: &v1::PartitionDetail) -> Value {
             "status": if replica.index_progress < 1.0 { "yellow" } else { "green" },
             "num_points": replica.records,
             "total_optimized_points": sealed.map(live_points).sum::<u64>(),
+            "update_queue": {
+                "length": replica.log_index.saturating_sub(replica.applied_index),
+                "op_num": replica.applied_index,
+            },
+            "variant_name": null,
+            "vectors_size_bytes": null,
+            "payloads_size_bytes": null,
+            "num_vectors": null,
+            "num_vectors_by_name": null,
+            "optimizations": null,
+            "async_scorer": null,
         })
     });
-    json!({"id": partition.id, "key": null, "local": local, "remote": remote, "replicate_states": states})
+    json!({
+        "id": partition.id,
+        "key": null,
+        "local": local,
+        "remote": remote,
+        "replicate_states": states,
+        "partial_snapshot": null,
+    })
 }
 
 /// Returns the present notices that need action. Each one disappears with its cause.

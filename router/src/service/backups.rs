@@ -1,6 +1,6 @@
 //! `flotilla.v1.Backups`.
 
-use flotilla_proto::access::AuthorizedCall;
+use flotilla_proto::access::{AuthorizedCall, Right};
 use flotilla_proto::shard::StartJobRequest;
 use flotilla_proto::shard::start_job_request::Work;
 use flotilla_proto::v1;
@@ -124,8 +124,14 @@ impl Backups for PublicApi {
 
     async fn commit(
         &self,
-        request: Request<v1::CommitRestoreRequest>,
+        mut request: Request<v1::CommitRestoreRequest>,
     ) -> Result<Response<v1::CommitRestoreResponse>, Status> {
+        // The role `backup` must not delete data.
+        if !request.get_ref().replaced_id.is_empty()
+            && let Some(call) = request.extensions_mut().get_mut::<AuthorizedCall>()
+        {
+            call.right = Right::Admin;
+        }
         let node = request.get_ref().nodes.first().copied().unwrap_or_default();
         let response =
             self.0.run(Operation::change("restore_commit"), request, |message, deadline| async move {

@@ -28,8 +28,9 @@ const ENTRY_BYTES_MAX: usize = 16 << 20;
 const ENTRIES_MAX: usize = 1 << 19;
 /// Number of tags, lengths and values in a manifest. An empty message has 2 bytes, but hundreds in memory.
 const MANIFEST_VALUES_MAX: usize = 1 << 20;
-const FOREIGN_FILE: &str = "the file is not a snapshot of Flotilla. Qdrant's own snapshot files are not \
-    supported: copy the collection from a running Qdrant, see `Coming from Qdrant` in the documentation";
+const FOREIGN_FILE: &str = "the file is not a snapshot of Flotilla: it does not contain a collection config \
+    in its format. Qdrant's own snapshot files are not supported: copy the collection from a running Qdrant, \
+    see `Coming from Qdrant` in the documentation";
 const USE_COMMAND: &str = "unpack the file with `tar`, and use `flotilla restore`";
 
 pub(super) struct UnpackedArchive {

@@ -1,15 +1,14 @@
 //! Restores one collection in the place of an existing one. The nodes first build and check the new
-//! partitions beside the old ones, so a damaged backup changes nothing.
+//! partitions beside the old ones, and one change of the catalogue then exchanges them.
 
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, ensure};
 use flotilla_client::ErrorKind;
 use flotilla_env::random;
+use flotilla_model::limits;
 use flotilla_model::placement::PlacementMap;
-use flotilla_model::schema::{CollectionSpec, annotation_bytes, check_max};
-use flotilla_model::tenant::Tenancy;
-use flotilla_model::{Violation, limits};
+use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::tenancy_to_wire;
 
@@ -30,8 +29,7 @@ pub(crate) async fn replace(
     let existing = map.position(name).map(|position| map.collections.remove(position));
     let source = manifest.cut.collections.first_mut();
     let schema = source.and_then(|source| source.schema.as_mut()).context("the backup has no schema")?;
-    let aliases = map.aliases.iter().filter(|(_, collection)| *collection == name);
-    schema.aliases = aliases.map(|(alias, _)| alias.clone()).collect();
+    schema.aliases.clear();
     schema.tenancy = existing.as_ref().and_then(|existing| existing.tenancy.as_ref()).map(tenancy_to_wire);
     let spec = schema.spec.get_or_insert_default();
     spec.name = name.to_owned();
@@ -44,7 +42,6 @@ pub(crate) async fn replace(
     let options = &RestoreOptions::default();
     let responding = responding_nodes(server).await?;
     let (target, restored) = plan(&manifest.cut.collections[0], &manifest.cut, options, &map, &responding)?;
-    check_quotas(&target.spec, existing.as_ref().and_then(|existing| existing.tenancy.as_ref()), &map)?;
     if existing.is_some() {
         check_nodes(&target.spec, &map, &responding)?;
     }
@@ -60,26 +57,15 @@ pub(crate) async fn replace(
     if staged.is_err() {
         StagedCollection::discard(server, &target).await;
     }
-    let staged = staged?;
-    // A conflict of names proves that the cluster has a quorum, and accepts the nodes and their versions.
-    match staged.commit().await {
-        Err(error) if existing.is_some() && is_name_conflict(&error) => {}
-        result => return result.map(|_| restored),
-    }
-    // A deletion can take effect despite an error. If it has not, the commit fails.
-    if let Err(error) = server.short.delete_collection(name).await {
-        tracing::warn!(%error, collection = name, "cannot delete the collection that a restore replaces");
-    }
-    match staged.commit().await {
-        Ok(_) => Ok(restored),
-        Err(error) if is_name_conflict(&error) => {
-            StagedCollection::discard(server, &target).await;
-            Err(ApiError::AlreadyExists("collection", name.to_owned()).into())
-        }
-        Err(error) => {
-            Err(error.context("the previous collection may be deleted already, so repeat the request"))
-        }
-    }
+    let Err(error) = staged?.commit(existing.map(|existing| existing.id)).await else { return Ok(restored) };
+    let error = match error.downcast_ref().map(flotilla_client::Error::kind) {
+        Some(ErrorKind::AlreadyExists) => ApiError::AlreadyExists("collection", name.to_owned()).into(),
+        Some(ErrorKind::FixRequest) => error,
+        // The commit can still take effect, and then needs the staged data.
+        _ => return Err(error),
+    };
+    StagedCollection::discard(server, &target).await;
+    Err(error)
 }
 
 /// A restored partition starts with one replica. It must not replace a replicated one and then stay so.
@@ -98,31 +84,4 @@ fn check_nodes(
         )));
     }
     Ok(())
-}
-
-fn is_name_conflict(error: &anyhow::Error) -> bool {
-    error.downcast_ref().map(flotilla_client::Error::kind) == Some(&ErrorKind::AlreadyExists)
-}
-
-/// The catalogue checks these limits only when the name is free, which is after the deletion.
-fn check_quotas(
-    spec: &CollectionSpec,
-    tenancy: Option<&Tenancy>,
-    others: &PlacementMap,
-) -> Result<(), Violation> {
-    let all: Vec<_> = others.collections.iter().map(|other| &other.spec).chain([spec]).collect();
-    check_sizes(&all, limits::CLUSTER_LISTS_BYTES_MAX, limits::CLUSTER_ANNOTATIONS_BYTES_MAX)?;
-    let Some(tenancy) = tenancy else { return Ok(()) };
-    let owned =
-        others.collections.iter().filter(|other| other.tenancy.iter().any(|t| t.tenant == tenancy.tenant));
-    let owned: Vec<_> = owned.map(|other| &other.spec).chain([spec]).collect();
-    check_max("tenant", "collections", tenancy.limits.max_collections as usize, owned.len())?;
-    check_sizes(&owned, limits::TENANT_LISTS_BYTES_MAX, limits::TENANT_ANNOTATIONS_BYTES_MAX)
-}
-
-fn check_sizes(specs: &[&CollectionSpec], lists_max: usize, annotations_max: usize) -> Result<(), Violation> {
-    let items = "bytes in all collections";
-    check_max("text_settings", items, lists_max, specs.iter().map(|spec| spec.word_list_bytes()).sum())?;
-    let annotations = specs.iter().map(|spec| annotation_bytes(&spec.annotations)).sum();
-    check_max("annotations", items, annotations_max, annotations)
 }

@@ -216,13 +216,15 @@ impl<'a> StagedCollection<'a> {
         let _ = tokio::time::timeout(server.timeout, staged.step_all(Step::Discard(true))).await;
     }
 
-    /// Creates the collection from the finished partitions. Returns the aliases that were not created.
-    pub async fn commit(&self) -> anyhow::Result<Vec<String>> {
+    /// Creates the collection from the finished partitions, in the place of the one with the id `replaced`.
+    /// Returns the aliases that were not created.
+    pub async fn commit(&self, replaced: Option<uuid::Uuid>) -> anyhow::Result<Vec<String>> {
         let RestoreTarget { id, schema, nodes, .. } = self.target;
         let request = v1::CommitRestoreRequest {
             collection_id: id.to_string(),
             schema: Some(schema.clone()),
             nodes: nodes.clone(),
+            replaced_id: replaced.map(|id| id.to_string()).unwrap_or_default(),
         };
         Ok(self.server.short.commit_restore(request).await?.skipped_aliases)
     }

@@ -25,6 +25,26 @@ pub struct RestoredCollection {
 }
 
 impl Catalogue {
+    /// The new collection receives the present aliases of the replaced one. An error changes nothing. Idempotent.
+    pub(super) fn restore_over(
+        &mut self,
+        mut restored: RestoredCollection,
+        replaced: CollectionId,
+    ) -> Result<Outcome, ChangeError> {
+        let name = &restored.spec.name;
+        let mut next = self.clone();
+        if replaced != restored.id
+            && self.map.collection_by_id(replaced).is_some_and(|old| old.spec.name == *name)
+        {
+            let aliases = self.map.aliases.iter().filter(|(_, collection)| *collection == name);
+            restored.aliases = aliases.map(|(alias, _)| alias.clone()).collect();
+            next.delete(name)?;
+        }
+        let outcome = next.restore(restored)?;
+        *self = next;
+        Ok(outcome)
+    }
+
     /// Each partition gets one replica; [`replication`](crate::replication) adds the others. Idempotent.
     pub(super) fn restore(&mut self, restored: RestoredCollection) -> Result<Outcome, ChangeError> {
         let RestoredCollection { id, spec, slots, nodes, owner, aliases } = restored;
@@ -60,5 +80,41 @@ impl Catalogue {
             }
         }
         Ok(Outcome::Placement(placement))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_model::placement::Node;
+    use uuid::Uuid;
+
+    use super::*;
+
+    fn staged(id: u128, node: u64) -> RestoredCollection {
+        RestoredCollection {
+            id: Uuid::from_u128(id),
+            spec: CollectionSpec { name: "c".into(), partitions: 1, ..Default::default() },
+            slots: vec![0],
+            nodes: vec![NodeId(node)],
+            owner: None,
+            aliases: vec![format!("alias{id}")],
+        }
+    }
+
+    #[test]
+    fn collection_is_replaced_completely_or_not_at_all() {
+        let mut catalogue = Catalogue::default();
+        catalogue.add_node(Node::new(NodeId(0), Uuid::nil(), "h:1")).unwrap();
+        catalogue.restore(staged(1, 1)).unwrap();
+        let old = Uuid::from_u128(1);
+        let before = catalogue.clone();
+        assert!(matches!(catalogue.restore_over(staged(2, 9), old), Err(ChangeError::Stale(_))));
+        assert_eq!(catalogue, before);
+
+        let outcome = catalogue.restore_over(staged(2, 1), old).unwrap();
+        assert_eq!(catalogue.restore_over(staged(2, 1), old), Ok(outcome));
+        assert_eq!(catalogue.restore_over(staged(3, 1), old), Err(ChangeError::Exists("c".into())));
+        assert!(catalogue.map.collection_by_id(old).is_none());
+        assert_eq!(catalogue.map.aliases, before.map.aliases);
     }
 }

@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use axum::http::StatusCode;
 use flotilla_proto::api_error::ApiError;
 use percent_encoding::percent_decode_str;
 use tonic::Status;
@@ -50,7 +51,11 @@ fn names_in_folder<'a>(folder: &Path, path: &'a str) -> Result<Option<(String, &
     let own = Path::new(path).strip_prefix(folder).ok();
     let Some(rest) = own.or(Path::new(path).strip_prefix(QDRANT_FOLDER).ok()).and_then(Path::to_str) else {
         let reason = "Snapshot file path must be inside the snapshots directory, see qdrant.snapshots_dir";
-        return Err(Failure::bad_request(reason));
+        // The status must not show whether a file exists.
+        if path.ends_with(".snapshot") {
+            return Err(Failure::bad_request(reason));
+        }
+        return Err(Failure::new(StatusCode::FORBIDDEN, format!("Forbidden: {reason}")));
     };
     Ok(match rest.split_once('/') {
         None => Some((String::new(), rest)),
