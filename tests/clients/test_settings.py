@@ -162,3 +162,21 @@ def test_small_datatypes_have_the_values_of_qdrant(client, collection_name, tmp_
             hits = engine.query({"query": {"nearest": [2.7, 260.0, -1.0]}, "with_vector": True})
             results.append([number for hit in hits for number in (hit["id"], hit["score"], *hit["vectors"][""])])
     assert results[0] == approx(results[1], abs=2e-3)
+
+
+def test_other_spellings_are_stored_and_ignored_settings_have_warnings(server, collection_name):
+    url = f"{server.url}/collections/{collection_name}"
+    body = {
+        "vectors": {"quantization": {**DOT, "quantization": SCALAR}, "plain": DOT},
+        "optimizer_config": {"indexing_threshold_kb": 0, "prevent_unoptimized": True},
+        "hnsw_config": {"inline_storage": True},
+    }
+    httpx.put(url, json=body, timeout=60).raise_for_status()
+    info = httpx.get(url, timeout=60).json()["result"]
+    assert info["config"]["params"]["vectors"]["quantization"]["quantization_config"] == SCALAR
+    subjects = [warning["message"].split()[0] for warning in info["warnings"]]
+    assert subjects == ["prevent_unoptimized", "indexing_threshold", "hnsw_config.inline_storage"]
+    change = {"quantization": SCALAR, "optimizers_config": {"indexing_threshold": 20_000, "prevent_unoptimized": False}}
+    httpx.patch(url, json=change, timeout=60).raise_for_status()
+    info = httpx.get(url, timeout=60).json()["result"]
+    assert info["config"]["quantization_config"] == SCALAR and "warnings" not in info

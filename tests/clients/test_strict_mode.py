@@ -98,6 +98,14 @@ def test_full_collection_rejects_whole_lists_and_accepts_deletes(rest):
     rest(*upsert(2)).raise_for_status()
 
 
+def test_rates_count_matching_points_and_rows_of_stored_queries(rest):
+    rest(*upsert(2, 3, vector={"rows": [[1, 0]] * 3})).raise_for_status()
+    for rate, status in [(2, 429), (3, 200)]:
+        rest("PATCH", {"strict_mode_config": {"enabled": True, "read_rate_limit": rate, "write_rate_limit": rate}}).raise_for_status()
+        assert rest(*query(query=2, using="rows")).status_code == status
+        assert rest(*where({"has_id": [1, 2, 3, 4]}, path="delete")).status_code == status
+
+
 def test_protocols_share_the_limits(server, rest, collection_name):
     with connect(server, "grpc") as client:
         limits = models.StrictModeConfig(enabled=True, max_query_limit=5, read_rate_limit=1)

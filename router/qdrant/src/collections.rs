@@ -194,7 +194,7 @@ fn collection_annotations(given: &Value) -> Result<Annotations, Failure> {
     let names =
         ["params", "hnsw_config", "quantization_config", "wal_config", "strict_mode_config", "metadata"];
     let mut stored = Value::from_iter(names.map(|name| (name, given[name].clone())));
-    stored["optimizer_config"] = given.get("optimizers_config").unwrap_or(&given["optimizer_config"]).clone();
+    stored["optimizer_config"] = given["optimizers_config"].clone();
     // A description has null instead of `auto`.
     if stored["optimizer_config"]["max_optimization_threads"] == "auto" {
         stored["optimizer_config"]["max_optimization_threads"] = Value::Null;
@@ -321,7 +321,9 @@ impl NewCollection {
             annotations
                 .extend(config.annotations(&stored_vector(&name), &given["sparse_vectors"][&name]["index"]));
             if vectors.insert(stored_vector(&name).into_owned(), config.into_params(&name)?).is_some() {
-                return Err(Failure::bad_input(format!("two vectors have the name `{name}`")));
+                return Err(Failure::bad_input(format!(
+                    "Dense and sparse vector names must be unique - duplicate found with '{name}'"
+                )));
             }
         }
         Ok(v1::CollectionSpec {
@@ -345,7 +347,7 @@ impl SparseVectorConfig {
     fn into_params(self, name: &str) -> Result<v1::VectorParams, Failure> {
         check_vector_name(name).map_err(|reason| Failure::invalid("vector name", reason))?;
         if name.is_empty() {
-            return Err(Failure::invalid("vector name", "the name of a sparse vector cannot be empty"));
+            return Err(Failure::invalid("vector name", "Sparse vector name cannot be empty"));
         }
         let kind = v1::VectorKind::Sparse.into();
         let distance = v1::Distance::Dot.into();

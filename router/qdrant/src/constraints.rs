@@ -49,11 +49,20 @@ pub(crate) const COLLECTION: Constraint = Members(&[
     ("hnsw_config", GRAPH),
     ("quantization_config", QUANTIZATION),
     ("optimizers_config", OPTIMIZERS),
-    ("optimizer_config", OPTIMIZERS),
     ("wal_config", LOG),
     ("strict_mode_config", STRICT_MODE),
     ("metadata", Each(&Any)),
 ]);
+
+/// Members, and the other spellings that Qdrant accepts for them.
+const SPELLINGS: [(&str, &str); 6] = [
+    ("quantization_config", "quantization"),
+    ("optimizers_config", "optimizer_config"),
+    ("max_segment_size", "max_segment_size_kb"),
+    ("memmap_threshold", "memmap_threshold_kb"),
+    ("indexing_threshold", "indexing_threshold_kb"),
+    ("full_scan_threshold", "full_scan_threshold_kb"),
+];
 
 pub(crate) const ADDED_VECTOR: Constraint =
     Members(&[("dense", DENSE_VECTOR), ("sparse", Members(&[("datatype", SPARSE_DATATYPE)]))]);
@@ -191,10 +200,32 @@ const LOG: Constraint = Members(&[
 impl Constraint {
     /// Checks a body. Returns the settings that Flotilla uses, and the body with only the members that have a constraint.
     pub(crate) fn parse<T: DeserializeOwned>(self, mut body: Value) -> Result<(T, Value), Failure> {
+        self.unify_spellings(&mut body);
         self.check("", &body)?;
         let used = T::deserialize(&body)?;
         self.retain_known(&mut body);
         Ok((used, body))
+    }
+
+    fn unify_spellings(self, value: &mut Value) {
+        match (self, value) {
+            (Members(known), Value::Object(members)) => {
+                for (name, member) in known {
+                    let spelling = SPELLINGS.iter().find(|(usual, _)| usual == name);
+                    if let Some(value) = spelling.and_then(|(_, other)| members.remove(*other)) {
+                        members.entry(*name).or_insert(value);
+                    }
+                    if let Some(value) = members.get_mut(*name) {
+                        member.unify_spellings(value);
+                    }
+                }
+            }
+            (Vectors, value) if value["size"].is_number() => DENSE_VECTOR.unify_spellings(value),
+            (Vectors, Value::Object(vectors)) => {
+                vectors.values_mut().for_each(|vector| DENSE_VECTOR.unify_spellings(vector));
+            }
+            _ => {}
+        }
     }
 
     /// Removes unknown and null members, because clients reject them in a description. A vector without a name gets the empty one.

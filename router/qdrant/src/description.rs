@@ -15,6 +15,8 @@ use crate::{payload_index, settings};
 
 /// Qdrant's default. In a description, it denotes the default of Flotilla.
 const EF_CONSTRUCT_DEFAULT: u32 = 100;
+/// Qdrant's default, in kB.
+const INDEXING_THRESHOLD_DEFAULT: u64 = 10_000;
 
 pub(crate) async fn get(call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
@@ -42,13 +44,48 @@ pub(crate) async fn get(call: RestCall) -> Result<Answer, Failure> {
         "segments_count": status.segments.max(1),
         "config": config(&collection, replicas),
         "payload_schema": payload_schema,
+        // The server applies each write before it responds.
+        "update_queue": {"length": 0},
     });
-    let factor = &description["config"]["params"]["replication_factor"];
-    if *factor != replicas.max(1) {
-        let message = format!("replication_factor is {factor}, but the number of replicas is {replicas}");
-        description["warnings"] = json!([{"message": message}]);
+    let warnings = warnings(&description["config"], replicas);
+    if !warnings.is_empty() {
+        description["warnings"] = warnings.iter().map(|message| json!({"message": message})).collect();
     }
     Answer::json(&description)
+}
+
+/// Describes the settings that lack their visible effect, and those about which Qdrant warns too.
+fn warnings(config: &Value, replicas: u32) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let factor = &config["params"]["replication_factor"];
+    if *factor != replicas.max(1) {
+        warnings.push(format!("replication_factor is {factor}, but the number of replicas is {replicas}"));
+    }
+    let optimizer = &config["optimizer_config"];
+    if optimizer["prevent_unoptimized"] == true {
+        warnings.push("prevent_unoptimized has no effect: all acknowledged points are visible".to_owned());
+    }
+    if optimizer["indexing_threshold"].as_u64().is_some_and(|size| size < INDEXING_THRESHOLD_DEFAULT) {
+        warnings
+            .push("indexing_threshold has no effect: the server indexes all but small segments".to_owned());
+    }
+    let vectors = &config["params"]["vectors"];
+    let all = settings::members(vectors).map(|(_, vector)| vector).chain([vectors]);
+    if all
+        .filter(|vector| vector["size"].is_number())
+        .any(|vector| has_invalid_inline_storage(vector, config))
+    {
+        warnings.push("hnsw_config.inline_storage has no effect".to_owned());
+    }
+    warnings
+}
+
+/// In Qdrant, the option requires a quantization, and excludes multivectors.
+fn has_invalid_inline_storage(vector: &Value, config: &Value) -> bool {
+    let levels = [vector, config];
+    let is_quantized = levels.iter().any(|level| level["quantization_config"].is_object());
+    levels.iter().find_map(|level| level["hnsw_config"]["inline_storage"].as_bool()) == Some(true)
+        && (!is_quantized || vector["multivector_config"].is_object())
 }
 
 /// Returns the member `config`. `replicas` is the present number of voting replicas of each partition.
@@ -78,7 +115,7 @@ pub(crate) fn config(collection: &TargetCollection, replicas: u32) -> Value {
             "default_segment_number": 0,
             "max_segment_size": null,
             "memmap_threshold": null,
-            "indexing_threshold": 10_000,
+            "indexing_threshold": INDEXING_THRESHOLD_DEFAULT,
             "flush_interval_sec": 5,
             "max_optimization_threads": null,
         },
