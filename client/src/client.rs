@@ -52,7 +52,7 @@ pub struct Options {
     /// Timeout of a call including all retries. Default: 30 s.
     pub timeout: Duration,
     /// Timeout of one attempt, after which the client retries the call. With several addresses, an attempt also gets at
-    /// most half of the remaining time. Default: 10 s.
+    /// most half of the remaining time. Default: 10 s. See also [`Client::with_long_timeout`].
     pub try_timeout: Duration,
     /// Default read options, used where a read does not set its own. Default: master, linearizable, no partial answers.
     pub read: ReadOptions,
@@ -195,6 +195,14 @@ impl Client {
         self
     }
 
+    /// Sets the timeout of each call, and lets one attempt use all of it. For calls that a retry would start again, such as those
+    /// that wait for a model.
+    pub fn with_long_timeout(mut self, timeout: Duration) -> Client {
+        self.options.timeout = timeout;
+        self.options.try_timeout = timeout;
+        self
+    }
+
     /// Sets the default read options.
     pub fn with_read(mut self, read: ReadOptions) -> Client {
         self.options.read = read;
@@ -237,6 +245,12 @@ impl Client {
     /// reads.
     pub fn pipelined(&self) -> Client {
         Client { pipelines: Some(Arc::default()), ..self.clone() }
+    }
+
+    /// Returns the connection to the preferred router, for calls with encoded messages. It sends the credentials, and retries nothing.
+    pub fn channel(&self) -> AuthenticatedChannel {
+        let hosts = self.channels.order(ReadPreference::Master);
+        self.channels.channel(hosts.first().copied().unwrap_or_default())
     }
 
     pub(crate) fn collections(channel: AuthenticatedChannel) -> CollectionsClient<AuthenticatedChannel> {

@@ -130,6 +130,12 @@ impl Client {
         self.call_with_retries(message, ReadPreference::Master, rpc!(Client::collections, analyze)).await
     }
 
+    /// Returns the models that derived vectors and rerankers may use, ordered by name.
+    pub async fn list_models(&self) -> Result<Vec<v1::ModelInfo>> {
+        let send = rpc!(Client::collections, list_models);
+        Ok(self.call_with_retries(v1::ListModelsRequest {}, ReadPreference::Master, send).await?.models)
+    }
+
     /// Deletes a collection and all its records.
     pub async fn delete_collection(&self, name: &str) -> Result<()> {
         let message = v1::DeleteCollectionRequest { name: name.to_owned() };

@@ -72,12 +72,12 @@ pub use flotilla_model::patch::{Patch, PayloadEdit};
 pub use flotilla_model::placement::{AliasChange, CollectionPlacement, Node, Partition, PlacementMap};
 pub use flotilla_model::record::{Key, Payload, Record, Value};
 pub use flotilla_model::schema::{
-    CollectionChange, CollectionSpec, Distance, FieldType, Hnsw, IndexKind, Quantization, StopWordChoice,
-    Strategy, TargetRecall, TextSettings, VectorSpec, WordList,
+    CollectionChange, CollectionSpec, Distance, Embedding, FieldType, Hnsw, IndexKind, Quantization,
+    StopWordChoice, Strategy, TargetRecall, TextSettings, VectorSpec, WordList,
 };
 pub use flotilla_proto::v1::{
-    AnalyzeResponse, CollectionStatus, CompactCollectionResponse, Coverage, PartitionPlan, ReplicaDigest,
-    TextToken, VerifyResponse,
+    AnalyzeResponse, CollectionStatus, CompactCollectionResponse, Coverage, ModelInfo, PartitionPlan,
+    ReplicaDigest, TextToken, VerifyResponse,
 };
 pub use flotilla_security::Secret;
 pub use hosts::Hosts;
@@ -88,7 +88,7 @@ pub use records::{
 };
 pub use replace::ReplaceResult;
 pub use search::{
-    Fusion, Group, Highlight, Hit, RecommendQuery, Search, SearchResult, SearchedField, TextQuery,
+    Fusion, Group, Highlight, Hit, RecommendQuery, Reranker, Search, SearchResult, SearchedField, TextQuery,
 };
 pub use write::{Conflict, PatchResult, WriteMode};
 

@@ -8,7 +8,7 @@ use flotilla_proto::v1::source::Kind as SourceKind;
 
 use crate::client::rpc;
 use crate::{
-    Aggregation, Client, Filter, Highlight, Key, ReadOptions, RecommendQuery, RecordParts, Result,
+    Aggregation, Client, Filter, Highlight, Key, ReadOptions, RecommendQuery, RecordParts, Reranker, Result,
     SearchResult, TextQuery, Value,
 };
 
@@ -21,7 +21,20 @@ impl Source {
     /// By the distance to `vector`.
     pub fn nearest(vector_name: &str, vector: impl Into<Vector>) -> Source {
         let vector = Some(vector_to_wire(vector.into()));
-        Source(SourceKind::Nearest(v1::Nearest { vector_name: vector_name.to_owned(), vector, effort: None }))
+        Source(SourceKind::Nearest(v1::Nearest {
+            vector_name: vector_name.to_owned(),
+            vector,
+            ..Default::default()
+        }))
+    }
+
+    /// By the distance to the embedding of `text`. An empty `vector_name` selects the derived vector of the collection.
+    pub fn near_text(vector_name: &str, text: &str) -> Source {
+        Source(SourceKind::Nearest(v1::Nearest {
+            vector_name: vector_name.to_owned(),
+            text: text.to_owned(),
+            ..Default::default()
+        }))
     }
 
     /// By the BM25 score for `text`.
@@ -142,6 +155,11 @@ impl Stage {
     pub fn rescore(inputs: impl IntoIterator<Item = Stage>, source: Source) -> Stage {
         let by = Some(v1::Source { kind: Some(source.0) });
         Stage::of(Kind::Rescore(v1::Rescore { inputs: to_wire(inputs), by, filter: None }))
+    }
+
+    /// Scores the hits of the inputs with a model. The inputs have at most 1,000 hits together.
+    pub fn rerank(inputs: impl IntoIterator<Item = Stage>, reranker: Reranker) -> Stage {
+        Stage::of(Kind::Rerank(v1::Rerank { inputs: to_wire(inputs), by: Some(reranker.wire) }))
     }
 
     /// Selects hits of `input` with different vectors (maximal marginal relevance). `diversity` is 0 (only the score counts) to 1. The

@@ -225,6 +225,31 @@ impl Highlight {
     }
 }
 
+/// A model that reads the query together with the text of each hit (a cross-encoder).
+#[derive(Clone, Debug)]
+pub struct Reranker {
+    pub(crate) wire: v1::Reranker,
+}
+
+impl Reranker {
+    /// `model` is a name from [`Client::list_models`]. By default, it reads the text and the fields of the search.
+    pub fn new(model: &str) -> Reranker {
+        Reranker { wire: v1::Reranker { model: model.to_owned(), ..Default::default() } }
+    }
+
+    /// Compares the hits with this text. A search by vector needs it.
+    pub fn query(mut self, query: &str) -> Reranker {
+        self.wire.query = query.to_owned();
+        self
+    }
+
+    /// Reads the texts of these fields: at most 16 dotted paths.
+    pub fn fields<S: Into<String>>(mut self, fields: impl IntoIterator<Item = S>) -> Reranker {
+        self.wire.fields = fields.into_iter().map(Into::into).collect();
+        self
+    }
+}
+
 fn example(kind: v1::example::Kind) -> v1::Example {
     v1::Example { kind: Some(kind) }
 }
@@ -241,6 +266,14 @@ impl Search {
     pub fn new(vector: impl Into<Vector>) -> Search {
         let vector = Some(vector_to_wire(vector.into()));
         Search { wire: v1::SearchRequest { vector, ..Default::default() }, read: ReadOptions::default() }
+    }
+
+    /// Finds the ten records nearest in meaning to `text`. The collection needs a vector with an [`Embedding`](crate::Embedding).
+    pub fn near_text(text: &str) -> Search {
+        Search {
+            wire: v1::SearchRequest { near_text: text.to_owned(), ..Default::default() },
+            read: ReadOptions::default(),
+        }
     }
 
     /// Finds the ten records nearest to the mean of the positive examples, shifted away from the mean of the negative ones.
@@ -271,6 +304,18 @@ impl Search {
     pub fn with_text(mut self, text: TextQuery, fusion: Fusion) -> Search {
         self.wire.text = Some(text.wire);
         self.wire.fusion = Some(fusion.wire);
+        self
+    }
+
+    /// Scores the best hits again with a model. [`Search::score_threshold`] then refers to its scores.
+    pub fn rerank(mut self, reranker: Reranker) -> Search {
+        self.wire.rerank = Some(reranker.wire);
+        self
+    }
+
+    /// Number of hits to rerank: offset + limit up to 1,000. Default: 50, or offset + limit if that is more.
+    pub fn rerank_candidates(mut self, candidates: u32) -> Search {
+        self.wire.rerank_candidates = candidates;
         self
     }
 

@@ -1,6 +1,5 @@
 //! Conditional writes and patches.
 
-use crate::Options;
 use std::time::Duration;
 
 use flotilla_model::filter::Filter;
@@ -148,8 +147,7 @@ impl Client {
         let (set, unset) = edit_to_wire(edit);
         let filter = Some(filter_to_wire(filter));
         let target = Target::Matching(v1::PatchMatching { filter, set, unset });
-        let options = Options { try_timeout: self.options.timeout, ..self.options.clone() };
-        self.clone().with_options(options).send_patch(collection, target, |_| false).await
+        self.clone().with_long_timeout(self.options.timeout).send_patch(collection, target, |_| false).await
     }
 
     async fn send_patch(

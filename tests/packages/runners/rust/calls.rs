@@ -23,6 +23,7 @@ pub async fn collections(client: &Client, method: &str, request: &Json) -> Resul
             json!({"collection": responses::collection(&collection), "status": {"records": status.records}})
         }
         "list" => array(&client.list_collections().await?, |collection| json!(collection.spec.name)),
+        "list_models" => array(&client.list_models().await?, |model| json!(model.name)),
         "update" => {
             let add_fields = map(&request["add_fields"], requests::field_type);
             let change = CollectionChange { add_fields, ..Default::default() };
@@ -252,8 +253,12 @@ pub async fn backups(client: &Client, method: &str, request: &Json) -> Result<Js
         }
         "commit" => {
             let schema = Some(requests::schema(&request["schema"]));
-            let message =
-                v1::CommitRestoreRequest { collection_id, schema, nodes: list(&request["nodes"], number) };
+            let message = v1::CommitRestoreRequest {
+                collection_id,
+                schema,
+                nodes: list(&request["nodes"], number),
+                ..Default::default()
+            };
             json!({"skipped_aliases": client.commit_restore(message).await?.skipped_aliases})
         }
         _ => panic!("unknown method `{method}`"),

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use flotilla_client::{
-    Aggregation, CollectionSpec, Distance, FieldType, Filter, Fusion, Highlight, IndexKind, Key, Patch,
-    PayloadEdit, Record, RecordParts, Scan, Search, SearchedField, Source, Stage, TextQuery, Value,
-    VectorSpec, WriteMode,
+    Aggregation, CollectionSpec, Distance, Embedding, FieldType, Filter, Fusion, Highlight, IndexKind, Key,
+    Patch, PayloadEdit, Record, RecordParts, Reranker, Scan, Search, SearchedField, Source, Stage, TextQuery,
+    Value, VectorSpec, WriteMode,
 };
 use flotilla_proto::v1;
 use serde_json::Value as Json;
@@ -100,9 +100,13 @@ fn text_query(json: &Json) -> TextQuery {
 }
 
 pub fn search(request: &Json) -> Search {
-    let mut search = match (request.get("vector").map(vector), request.get("text").map(text_query)) {
-        (Some(vector), Some(text)) => Search::new(vector).with_text(text, Fusion::default()),
-        (Some(vector), None) => Search::new(vector),
+    let by_vector = request.get("vector").map(vector).map(Search::new);
+    let mut search = match (
+        by_vector.or(request["near_text"].as_str().map(Search::near_text)),
+        request.get("text").map(text_query),
+    ) {
+        (Some(nearest), Some(text)) => nearest.with_text(text, Fusion::default()),
+        (Some(nearest), None) => nearest,
         (None, text) => Search::text(text.expect("a vector or a text")),
     };
     if let Some(filter) = filter(request) {
@@ -110,6 +114,9 @@ pub fn search(request: &Json) -> Search {
     }
     if let Some(limit) = request["limit"].as_u64() {
         search = search.limit(limit as u32);
+    }
+    if let Some(model) = request["rerank"]["model"].as_str() {
+        search = search.rerank(Reranker::new(model));
     }
     if request.get("highlight").is_some() {
         search = search.highlight(Highlight::new());
@@ -133,7 +140,14 @@ pub fn field_type(json: &Json) -> FieldType {
 }
 
 pub fn spec(json: &Json) -> CollectionSpec {
+    let mut embeddings = map(&json["vectors"], |vector| Embedding {
+        model: text(&vector["embedding"]["model"]).to_owned(),
+        fields: list(&vector["embedding"]["fields"], |path| text(path).to_owned()),
+        ..Embedding::default()
+    });
+    embeddings.retain(|_, embedding| !embedding.model.is_empty());
     CollectionSpec {
+        embeddings,
         name: text(&json["name"]).to_owned(),
         vectors: map(&json["vectors"], |vector| {
             VectorSpec::new(number(&vector["dims"]) as u32, Distance::Cosine, IndexKind::default())
