@@ -2,6 +2,7 @@
 
 mod arguments;
 mod compact;
+mod embedding_status;
 mod list;
 mod text_settings;
 mod vector_format;
@@ -26,6 +27,7 @@ use self::vector_format::{distance_name, format_vector, quantization_name};
 use crate::collection_name::CollectionName;
 use crate::field_arg::{self, parse_declaration};
 use crate::import::{DatatypeArg, DistanceArg, SERVER_DEFAULT_PARTITIONS, index_kind};
+use crate::models::{self, EmbeddingArgs};
 use crate::output::{self, OutputFormat};
 use crate::table::{Align, Table};
 use crate::target::{self, Target};
@@ -66,6 +68,7 @@ enum CollectionsCommand {
     /// Creates a collection
     #[command(after_help = "Examples:
   flotilla collections create docs --vector default:384:cosine --field title:keyword --field year:integer
+  flotilla collections create docs --embed title,body --model Xenova/all-MiniLM-L6-v2 --field body:text:english
   flotilla collections create docs --vector text:768:dot:high_recall --vector image:512:euclidean:flat
   flotilla collections create docs --vector text:768/f16 --vector words:sparse --vector tokens:128/multi")]
     Create(CreateArgs),
@@ -76,9 +79,10 @@ enum CollectionsCommand {
   flotilla collections update docs --target-recall 0.99
   flotilla collections update docs --ef-search default:200
   flotilla collections update docs --vector large:1024 --drop-vector small --yes
+  flotilla collections update docs --embed title,body --model large --vector-name v2
 
 Existing records are indexed by the new fields in the background; `flotilla collections describe` shows how many remain.
-Filters on the new fields work immediately.")]
+Filters on the new fields work immediately. The cluster also computes a vector with --embed in the background.")]
     Update(UpdateArgs),
     /// Shows the vectors, fields and status of a collection
     #[command(
@@ -129,6 +133,11 @@ struct CreateArgs {
     /// /none), lsh or flat; default: the server's. NAME:sparse defines a sparse vector, without INDEX
     #[arg(long = "vector", value_name = "VECTOR", value_parser = parse_vector)]
     vectors: Vec<(String, VectorSpec)>,
+    #[command(flatten)]
+    embedding: EmbeddingArgs,
+    /// Name of the vector of --embed. A --vector with this name and 0 dimensions sets its datatype, distance and index
+    #[arg(long, value_name = "NAME", default_value = "default", requires = "embed")]
+    vector_name: String,
     /// Field declaration, PATH:TYPE. TYPE is keyword, integer, float, bool, datetime, uuid, geo, text, or text:LANGUAGE
     /// such as text:english, which adds stemming and stop words. After a text type, /ignore_accents makes `resume` equal
     /// `résumé`, and /code finds identifiers such as ERR_DISK_FULL, camelCase and C++ as a whole and by their parts
@@ -165,7 +174,7 @@ struct CreateArgs {
 }
 
 #[derive(Args, Debug)]
-#[group(id = "change", required = true, multiple = true, args = ["fields", "ef_search", "drop_fields", "vectors", "drop_vectors", "idf", "target_recall", "replicas", "stop_words", "synonyms", "k1", "b"])]
+#[group(id = "change", required = true, multiple = true, args = ["fields", "ef_search", "drop_fields", "vectors", "embed", "drop_vectors", "idf", "target_recall", "replicas", "stop_words", "synonyms", "k1", "b"])]
 pub(crate) struct UpdateArgs {
     #[command(flatten)]
     target: Target,
@@ -185,6 +194,15 @@ pub(crate) struct UpdateArgs {
     /// New vector, as for `flotilla collections create`. Existing records lack it
     #[arg(long = "vector", value_name = "VECTOR", value_parser = parse_vector)]
     vectors: Vec<(String, VectorSpec)>,
+    #[command(flatten)]
+    embedding: EmbeddingArgs,
+    /// Name of the vector of --embed. A --vector with this name and 0 dimensions sets its datatype, distance and index
+    #[arg(long, value_name = "NAME", default_value = "default", requires = "embed")]
+    vector_name: String,
+    /// Searches by text use this derived vector until the one of --embed is complete; '' for none [default: the one that they use
+    /// now, if it has the same fields]
+    #[arg(long, value_name = "NAME", requires = "embed")]
+    replaces: Option<String>,
     /// Remove this vector from the collection and from all records; requires --yes
     #[arg(long = "drop-vector", value_name = "NAME", requires = "yes")]
     drop_vectors: Vec<String>,
@@ -240,10 +258,12 @@ impl CreateArgs {
             Some(delimiter) => Strategy::ShardKey { delimiter },
             None => Strategy::SERVER_DEFAULT,
         };
+        let mut vectors = self.vectors.into_iter().collect();
         let mut spec = CollectionSpec {
             name: self.name.get().to_owned(),
             strategy,
-            vectors: self.vectors.into_iter().collect(),
+            embeddings: self.embedding.declare(&self.vector_name, &mut vectors),
+            vectors,
             lenient_fields: self
                 .fields
                 .iter()
@@ -267,7 +287,8 @@ impl CreateArgs {
         for (vector, target) in BTreeMap::from_iter(self.target_recall) {
             spec.set_target_recall(&vector, target)?;
         }
-        for warning in self.target.client().await?.create_collection(&spec).await?.warnings {
+        let client = models::client_for(&self.target.client().await?, &spec.embeddings);
+        for warning in client.create_collection(&spec).await?.warnings {
             eprintln!("warning: {warning}");
         }
         print_change(self.output, "created", &spec.name)
@@ -284,13 +305,18 @@ impl UpdateArgs {
     }
 
     pub(crate) async fn apply(self, client: &Client) -> anyhow::Result<()> {
+        let mut add_vectors = self.vectors.into_iter().collect();
+        let mut embeddings = self.embedding.declare(&self.vector_name, &mut add_vectors);
+        embeddings.values_mut().for_each(|embedding| embedding.replaces.clone_from(&self.replaces));
+        let client = models::client_for(client, &embeddings);
         let change = flotilla_client::CollectionChange {
             add_fields: self.fields.into_iter().collect(),
             text_settings: self.text_settings.load()?,
             annotations: BTreeMap::new(),
             is_lenient: self.lenient,
             drop_fields: self.drop_fields,
-            add_vectors: self.vectors.into_iter().collect(),
+            add_vectors,
+            embeddings,
             drop_vectors: self.drop_vectors,
             idf: self.idf.into_iter().map(|name| (name, true)).collect(),
             ef_search: self.ef_search.into_iter().collect(),
@@ -316,7 +342,7 @@ async fn describe(client: &Client, name: &str, output: OutputFormat) -> anyhow::
             status.replicas_unavailable
         );
     }
-    for warning in recall_warnings(name, &status) {
+    for warning in recall_warnings(name, &status).chain(embedding_status::warnings(&status)) {
         eprintln!("warning: {warning}");
     }
     let text = match output {
@@ -347,6 +373,7 @@ fn description(spec: &CollectionSpec, replicas: u32, status: &CollectionStatus) 
     for (name, vector) in &spec.vectors {
         let idf = if spec.idf_vectors.contains(name) { ", idf" } else { "" };
         row(&format!("vector {name}"), format_vector(vector) + idf);
+        embedding_status::rows(spec, status, name).into_iter().for_each(|(label, text)| row(label, text));
         if let Some(status) = status.vectors.get(name) {
             let is_default = !spec.target_recalls.contains_key(name);
             row("  recall", vector_status::format_recall(status, is_default));
@@ -435,6 +462,7 @@ fn document(spec: &CollectionSpec, replicas: u32, status: &CollectionStatus) -> 
     document["text_settings"] = text_settings::to_json(&spec.text_settings);
     document["status"] = json!({
         "vectors": vectors.collect::<serde_json::Map<_, _>>(),
+        "embeddings": embedding_status::to_json(status),
         "records": status.records,
         "segments": status.segments,
         "growing_records": status.growing_records,
@@ -460,11 +488,14 @@ fn spec_json(spec: &CollectionSpec, replicas: u32) -> serde_json::Value {
                 "quantization": quantization_name(&vector.index),
             }),
         };
-        let json = json!({
+        let mut json = json!({
             "dims": vector.dims, "distance": distance_name(vector.distance), "index": index,
             "kind": vector.form.name(), "datatype": vector.form.datatype().name(),
             "target_recall": spec.target_recalls.get(name).map(|target| vector_status::share_json((*target).into())),
         });
+        if let Some(embedding) = spec.embeddings.get(name) {
+            json["embedding"] = json!(embedding);
+        }
         (name.clone(), json)
     });
     let fields = spec.fields.iter().map(|(path, kind)| (path.clone(), json!(kind.name())));
@@ -499,75 +530,4 @@ fn indexing(partition: &PartitionIndexing) -> serde_json::Value {
 }
 
 #[cfg(test)]
-mod tests {
-    use flotilla_model::fulltext::Language;
-    use flotilla_model::schema::Distance;
-
-    use super::*;
-
-    #[test]
-    fn shard_delimiter_is_parsed_and_shown() {
-        assert_eq!(parse_delimiter("/"), Ok(b'/'));
-        for invalid in ["", "//", "ß", "\n"] {
-            parse_delimiter(invalid).unwrap_err();
-        }
-        let strategy = Strategy::ShardKey { delimiter: b'/' };
-        let spec = CollectionSpec { name: "files".into(), strategy, ..Default::default() };
-        let status = CollectionStatus::default();
-        let text = description(&spec, 1, &status);
-        assert!(text.contains("1024 by the hash of the key up to the first `/`"), "{text}");
-        assert!(text.contains("partitions            0 (by default one per shard node"), "{text}");
-        assert!(text.contains("replicas              1: the data exists on one node only"), "{text}");
-        let json = document(&spec, 3, &status);
-        assert_eq!((&json["strategy"], &json["shard_delimiter"]), (&json!("shard_key"), &json!("/")));
-        assert_eq!(json["replicas"], 3);
-        let json = document(&CollectionSpec::default(), 3, &status);
-        assert_eq!((&json["strategy"], &json["shard_delimiter"]), (&json!("consistent_hash"), &json!(null)));
-    }
-
-    #[test]
-    fn index_is_complete_only_without_pending_vectors() {
-        assert_eq!(format_index_progress(1.0, 0, Some(0)), "100.0 %");
-        assert_eq!(
-            format_index_progress(0.999_99, 3, Some(1_500)),
-            "99.9 %, 3 vectors pending, about 2 s left"
-        );
-        assert_eq!(format_index_progress(1.0, 1, None), "99.9 %, 1 vector pending, remaining time unknown");
-        assert_eq!(format_index_progress(0.25, 0, Some(0)), "25.0 %");
-    }
-
-    #[test]
-    fn vector_and_field_arguments_are_parsed() {
-        let (name, vector) = parse_vector("default:384").unwrap();
-        assert_eq!((name.as_str(), vector.dims, vector.distance), ("default", 384, Distance::Cosine));
-        let (_, vector) = parse_vector("image:512:dot:flat").unwrap();
-        assert_eq!((vector.distance, vector.index), (Distance::Dot, IndexKind::Flat));
-        let (_, vector) = parse_vector("hash:256/bit").unwrap();
-        assert_eq!((vector.form, vector.distance), (VectorForm::Dense(Datatype::Bit), Distance::Hamming));
-        let (_, vector) = parse_vector("small:96/i8:manhattan").unwrap();
-        assert_eq!((vector.form, vector.distance), (VectorForm::Dense(Datatype::I8), Distance::Manhattan));
-        let (_, vector) = parse_vector("words:sparse").unwrap();
-        assert_eq!((vector.form, vector.dims, vector.index), (VectorForm::Sparse, 0, IndexKind::Flat));
-        let (_, vector) = parse_vector("tokens:128/f16/multi:dot").unwrap();
-        assert_eq!((vector.form, vector.distance), (VectorForm::Multi(Datatype::F16), Distance::Dot));
-        for invalid in
-            ["default", "a:x", "a:3/f8", "a:multi", "a:1:near", "a:1:dot:annoy", "a:1:dot:fast:more"]
-        {
-            parse_vector(invalid).unwrap_err();
-        }
-        assert_eq!(parse_declaration("a.b:datetime"), Ok(("a.b".to_owned(), FieldType::Datetime)));
-        assert_eq!(parse_declaration("a:text"), Ok(("a".to_owned(), FieldType::TEXT)));
-        assert_eq!(
-            parse_declaration("a:text:english"),
-            Ok(("a".to_owned(), FieldType::text(Language::English)))
-        );
-        assert_eq!(parse_declaration("a:b:uuid"), Ok(("a:b".to_owned(), FieldType::Uuid)));
-        assert_eq!(parse_declaration("`a:text`:uuid"), Ok(("a:text".to_owned(), FieldType::Uuid)));
-        for kind in FieldType::all() {
-            assert_eq!(parse_declaration(&format!("a.b:{}", kind.name())), Ok(("a.b".to_owned(), kind)));
-        }
-        assert!(parse_declaration("a:string").unwrap_err().contains("keyword"));
-        assert!(parse_declaration("a:text:klingon").unwrap_err().contains("unknown field type `klingon`"));
-        assert!(parse_declaration("a:text:klingon").unwrap_err().contains("text:english, text:finnish"));
-    }
-}
+mod tests;

@@ -3,8 +3,8 @@
 use clap::Subcommand;
 
 use crate::{
-    aggregate, aliases, analyze, collections, ctl, delete, export, grow, import, keys, patch, plan, query,
-    scan, search, status, tenants, verify,
+    aggregate, aliases, analyze, collections, ctl, delete, export, grow, import, keys, models, patch, plan,
+    query, scan, search, status, tenants, verify,
 };
 
 /// A user command.
@@ -22,7 +22,7 @@ pub enum Command {
     Patch(Box<patch::PatchArgs>),
     /// Deletes records by key or by filter
     Delete(Box<delete::DeleteArgs>),
-    /// Finds records by vector, by example or by words
+    /// Finds records by meaning, by vector, by example or by words
     Search(Box<search::SearchArgs>),
     /// Shows how a text field splits a text into words
     Analyze(analyze::AnalyzeArgs),
@@ -35,9 +35,11 @@ pub enum Command {
     /// Computes metrics over records and over groups of records
     Aggregate(Box<aggregate::AggregateArgs>),
     /// Lists, creates, changes, describes and deletes collections
-    Collections(collections::CollectionsArgs),
+    Collections(Box<collections::CollectionsArgs>),
     /// Lists, sets and deletes aliases of collections
     Aliases(aliases::AliasesArgs),
+    /// Lists the models that the server allows for embeddings and reranking
+    Models(models::ModelsArgs),
     /// Increases the number of partitions of a collection, online
     Grow(grow::GrowArgs),
     /// Compares the replicas of each partition
@@ -68,6 +70,7 @@ impl Command {
             Command::Aggregate(args) => args.run(),
             Command::Collections(args) => args.run(),
             Command::Aliases(args) => args.run(),
+            Command::Models(args) => args.run(),
             Command::Grow(args) => args.run(),
             Command::Verify(args) => args.run(),
             Command::Plan(args) => args.run(),

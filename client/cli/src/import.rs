@@ -30,11 +30,13 @@ use flotilla_formats::vector_file;
 use flotilla_model::schema::CollectionSpec;
 
 use crate::files;
+use crate::models::EmbeddingArgs;
 use crate::output::{self, SummaryArgs};
 use crate::progress::Progress;
 use crate::target::{self, Target};
 
 pub mod batches;
+mod derived_vectors;
 pub mod dry_run;
 mod encoded_values;
 mod field_type_args;
@@ -69,6 +71,7 @@ use write_mode::ModeArg;
 #[command(after_help = "Examples:
   flotilla import --collection docs --records docs.jsonl --key id --create
   flotilla import --collection docs --records docs.jsonl --create --language english --field title:text
+  flotilla import --collection docs --records docs.jsonl --key id --create --embed title,body --model Xenova/all-MiniLM-L6-v2
   flotilla import --collection docs --records docs.parquet --vectors docs.npy --create
   flotilla import --collection wiki --records wiki/ --skip-field image --create      all files of a folder
   flotilla import --collection logs --records a.jsonl.gz b.jsonl.zst --key id
@@ -142,12 +145,14 @@ pub struct ImportArgs {
     field_args: FieldTypeArgs,
     #[command(flatten)]
     vector_args: VectorArgs,
+    #[command(flatten)]
+    embedding: EmbeddingArgs,
     /// With --create: number of partitions [default: the server's]
     #[arg(long, value_name = "N")]
     partitions: Option<u32>,
-    /// Records per request, 1 to 1,000
-    #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=1_000))]
-    batch: u32,
+    /// Records per request, 1 to 1,000 [default: 1,000, or 32 for a collection with a derived vector]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    batch: Option<u32>,
     /// Number of concurrent requests
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=64))]
     workers: u32,
@@ -208,6 +213,10 @@ impl ImportArgs {
         ensure!(
             self.mode != ModeArg::Merge || self.ttl.is_none(),
             "--ttl has no effect on existing records with --mode merge: remove one of them"
+        );
+        ensure!(
+            self.create || !self.embedding.is_set(),
+            "--embed requires --create: an existing collection uses its own model, and `flotilla collections update` adds one"
         );
         let source = self.source()?;
         if self.run.dry_run && self.create {
@@ -288,15 +297,19 @@ impl ImportArgs {
 
     async fn write(
         &self,
-        client: Client,
+        mut client: Client,
         prepared: PreparedImport,
         resume: Option<ImportProgress>,
     ) -> anyhow::Result<()> {
         let PreparedImport { mut batches, spec, total, name, .. } = prepared;
+        if !spec.embeddings.is_empty() {
+            let texts = batches.size() * self.workers as usize * spec.embeddings.len();
+            client = client.with_long_timeout(derived_vectors::timeout(texts));
+        }
         let merges = self.mode == ModeArg::Merge;
         // Merged records keep their vectors.
         let without_vector = batches.without_vector();
-        let has_vectors = !merges && !spec.vectors.is_empty();
+        let has_vectors = !merges && derived_vectors::supplied(&spec).next().is_some();
         let without_vector = || if has_vectors { without_vector.load(Ordering::Relaxed) } else { 0 };
         if let Some(filter) = &self.replacement.replace {
             let started = Instant::now();

@@ -21,6 +21,7 @@ mod golden;
 pub mod grow;
 pub mod import;
 pub mod keys;
+pub mod models;
 mod moves;
 mod order_args;
 pub mod output;

@@ -7,8 +7,9 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{Context as _, bail, ensure};
+use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args};
-use flotilla_client::{Client, Get, Hit, RecommendQuery, RecordParts, Search, SearchResult};
+use flotilla_client::{Client, Get, Hit, RecommendQuery, RecordParts, Reranker, Search, SearchResult};
 use flotilla_formats::vector_file;
 use flotilla_model::filter::Filter;
 use flotilla_model::record::{Key, Vector};
@@ -33,6 +34,8 @@ use crate::{field_arg, filter_arg, json};
   flotilla search --collection docs --key 42 --score-threshold 0.8
   flotilla search --collection docs --positive 42 --positive 57 --negative 99
   flotilla search --collection docs --key 42 --group-by author --group-size 2 --limit 5
+  flotilla search --collection docs --near-text 'why do uploads fail?' --fields subject
+  flotilla search --collection docs --near-text 'disk full' --text 'disk full' --rerank ranker
   flotilla search --collection docs --text 'disk full'
   flotilla search --collection docs --text 'disk full' --text-field 'subject^2' --text-field body --fuzzy auto
   flotilla search --collection docs --text '\"disk full\" -backup subject:upl*' --syntax
@@ -63,6 +66,8 @@ pub struct SearchArgs {
     query: SearchQueryArgs,
     #[command(flatten)]
     words: TextQueryArgs,
+    #[command(flatten)]
+    reranking: RerankArgs,
     /// Name of the vector to search, if the collection has several
     #[arg(long, value_name = "NAME", default_value = "")]
     vector_name: String,
@@ -115,6 +120,32 @@ pub struct SearchArgs {
     facets: FacetArgs,
 }
 
+/// Options of the reranking.
+#[derive(Args, Debug)]
+struct RerankArgs {
+    /// Score the best hits again with this cross-encoder: a name from `flotilla models`
+    #[arg(long, value_name = "MODEL")]
+    rerank: Option<String>,
+    /// Text that the reranker compares the hits with [default: that of the search]
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true, requires = "rerank")]
+    rerank_query: Option<String>,
+    /// Field that the reranker reads; repeatable [default: the searched fields]
+    #[arg(long, value_name = "FIELD", value_parser = field_arg::parse, requires = "rerank")]
+    rerank_field: Vec<String>,
+    /// Number of hits to rerank, at most 1,000 [default: 50, or --limit if that is more]
+    #[arg(long, value_name = "N", requires = "rerank")]
+    rerank_candidates: Option<u32>,
+}
+
+impl RerankArgs {
+    fn add_to(&self, search: Search) -> Search {
+        let Some(model) = &self.rerank else { return search };
+        let query = self.rerank_query.as_deref().unwrap_or_default();
+        let reranker = Reranker::new(model).query(query).fields(&self.rerank_field);
+        search.rerank(reranker).rerank_candidates(self.rerank_candidates.unwrap_or(0))
+    }
+}
+
 /// The query: a vector, examples, words, or a vector and words.
 #[derive(Args, Debug)]
 // The default group of the struct would also contain the options that only refine a query.
@@ -123,7 +154,7 @@ pub struct SearchArgs {
     ArgGroup::new("query")
         .required(true)
         .multiple(true)
-        .args(["vector", "vector_file", "key", "positive", "text"])
+        .args(["vector", "vector_file", "key", "positive", "text", "near_text"])
 ))]
 struct SearchQueryArgs {
     /// Query vector: a JSON list of numbers, a list of such lists (multi-vector), or {"indices": [...], "values": [...]}
@@ -149,6 +180,10 @@ struct SearchQueryArgs {
     /// Full-text query. Combined with a vector, this is a hybrid search
     #[arg(long, value_name = "WORDS", allow_hyphen_values = true)]
     text: Option<String>,
+    /// Search by meaning: the model of the collection derives the query vector from this text
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true, value_parser = NonEmptyStringValueParser::new())]
+    #[arg(conflicts_with_all = ["vector", "vector_file", "key", "positive"])]
+    near_text: Option<String>,
 }
 
 impl SearchArgs {
@@ -158,7 +193,10 @@ impl SearchArgs {
     }
 
     async fn search(mut self) -> anyhow::Result<()> {
-        let client = self.read.client(&self.target).await?;
+        let mut client = self.read.client(&self.target).await?;
+        if self.reranking.rerank.is_some() {
+            client = client.with_long_timeout(target::MODEL_TIMEOUT);
+        }
         if self.query.key.is_some() {
             target::bind_alias(&client, &mut self.collection).await;
         }
@@ -202,7 +240,7 @@ impl SearchArgs {
         }
         ensure!(
             fusion.is_none(),
-            "--fusion and its weights combine --text with a vector: also set --vector, --vector-file, --key or --positive"
+            "--fusion and its weights combine --text with a vector: also set --vector, --vector-file, --key, --positive or --near-text"
         );
         Ok(Search::text(text))
     }
@@ -236,6 +274,7 @@ impl SearchArgs {
         let request = if self.exact { request.exact() } else { request };
         let request = if self.with_payload { request.with_payload() } else { request };
         let request = if self.total { request.with_total() } else { request };
+        let request = self.reranking.add_to(request);
         let request = self.facets.add_to(request.fields(&self.fields));
         let request = self.words.with_highlight(request, self.query.text.is_some());
         if self.explain { request.explain() } else { request }
@@ -338,7 +377,11 @@ impl SearchArgs {
 /// Shows the stages as a tree, each above its inputs.
 fn format_stages(stages: &[v1::StagePlan]) -> String {
     let lines = stages.iter().map(|stage| {
-        let found = output::counted(stage.hits, if stage.kind == "group" { "group" } else { "hit" });
+        let found = match stage.kind.as_str() {
+            "group" => output::counted(stage.hits, "group"),
+            "embed" => output::counted(stage.hits, "text"),
+            _ => output::counted(stage.hits, "hit"),
+        };
         let indent = "  ".repeat(stage.depth as usize);
         format!("{indent}{}: {found} in {:.1} ms\n", stage.kind, stage.micros as f64 / 1e3)
     });
@@ -358,10 +401,17 @@ fn format_highlights(hits: &[Hit], words: &TextQueryArgs) -> String {
 
 impl SearchQueryArgs {
     fn has_vector(&self) -> bool {
-        self.vector.is_some() || self.vector_file.is_some() || self.key.is_some() || !self.positive.is_empty()
+        self.vector.is_some()
+            || self.vector_file.is_some()
+            || self.key.is_some()
+            || !self.positive.is_empty()
+            || self.near_text.is_some()
     }
 
     async fn search(&self, client: &Client, collection: &str, name: &str) -> anyhow::Result<Search> {
+        if let Some(text) = &self.near_text {
+            return Ok(Search::near_text(text));
+        }
         if self.positive.is_empty() {
             return Ok(Search::new(self.vector(client, collection, name).await?));
         }

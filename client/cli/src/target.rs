@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::pin::Pin;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
@@ -11,6 +12,9 @@ use flotilla_client::{Client, Credentials, Hosts, ReadPreference, Secret};
 const API_KEY_VARIABLE: &str = "FLOTILLA_API_KEY";
 /// Address of a local `flotilla up`.
 pub const DEFAULT_URL: &str = "http://127.0.0.1:15002";
+
+/// Timeout of a call for which the server may download and load a model, or rerank many hits.
+pub(crate) const MODEL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Authentication and TLS options.
 #[derive(Args, Clone, Debug, Default)]

@@ -19,6 +19,7 @@ use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::record::{Key, Payload, Record, Value, Vector};
 use flotilla_model::schema::CollectionSpec;
 
+use super::derived_vectors;
 use super::key_field::KeyField;
 use crate::json;
 
@@ -91,6 +92,8 @@ pub struct Batches {
     byte_vectors: usize,
     /// Columns of an export without a schema that contain vectors, which are not part of the payload.
     vector_columns: Vec<String>,
+    /// Exported vectors that the model of the collection replaces.
+    outdated_vectors: Vec<String>,
     /// Number of records without vectors.
     without_vector: Arc<AtomicU64>,
     key: Option<String>,
@@ -122,6 +125,7 @@ impl Batches {
             encoding: None,
             byte_vectors: 0,
             vector_columns: Vec::new(),
+            outdated_vectors: Vec::new(),
             without_vector,
             key,
             declared_key: None,
@@ -139,9 +143,18 @@ impl Batches {
         Batches { row_keys, ..self }
     }
 
-    /// Converts the key field to the type that the collection declares for it.
+    /// Converts the key field to the type that the collection declares for it, and omits the vectors of other models.
     pub fn for_collection(self, spec: &CollectionSpec) -> Batches {
-        Batches { declared_key: self.key.as_deref().and_then(|name| KeyField::new(spec, name)), ..self }
+        Batches {
+            declared_key: self.key.as_deref().and_then(|name| KeyField::new(spec, name)),
+            outdated_vectors: derived_vectors::outdated(&self.records, spec),
+            ..self
+        }
+    }
+
+    /// Returns the maximum number of records in a batch.
+    pub fn size(&self) -> usize {
+        self.size
     }
 
     /// Reads vectors from a record field, given as vector name and field name.
@@ -247,6 +260,11 @@ impl Batches {
         };
         if let (Some(batch), Some(field)) = (&mut batch, &mut self.declared_key) {
             batch.records.iter_mut().for_each(|record| field.convert(record));
+        }
+        for name in &self.outdated_vectors {
+            for record in batch.iter_mut().flat_map(|batch| &mut batch.records) {
+                record.vectors.remove(name);
+            }
         }
         Ok(batch)
     }

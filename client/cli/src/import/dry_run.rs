@@ -8,9 +8,9 @@ use anyhow::Context as _;
 use flotilla_model::schema::{CollectionSpec, FieldType};
 use serde_json::json;
 
-use super::PreparedImport;
 use super::batches::RejectedRow;
 use super::send::reject_invalid_records;
+use super::{PreparedImport, derived_vectors};
 use crate::output;
 use crate::progress::Progress;
 use crate::table::{Align, Table};
@@ -48,7 +48,7 @@ pub(super) fn run(prepared: PreparedImport, is_new: bool) -> anyhow::Result<()> 
         report.add(reject_invalid_records(&spec, batch));
     }
     progress.finish();
-    if !spec.vectors.is_empty() {
+    if derived_vectors::supplied(&spec).next().is_some() {
         report.without_vector = batches.without_vector().load(Ordering::Relaxed);
     }
     let mut out = std::io::stdout().lock();
@@ -73,7 +73,13 @@ impl DryRunReport {
         for (name, vector) in &spec.vectors {
             let form = vector.form;
             let distance = vector.distance;
-            text.push_str(&format!("vector `{name}`: {} dimensions, {form:?}, {distance:?}\n", vector.dims));
+            let content = match spec.embeddings.get(name) {
+                Some(embedding) => {
+                    format!("derived from {} by {}", embedding.fields.join(", "), embedding.model)
+                }
+                None => format!("{} dimensions", vector.dims),
+            };
+            text.push_str(&format!("vector `{name}`: {content}, {form:?}, {distance:?}\n"));
         }
         for reject in &self.first {
             text.push_str(&format!("would be rejected, {}: {}\n", reject.place, reject.reason));

@@ -12,6 +12,7 @@ use flotilla_model::record::Value;
 use flotilla_model::schema::{CollectionSpec, VectorForm};
 
 use super::batches::{Batch, Batches};
+use super::derived_vectors;
 use crate::cells::for_each_leaf;
 
 /// Name of the vector without `--vector-name`.
@@ -84,8 +85,10 @@ pub fn check_records(batches: &mut Batches, survey: Option<Batches>) -> anyhow::
 /// Rejects an import of one vector into a collection with several, because the replaced records would lose the others. The server
 /// rejects unknown names.
 pub fn check_others(spec: &CollectionSpec, name: &str) -> anyhow::Result<()> {
-    let others: Vec<String> =
-        spec.vectors.keys().filter(|other| *other != name).map(|other| format!("`{other}`")).collect();
+    let others: Vec<String> = derived_vectors::supplied(spec)
+        .filter(|other| *other != name)
+        .map(|other| format!("`{other}`"))
+        .collect();
     ensure!(
         others.is_empty() || !spec.vectors.contains_key(name),
         "the import contains only the vector `{name}`, so replaced records would lose their other vectors ({}): set --mode merge \

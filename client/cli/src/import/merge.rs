@@ -17,12 +17,13 @@ const TOO_MANY_ELEMENTS: &str = "has too many elements";
 
 /// Patches the existing records of a batch. Moves rows that cannot be merged to the rejects of the batch, and leaves only records
 /// that do not exist yet, or that have no values. Returns the number of patched records. Waits for an overloaded server while `waits`
-/// returns true for its error.
+/// returns true for its error, and passes the warnings of the server to `warn`.
 pub async fn patch_existing(
     client: &Client,
     spec: &CollectionSpec,
     batch: &mut Batch,
     waits: impl Fn(&Error) -> bool,
+    warn: impl Fn(&[String]),
 ) -> Result<u64, Error> {
     let mut patches = Vec::new();
     let mut rows = Vec::new();
@@ -59,6 +60,7 @@ pub async fn patch_existing(
             Err(error) if part_len > 1 && error.to_string().contains(TOO_MANY_ELEMENTS) => part_len /= 2,
             result => {
                 let result = result?;
+                warn(&result.warnings);
                 patched += result.patched;
                 conflicts.extend(
                     result

@@ -12,7 +12,7 @@ use flotilla_model::record::{Payload, Value};
 use flotilla_model::similar_names::most_similar;
 
 use super::batches::{Batch, Batches, RowContent};
-use crate::cells::for_each_leaf;
+use crate::cells::{for_each_leaf, value_at};
 use crate::json;
 
 /// Maximum number of field names to remember.
@@ -37,6 +37,12 @@ impl NamedFields {
         let options = [("--key", key), ("--vector-field", vector_field)];
         let missing = options.into_iter().filter_map(|(option, field)| Some((option, field?.clone())));
         NamedFields { missing: missing.collect(), ..NamedFields::default() }
+    }
+
+    /// Adds the fields of `--embed`.
+    pub fn with_embedded(mut self, fields: Vec<String>) -> NamedFields {
+        self.missing.extend(fields.into_iter().map(|field| ("--embed", field)));
+        self
     }
 
     /// Rejects options that name a field without a value in any row. Reads `survey` until a row has each field, or else the first
@@ -84,6 +90,10 @@ impl NamedFields {
     fn add_row(&mut self, payload: &Payload, has_vector: bool) {
         self.rows += 1;
         self.missing.retain(|(option, field)| {
+            // The path of a text can also lead through lists.
+            if *option == "--embed" {
+                return value_at(payload, field).is_none_or(|value| value == Value::Null);
+            }
             let has_value = json::field(payload, field).is_some_and(|value| *value != Value::Null);
             !(has_value || has_vector && *option == "--vector-field")
         });

@@ -17,7 +17,7 @@ use flotilla_model::schema::{
 
 use super::batches::{Batch, reason};
 use super::dry_run;
-use crate::output;
+use crate::{models, output};
 
 /// Options for the vectors of a new collection.
 #[derive(Args, Debug)]
@@ -228,6 +228,7 @@ impl SchemaInference {
 /// Creates the collection and returns its schema with the defaults of the server.
 pub async fn create(client: &Client, mut spec: CollectionSpec) -> anyhow::Result<CollectionSpec> {
     eprint!("{}", dry_run::fields_table(&spec.fields));
+    let client = models::client_for(client, &spec.embeddings);
     let mut created = client.create_collection(&spec).await;
     if spec.replication_factor > 0 && created.as_ref().is_err_and(is_replication_error) {
         eprintln!("the cluster is too small for {} replicas; using its default", spec.replication_factor);

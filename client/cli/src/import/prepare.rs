@@ -10,6 +10,7 @@ use flotilla_formats::read::row_keys::RowKeys;
 use flotilla_formats::read::source::SAMPLE_ROWS;
 use flotilla_formats::read::vector_encoding::VectorEncoding;
 use flotilla_formats::vector_file;
+use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::schema::{CollectionSpec, FieldType, Strategy};
 
 use super::batches::{Batch, Batches, Vectors};
@@ -19,7 +20,8 @@ use super::new_collection::SchemaInference;
 use super::undeclared_fields::UndeclaredFields;
 use super::write_mode::ModeArg;
 use super::{
-    ImportArgs, PreparedImport, SERVER_DEFAULT_PARTITIONS, forgotten_vectors, restored_schema, send,
+    ImportArgs, PreparedImport, SERVER_DEFAULT_PARTITIONS, derived_vectors, forgotten_vectors,
+    restored_schema, send,
 };
 use crate::files;
 use crate::progress::Progress;
@@ -98,9 +100,19 @@ impl ImportArgs {
         forgotten_vectors::check_export(&records, has_keys, has_vectors || self.without_vectors)?;
         let field = self.vector_field.clone().map(|field| (self.vector_name.clone(), field));
         let key = self.key.clone().filter(|_| !is_whole);
-        let batches = Batches::new(records, self.open_vectors()?, key, self.batch as usize);
+        let size = self.batch_size(&records, existing);
+        let batches = Batches::new(records, self.open_vectors()?, key, size);
         let batches = batches.with_vector_field(field).with_encoding(self.form.vector_encoding);
         Ok(batches.without_vector_columns(existing).whole(self.form.whole_records))
+    }
+
+    fn batch_size(&self, records: &Records, existing: Option<&CollectionSpec>) -> usize {
+        let exported = derived_vectors::exported_schema(records);
+        let has_model = self.embedding.is_set()
+            || existing.or(exported.as_ref()).is_some_and(|spec| !spec.embeddings.is_empty());
+        self.batch
+            .or(has_model.then_some(derived_vectors::BATCH_RECORDS))
+            .map_or(BATCH_MAX, |size| size as usize)
     }
 
     /// Returns the keys of rows without a key field.
@@ -146,7 +158,9 @@ impl ImportArgs {
     /// rows of `batches`.
     fn check_named_fields(&self, batches: &mut Batches, survey: Option<Batches>) -> anyhow::Result<()> {
         let key = self.key.as_ref().filter(|_| !batches.removes_key() && !batches.is_whole());
-        NamedFields::new(key, self.vector_field.as_ref()).check_input(batches, survey)
+        NamedFields::new(key, self.vector_field.as_ref())
+            .with_embedded(self.embedding.fields())
+            .check_input(batches, survey)
     }
 
     /// Rejects records that lack vectors of the collection, unless an option allows them. Reads `survey` until a record has a
@@ -157,7 +171,7 @@ impl ImportArgs {
         batches: &mut Batches,
         survey: Option<Batches>,
     ) -> anyhow::Result<()> {
-        if self.without_vectors || spec.vectors.is_empty() {
+        if self.without_vectors || derived_vectors::supplied(spec).next().is_none() {
             return Ok(());
         }
         let has_vector = !batches.is_whole() && (self.vectors.is_some() || self.vector_field.is_some());
@@ -209,7 +223,16 @@ impl ImportArgs {
                 _ => Ok(()),
             }
         })?;
-        let (mut fields, vectors) = schema.finish();
+        let (mut fields, mut vectors) = schema.finish();
+        if self.embedding.is_set() {
+            let name = &self.vector_name;
+            ensure!(
+                vectors.insert(name.clone(), settings.dense(0)).is_none(),
+                "--embed: the input already contains the vector `{name}`; import it without --embed, then add a derived vector \
+                 with `flotilla collections update`"
+            );
+        }
+        let embeddings = self.embedding.declare(&self.vector_name, &mut vectors);
         self.field_args.set_language(&mut fields)?;
         ensure!(
             !vectors.is_empty() || self.vector_args.is_empty(),
@@ -221,6 +244,7 @@ impl ImportArgs {
         Ok(CollectionSpec {
             name: self.collection.clone(),
             vectors,
+            embeddings,
             fields,
             partitions,
             strategy: Strategy::SERVER_DEFAULT,
@@ -241,6 +265,10 @@ impl ImportArgs {
             self.vector_args.is_empty(),
             "the file contains the settings of its vectors: remove --distance, --datatype and --index, or create the \
              collection first and import without --create"
+        );
+        ensure!(
+            !self.embedding.is_set(),
+            "the file contains the settings of its vectors: remove --embed, and add the vector with `flotilla collections update`"
         );
         ensure!(
             self.field_args.is_empty(),

@@ -127,6 +127,7 @@ async fn replace(
 
 /// Prints the JSON summary.
 pub fn report(result: &ReplaceResult, without_vector: u64, seconds: f64) -> anyhow::Result<()> {
+    result.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
     let mut line = serde_json::json!({
         "records": result.written,
         "inserted": result.inserted,

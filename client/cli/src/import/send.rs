@@ -28,6 +28,9 @@ const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum number of batches that wait for a worker.
 const BATCHES_AHEAD: usize = 2;
 
+/// Maximum number of warnings of the server to print. Each batch can have one, for example about texts that a model has cut.
+const WARNINGS_SHOWN_MAX: u64 = 5;
+
 /// Numbers of written, rejected and skipped rows of an import.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ImportSummary {
@@ -79,6 +82,7 @@ pub struct ImportSink {
     records: AtomicU64,
     inserted: AtomicU64,
     conflicts: AtomicU64,
+    warnings: AtomicU64,
     /// The reasons for which the import has waited, without numbers.
     wait_reasons: Mutex<BTreeSet<String>>,
 }
@@ -103,6 +107,7 @@ impl ImportSink {
             records: AtomicU64::new(0),
             inserted: AtomicU64::new(0),
             conflicts: AtomicU64::new(0),
+            warnings: AtomicU64::new(0),
             wait_reasons: Mutex::default(),
         }
     }
@@ -128,6 +133,10 @@ impl ImportSink {
     /// Finishes the progress display, syncs the files and returns the summary.
     pub fn close(&self) -> anyhow::Result<ImportSummary> {
         self.progress.finish();
+        let warnings = self.warnings.load(Ordering::Relaxed);
+        if warnings > WARNINGS_SHOWN_MAX {
+            eprintln!("warning: only the first {WARNINGS_SHOWN_MAX} of {warnings} warnings are shown");
+        }
         let rejected = self.sync_rejects()?;
         if let Some(resume) = &self.resume {
             resume.finish(|| self.sync_rejects())?;
@@ -177,7 +186,7 @@ impl ImportSink {
             let written = self.client.upsert_despite_overload(name, records, self.mode, self.ttl, |error| {
                 self.waits(error, started)
             });
-            match written.await {
+            match written.await.inspect(|result| self.warn(&result.warnings)) {
                 // An earlier row of the batch has the same key, so the next attempt merges these records.
                 Ok(result) if self.merges && !result.conflicts.is_empty() => {
                     self.add_written(result.inserted, result.inserted);
@@ -209,8 +218,13 @@ impl ImportSink {
     /// Patches the existing records of a batch, so that it contains only new ones.
     async fn merge_existing(&self, batch: &mut Batch) -> anyhow::Result<()> {
         let started = Instant::now();
-        let patched =
-            merge::patch_existing(&self.client, &self.spec, batch, |error| self.waits(error, started));
+        let patched = merge::patch_existing(
+            &self.client,
+            &self.spec,
+            batch,
+            |error| self.waits(error, started),
+            |warnings| self.warn(warnings),
+        );
         match patched.await {
             Ok(patched) => {
                 self.add_written(patched, 0);
@@ -237,6 +251,14 @@ impl ImportSink {
         true
     }
 
+    fn warn(&self, warnings: &[String]) {
+        for warning in warnings {
+            if self.warnings.fetch_add(1, Ordering::Relaxed) < WARNINGS_SHOWN_MAX {
+                self.progress.print(&format!("warning: {warning}"));
+            }
+        }
+    }
+
     fn add_written(&self, records: u64, inserted: u64) {
         self.records.fetch_add(records, Ordering::Relaxed);
         self.inserted.fetch_add(inserted, Ordering::Relaxed);
@@ -258,6 +280,16 @@ impl ImportSink {
     }
 }
 
+/// Rejects zero vectors and empty vectors, which only the Qdrant API can write.
+fn check_directions(spec: &CollectionSpec, record: &Record) -> Result<(), flotilla_model::Violation> {
+    for (name, vector) in &record.vectors {
+        if let Some(declared) = spec.vectors.get(name).filter(|declared| declared.lacks_direction(vector)) {
+            declared.check_vector(&format!(".vectors[{name}]"), vector)?;
+        }
+    }
+    Ok(())
+}
+
 /// Moves records that do not match the collection schema to the rejects of the batch.
 pub fn reject_invalid_records(spec: &CollectionSpec, batch: Batch) -> Batch {
     let mut checked =
@@ -269,6 +301,7 @@ pub fn reject_invalid_records(spec: &CollectionSpec, batch: Batch) -> Batch {
     for (position, record) in batch.places.into_iter().zip(batch.records) {
         let result = spec
             .check_record("", &record)
+            .and_then(|()| check_directions(spec, &record))
             .map_err(|violation| reason(&violation.field, &violation.description))
             .and_then(|()| datetimes.iter().try_for_each(|path| check_millis(&record, path)));
         match result {

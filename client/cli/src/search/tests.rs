@@ -211,6 +211,6 @@ fn text_arguments_are_validated() {
 fn missing_query_is_reported_with_all_choices() {
     let arguments = ["--collection", "c"].map(str::to_owned);
     let error = crate::tests::parsed::<SearchArgs>(&arguments).unwrap_err().to_string();
-    let choices = "<--vector <JSON>|--vector-file <FILE>|--key <KEY>|--positive <KEY>|--text <WORDS>>";
+    let choices = "<--vector <JSON>|--vector-file <FILE>|--key <KEY>|--positive <KEY>|--text <WORDS>|--near-text <TEXT>>";
     assert!(error.contains(choices), "{error}");
 }
