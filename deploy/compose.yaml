@@ -16,7 +16,7 @@ x-member: &member
   security_opt: ["no-new-privileges:true"]
   # A process transfers its leaderships and finishes running calls before it exits.
   stop_grace_period: 60s
-  environment: {RUST_LOG: "info,openraft=error"}
+  environment: {RUST_LOG: "info,openraft=error,rmcp=error"}
   networks: [inside]
 
 services:

@@ -78,7 +78,7 @@ backup:
   caSecret: {name: "", key: ca.crt}
 
 # RUST_LOG of every process.
-log: info,openraft=error
+log: info,openraft=error,rmcp=error
 
 # Address to listen on in a pod; `::` for pods with IPv6 addresses. Without config.security, every client has full access, so keep
 # networkPolicy enabled.

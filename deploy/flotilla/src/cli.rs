@@ -2,7 +2,7 @@
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 
-use crate::{backup, config, demo, node, open, operator, recover, router, up};
+use crate::{backup, config, demo, mcp, node, open, operator, recover, router, up};
 
 mod reference;
 
@@ -46,6 +46,8 @@ enum Command {
     Router(router::RouterArgs),
     /// Runs the Kubernetes operator, which scales and restarts the shard nodes and grows their volumes
     Operator(operator::OperatorArgs),
+    /// Lets an AI agent search and change the records of a server, with the Model Context Protocol on standard input and output
+    Mcp(mcp::McpArgs),
     /// The user commands.
     #[command(flatten)]
     User(Box<flotilla_cli::Command>),
@@ -66,7 +68,7 @@ impl Cli {
     pub fn log_level(&self) -> &'static str {
         use Command::{Node, Operator, Replica, Router, Up};
         if matches!(self.command, Some(Up(_) | Node(_) | Replica(_) | Router(_) | Operator(_))) {
-            "info,openraft=error"
+            "info,openraft=error,rmcp=error"
         } else {
             "warn,openraft=error"
         }
@@ -82,6 +84,7 @@ impl Cli {
             Command::Replica(args) => args.run(true),
             Command::Router(args) => args.run(),
             Command::Operator(args) => args.run(),
+            Command::Mcp(args) => args.run(),
             Command::Backup(args) => args.run(),
             Command::Restore(args) => args.run(),
             Command::User(command) => run_user_command(*command),

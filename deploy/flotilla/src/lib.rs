@@ -40,8 +40,10 @@ pub mod config;
 mod console;
 pub mod demo;
 pub mod embedded;
+mod fill;
 mod gpu;
 mod lifecycle;
+mod mcp;
 mod models;
 pub mod node;
 mod open;
@@ -58,9 +60,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub use flotilla_client::{
-    Client, CollectionSpec, Consistency, Count, Credentials, Distance, Error, ErrorKind, FieldType, Filter,
-    Get, Hit, Hnsw, Hosts, IndexKind, Key, Language, Quantization, ReadOptions, ReadPreference, Record,
-    RecordParts, Scan, Search, Secret, Strategy, Tokens, Value, VectorSpec, filter,
+    Client, CollectionSpec, Consistency, Count, Credentials, Distance, Embedding, Error, ErrorKind,
+    FieldType, Filter, Get, Hit, Hnsw, Hosts, IndexKind, Key, Language, Quantization, ReadOptions,
+    ReadPreference, Record, RecordParts, Reranker, Scan, Search, Secret, Strategy, Tokens, Value, VectorSpec,
+    filter,
 };
 
 /// Opens a data folder and returns a client. Creates the folder if it does not exist. The database runs in this process and

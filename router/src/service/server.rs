@@ -53,6 +53,9 @@ pub trait HttpApi: std::fmt::Debug + Send + Sync {
     fn routes(&self, api: PublicApi, authenticator: Option<Arc<dyn Authenticator>>) -> axum::Router;
 }
 
+/// Returns the routes of the Model Context Protocol. They call the given routes of the API with JSON.
+pub type McpRoutes = fn(axum::Router, Option<Arc<dyn Authenticator>>) -> axum::Router;
+
 /// Settings of a server.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -72,6 +75,8 @@ pub struct Options {
     pub cors_origins: Vec<String>,
     /// Adds the files of the console to the route of the page `/`. Default: none.
     pub add_console: Option<fn(axum::Router) -> axum::Router>,
+    /// Serves `/mcp`. Default: none.
+    pub mcp_routes: Option<McpRoutes>,
 }
 
 impl Default for Options {
@@ -85,6 +90,7 @@ impl Default for Options {
             http_api: None,
             cors_origins: Vec::new(),
             add_console: None,
+            mcp_routes: None,
         }
     }
 }
@@ -270,7 +276,12 @@ fn routes(
         .fallback(unimplemented)
         .layer(gate);
     let json_calls = flotilla_http::routes(calls.clone(), &options.cors_origins);
-    let routes = pages(router, options).merge(json_calls).merge(calls);
+    let mut routes = pages(router, options);
+    if let Some(mcp_routes) = options.mcp_routes {
+        let mcp = mcp_routes(json_calls.clone(), options.authenticator.clone());
+        routes = routes.merge(flotilla_http::allow_origins(mcp, &options.cors_origins));
+    }
+    let routes = routes.merge(json_calls).merge(calls);
     Ok(match &options.http_api {
         Some(http_api) => routes.merge(http_api.routes(api, options.authenticator.clone())),
         None => routes,

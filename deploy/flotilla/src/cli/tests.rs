@@ -87,7 +87,7 @@ fn client_commands_share_their_options() {
     let mut found = Vec::new();
     leaves(&program, "", &mut found);
     let others =
-        ["demo", "up", "open", "node", "replica", "router", "operator", "completions", "man", "help"];
+        ["demo", "up", "open", "node", "replica", "router", "operator", "mcp", "completions", "man", "help"];
     found.retain(|(path, _)| !path.split(' ').any(|name| others.contains(&name)));
     assert!(found.len() > 30, "{}", found.len());
     for (path, command) in found {

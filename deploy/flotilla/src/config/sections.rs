@@ -135,6 +135,7 @@ impl Config {
             http_api: Some(Arc::new(QdrantApi::new(flotilla_qdrant::Options { body_bytes_max, snapshots }))),
             cors_origins: list_entries(self.server.cors_origins.as_deref()),
             add_console: Some(crate::console::add_routes),
+            mcp_routes: Some(crate::mcp::routes),
             ..server::Options::default()
         }
     }

@@ -47,6 +47,11 @@ pub fn routes(calls: axum::Router, cors_origins: &[String]) -> axum::Router {
         .route("/v1/openapi.json", get(async || ([(CONTENT_TYPE, JSON)], OPENAPI.as_str())))
         .route("/v1/{*method}", any(serve))
         .with_state(calls);
+    allow_origins(routes, cors_origins)
+}
+
+/// Lets web pages call the routes if `cors_origins` contains their origin or `*`.
+pub fn allow_origins(routes: axum::Router, cors_origins: &[String]) -> axum::Router {
     if cors_origins.is_empty() { routes } else { routes.route_layer(cors(cors_origins)) }
 }
 

@@ -97,6 +97,11 @@ impl RequestAccount {
         RequestAccount(Arc::new(Account { budget, body_timeout, balance: Mutex::default() }))
     }
 
+    /// Creates an empty account in the same budget, for a call that this request makes to the services of its port.
+    pub fn for_nested_call(&self) -> RequestAccount {
+        RequestAccount::new(self.0.budget.clone(), self.0.body_timeout)
+    }
+
     /// Returns the account of the running request.
     pub fn current() -> Option<RequestAccount> {
         CURRENT.try_with(RequestAccount::clone).ok()

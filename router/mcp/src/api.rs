@@ -1,0 +1,101 @@
+//! Calls the public API with JSON, with the credentials of the agent.
+
+use axum::body::{Body, to_bytes};
+use axum::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
+use axum::http::{Extensions, HeaderMap, HeaderValue, Request};
+use flotilla_port::budget::RequestAccount;
+use flotilla_port::json_error::{API_PREFIX, CODES};
+use serde_json::Value;
+use tonic::{Code, Status};
+use tower::ServiceExt as _;
+
+/// Maximum size of a response of the API, before a tool shortens it.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
+/// Below the 60 s that the SDKs wait by default, so that the agent receives the reason for a timeout.
+const TIMEOUT_MS: u32 = 50_000;
+
+/// The API as one caller reaches it.
+#[derive(Clone)]
+pub struct Api {
+    routes: axum::Router,
+    headers: HeaderMap,
+    /// The data of the connection, which contain the client certificate.
+    extensions: Extensions,
+    /// The protocol runs each tool on a new task, which has no current account.
+    account: Option<RequestAccount>,
+}
+
+impl Api {
+    /// `headers` and `extensions` are those of the current request.
+    pub fn new(routes: axum::Router, mut headers: HeaderMap, extensions: Extensions) -> Api {
+        for name in [ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH] {
+            headers.remove(name);
+        }
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        Api { routes, headers, extensions, account: RequestAccount::current() }
+    }
+
+    /// Calls a method, such as `records/get`.
+    ///
+    /// # Errors
+    /// The error of the method, or `OUT_OF_RANGE` if the response is too large.
+    pub async fn call(&self, method: &str, message: &Value) -> Result<Value, Status> {
+        let mut request = Request::post(format!("{API_PREFIX}{method}?timeout_ms={TIMEOUT_MS}"))
+            .body(Body::from(message.to_string()))
+            .map_err(|error| Status::internal(error.to_string()))?;
+        *request.headers_mut() = self.headers.clone();
+        *request.extensions_mut() = self.extensions.clone();
+        let call = self.routes.clone().oneshot(request);
+        let Ok(response) = match &self.account {
+            Some(account) => account.for_nested_call().scope(call).await,
+            None => call.await,
+        };
+        let is_success = response.status().is_success();
+        let json = to_bytes(response.into_body(), RESPONSE_BYTES_MAX).await.map_err(|_| {
+            Status::out_of_range(format!("the response has more than {RESPONSE_BYTES_MAX} bytes"))
+        })?;
+        self.reserve_copies(&json, 1)?;
+        let response = RequestAccount::compute(json.len(), || serde_json::from_slice::<Value>(&json)).await;
+        let response = response.map_err(|error| Status::internal(error.to_string()))?;
+        if is_success { Ok(response) } else { Err(status_from_json(&response["error"])) }
+    }
+
+    /// Reserves memory for parsed copies of a JSON text, until the request ends.
+    pub fn reserve_copies(&self, json: &[u8], copies: usize) -> Result<(), Status> {
+        let Some(account) = self.account.clone() else { return Ok(()) };
+        Ok(account.enter(|| RequestAccount::reserve_for_request(copies * parsed_bytes(json)))?)
+    }
+
+    /// Returns whether the caller may change the records of any collection.
+    pub async fn may_write(&self) -> Result<bool, Status> {
+        let caller = self.call("cluster/identify", &serde_json::json!({})).await?;
+        Ok(items(&caller["grants"]).flat_map(|grant| items(&grant["rights"])).any(|right| right == "write"))
+    }
+}
+
+fn status_from_json(error: &Value) -> Status {
+    let code =
+        CODES.iter().find(|(_, name, _)| error["code"] == *name).map_or(Code::Unknown, |(code, ..)| *code);
+    Status::new(code, error["message"].as_str().unwrap_or_default())
+}
+
+/// Estimates the memory of a JSON text together with its tree of values.
+fn parsed_bytes(json: &[u8]) -> usize {
+    let sizes = json.iter().map(|byte| match byte {
+        b'{' => 640,
+        b'[' => 128,
+        b',' | b':' => 64,
+        _ => 2,
+    });
+    sizes.sum()
+}
+
+/// Returns the elements of a list, and none for other values.
+pub fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+/// Returns the entries of an object, and none for other values.
+pub fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    object.as_object().into_iter().flatten()
+}
