@@ -10,6 +10,7 @@
 
 pub mod command;
 mod dedup;
+pub mod derived_vectors;
 mod digests;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;

@@ -25,6 +25,7 @@ pub mod lag;
 pub mod move_endpoints;
 mod ownership;
 mod patch_steps;
+mod pending;
 pub mod query_cache;
 pub mod quota;
 mod read_view;
@@ -75,6 +76,8 @@ pub use self::aggregate::AggregateQuery;
 use self::lag::ReplicaLag;
 pub use self::ownership::Ownership;
 use self::ownership::OwnershipState;
+use self::pending::FillStates;
+pub use self::pending::PendingRecords;
 use self::query_cache::QueryCache;
 use self::quota::StorageQuotas;
 pub use self::read_view::ReadTerms;
@@ -149,6 +152,7 @@ pub struct Replica {
     views: Arc<ViewCache>,
     lag: ReplicaLag,
     recall: Arc<RecallMonitor>,
+    fill_states: FillStates,
     device: Arc<dyn Device>,
     read_permits: Arc<Semaphore>,
     /// Number of reads that are computing now.
@@ -248,6 +252,7 @@ impl Replica {
             views,
             lag: ReplicaLag::default(),
             recall,
+            fill_states: FillStates::default(),
             device: shared.device.clone(),
             read_permits,
             computing: Arc::default(),

@@ -76,7 +76,7 @@ use crate::partition::hibernation::run_hibernation;
 use crate::partition::query_cache::QueryCache;
 use crate::partition::recall::RecallSampling;
 use crate::partition::registry::Registry;
-use crate::partition::{ReplicaContext, lag};
+use crate::partition::{Replica, ReplicaContext, lag};
 use crate::resources::ResourceLimits;
 use crate::resources::reserve_file::ReserveFile;
 pub use crate::service::CollectionDefaults;
@@ -401,6 +401,13 @@ impl Node {
     pub fn set_backup_runner(&self, runner: &Arc<impl BackupRunner + 'static>) {
         let runner = Arc::downgrade(runner);
         self.registry.backup_runner.get_or_init(|| runner);
+    }
+
+    /// Returns the replicas with derived vectors that this node leads. Opens and wakes none.
+    pub fn replicas_to_fill(&self) -> Vec<Arc<Replica>> {
+        let mut replicas = self.registry.serving();
+        replicas.retain(|replica| !replica.spec().embeddings.is_empty() && replica.group().is_leader());
+        replicas
     }
 
     /// Number of hibernating replicas on this node.

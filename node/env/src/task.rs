@@ -13,6 +13,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::oneshot;
 pub use tokio::task::JoinHandle;
 
@@ -53,6 +54,16 @@ where
     #[cfg(not(any(test, feature = "sim")))]
     let handle = tokio::task::spawn_blocking(work);
     async move { handle.await.map_err(|_| WorkLost) }
+}
+
+/// Runs a long computation on the calling thread, and passes the other tasks of this thread to another one. Unlike with
+/// [`spawn_cpu`], the work can borrow. On a runtime with a single thread, such as the simulator's, the other tasks wait.
+pub fn run_in_place<T>(work: impl FnOnce() -> T) -> T {
+    if Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread) {
+        tokio::task::block_in_place(work)
+    } else {
+        work()
+    }
 }
 
 /// Units of its budget that a task uses for a short computation. A task with an empty budget lets other tasks run; tokio refills
@@ -202,6 +213,16 @@ mod tests {
         assert_eq!(spawn_cpu(|| 7).await, Ok(7));
         assert_eq!(spawn(async { 8 }).await.unwrap(), 8);
         assert_eq!(spawn_cpu(|| panic!("on purpose")).await, Err::<(), _>(WorkLost));
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn work_in_place_lets_other_tasks_run() {
+        let blocked = spawn(async {
+            let (sender, receiver) = std::sync::mpsc::channel();
+            spawn(async move { sender.send(7) });
+            run_in_place(|| receiver.recv_timeout(Duration::from_secs(60)))
+        });
+        assert_eq!(blocked.await.unwrap(), Ok(7));
     }
 
     #[tokio::test]

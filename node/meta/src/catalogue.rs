@@ -171,6 +171,10 @@ pub enum Change {
     },
     /// Makes these nodes the preferred leaders of the partitions, if they have a voting replica.
     SetPreferredLeaders(BTreeMap<PartitionId, NodeId>),
+    /// Like [`Change::Restore`], but atomically replaces the collection of the same name if it has this id.
+    RestoreOver(restore::RestoredCollection, CollectionId),
+    /// Marks the derived vector in this column as complete, if it still exists.
+    CompleteFill(CollectionId, String),
 }
 
 /// The tenant that owns a new collection.
@@ -295,8 +299,10 @@ impl Change {
 
     /// Returns the first command set that applies the whole change.
     pub fn command_set(&self) -> u32 {
-        let (target_recalls, text_settings, annotations) = self.extension();
+        let (target_recalls, text_settings, annotations, embeddings) = self.extension();
         match self {
+            Change::RestoreOver(..) | Change::CompleteFill(..) => EMBEDDINGS_COMMAND_SET,
+            _ if !embeddings.is_empty() => EMBEDDINGS_COMMAND_SET,
             _ if !annotations.is_empty() => ANNOTATIONS_COMMAND_SET,
             _ if !text_settings.is_empty() => TEXT_COMMAND_SET,
             Change::Create { spec: CollectionSpec { fields, .. }, .. }
@@ -317,6 +323,8 @@ impl Change {
 pub(crate) const TEXT_COMMAND_SET: u32 = 5;
 /// The first command set with annotations.
 pub(crate) const ANNOTATIONS_COMMAND_SET: u32 = 6;
+/// The first command set with derived vectors.
+pub(crate) const EMBEDDINGS_COMMAND_SET: u32 = 7;
 
 /// Returns whether a field has a type that requires [`TEXT_COMMAND_SET`].
 pub(crate) fn has_current_text_rules(fields: &BTreeMap<String, FieldType>) -> bool {
@@ -345,7 +353,9 @@ impl Catalogue {
             Change::AddNode(node) => self.add_node(node),
             Change::Create { id, spec, alive, owner } => self.create(id, spec, &alive, owner),
             Change::Restore(restored) => self.restore(restored),
+            Change::RestoreOver(restored, replaced) => self.restore_over(restored, replaced),
             Change::Update { name, change } => self.update(&name, change),
+            Change::CompleteFill(id, column) => Ok(self.complete_fill(id, &column)),
             Change::UpdateAliases(changes) => self.update_aliases(changes),
             Change::Delete { name } => self.delete(&name),
             Change::Drain { node, epoch, moves } => self.drain(node, epoch, moves),

@@ -43,8 +43,8 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use self::catalogue::{
-    ANNOTATIONS_COMMAND_SET, Catalogue, Change, Outcome, Owner, TEXT_COMMAND_SET, has_current_text_rules,
-    replica_placement,
+    ANNOTATIONS_COMMAND_SET, Catalogue, Change, EMBEDDINGS_COMMAND_SET, Outcome, Owner, TEXT_COMMAND_SET,
+    has_current_text_rules, replica_placement,
 };
 pub use self::leader_report::LeaderReport;
 use self::leases::{LeaseGrant, RequestLeases};
@@ -58,9 +58,9 @@ const NODE_CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 const VERSION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Precedes a submitted change until the leader checks the versions of the nodes. An older leader appends it to
 /// the log unchecked. Then no node can decode the change, and all of them reject it.
-const NEEDS_CHECK: &[u8] = &[0xff];
-/// The same for a change with annotations. A leader with [`TEXT_COMMAND_SET`] cannot decode it either.
-const NEEDS_ANNOTATIONS_CHECK: &[u8] = &[0xfe];
+/// Each command set has its own byte, which the leaders of earlier sets cannot decode.
+const NEEDS_CHECK: [(u32, u8); 3] =
+    [(TEXT_COMMAND_SET, 0xff), (ANNOTATIONS_COMMAND_SET, 0xfe), (EMBEDDINGS_COMMAND_SET, 0xfd)];
 /// Pause between two attempts to reach the leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -271,7 +271,7 @@ impl MetaGroup {
             }
             if clock::now() >= deadline {
                 return Err(ApiError::Unavailable(format!(
-                    "node {node} does not respond, and may run a version without text options or annotations: start or remove the node"
+                    "node {node} does not respond, and may run a version without text options, annotations or derived vectors: start or remove the node"
                 )));
             }
             clock::sleep(RETRY_PAUSE).await;
@@ -292,7 +292,9 @@ impl MetaGroup {
         let is_upgraded = self.map().collections.iter().any(|collection| {
             let spec = &collection.spec;
             let has_text_options = has_current_text_rules(&spec.fields) || !spec.text_settings.is_empty();
-            !spec.annotations.is_empty() || (has_text_options && command_set <= TEXT_COMMAND_SET)
+            !spec.embeddings.is_empty()
+                || (!spec.annotations.is_empty() && command_set <= ANNOTATIONS_COMMAND_SET)
+                || (has_text_options && command_set <= TEXT_COMMAND_SET)
         });
         (!is_upgraded).then_some(node)
     }
@@ -373,9 +375,8 @@ impl MetaGroup {
     /// Proposes an encoded change and returns the encoded outcome. Rejects a change that a node may not decode:
     /// that node would skip it, and the catalogues would diverge.
     pub async fn propose(&self, command: Bytes) -> Result<Vec<u8>, ApiError> {
-        let prefix =
-            [NEEDS_CHECK, NEEDS_ANNOTATIONS_CHECK].into_iter().find(|prefix| command.starts_with(prefix));
-        let command = command.slice(prefix.unwrap_or_default().len()..);
+        let has_prefix = NEEDS_CHECK.iter().any(|(_, prefix)| command.first() == Some(prefix));
+        let command = command.slice(usize::from(has_prefix)..);
         let change = Change::decode(&command).map_err(ApiError::Unavailable)?;
         self.check_command_set(change.command_set()).await?;
         let outcome = match self.group().propose(command).await? {
@@ -390,10 +391,8 @@ impl MetaGroup {
     /// must be idempotent.
     pub async fn submit(&self, change: Change, timeout: Duration) -> Result<Outcome, ApiError> {
         let mut command = change.encode().map_err(|e| ApiError::Internal(e.to_string()))?;
-        if change.command_set() >= ANNOTATIONS_COMMAND_SET {
-            command = [NEEDS_ANNOTATIONS_CHECK, &command].concat().into();
-        } else if change.command_set() >= TEXT_COMMAND_SET {
-            command = [NEEDS_CHECK, &command].concat().into();
+        if let Some((_, prefix)) = NEEDS_CHECK.iter().rfind(|(first, _)| change.command_set() >= *first) {
+            command = [&[*prefix][..], &command].concat().into();
         }
         let deadline = clock::now() + timeout;
         loop {

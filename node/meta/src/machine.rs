@@ -18,15 +18,19 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::catalogue::encoding::{self, Extended};
-use super::catalogue::{ANNOTATIONS_COMMAND_SET, Catalogue, Change, TEXT_COMMAND_SET};
+use super::catalogue::{
+    ANNOTATIONS_COMMAND_SET, Catalogue, Change, EMBEDDINGS_COMMAND_SET, TEXT_COMMAND_SET,
+};
 use super::derived::{self, DerivedStore};
 
 /// Format of the file `CATALOGUE` after the first change with [`TEXT_COMMAND_SET`]. Older versions would skip such a change in the
 /// log, and then remove the partitions of its collection. They reject this format instead.
 const TEXT_FORMAT: u32 = 9;
 /// The format after the first change with [`ANNOTATIONS_COMMAND_SET`], which older versions would apply without its annotations.
-const FORMAT: u32 = 10;
-/// The format before both, with the same layout. Files with any other format are rejected.
+const ANNOTATIONS_FORMAT: u32 = 10;
+/// The same for [`EMBEDDINGS_COMMAND_SET`].
+const FORMAT: u32 = 11;
+/// The format before these, with the same layout. Files with any other format are rejected.
 const COMPATIBLE_FORMAT: u32 = 8;
 const MAGIC: &[u8; 8] = b"FLOTCATA";
 const STATE: &str = "catalogue";
@@ -198,7 +202,8 @@ impl Machine for MetaMachine {
 
     fn apply(&mut self, _index: LogIndex, command: &Bytes) -> Result<Reply, Fault> {
         let format = match Change::decode(command).map(|change| change.command_set()) {
-            Ok(ANNOTATIONS_COMMAND_SET..) => FORMAT,
+            Ok(EMBEDDINGS_COMMAND_SET..) => FORMAT,
+            Ok(ANNOTATIONS_COMMAND_SET) => ANNOTATIONS_FORMAT,
             Ok(TEXT_COMMAND_SET) => TEXT_FORMAT,
             _ => self.state.format,
         };
@@ -315,6 +320,9 @@ mod tests {
         let change =
             CollectionChange { annotations: [("a".into(), "b".into())].into(), ..Default::default() };
         reopened.apply(3, &Change::Update { name: "c".into(), change }.encode().unwrap()).unwrap();
+        assert_eq!(stored_format(), ANNOTATIONS_FORMAT);
+        let id = "0".repeat(32).parse().unwrap();
+        reopened.apply(4, &Change::CompleteFill(id, "v".into()).encode().unwrap()).unwrap();
         assert_eq!(stored_format(), FORMAT);
     }
 

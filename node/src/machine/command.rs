@@ -13,24 +13,28 @@ use flotilla_model::limits::{FILTER_VALUES_MAX, SMALL_FILTER_NODES_MAX};
 use flotilla_model::patch::PayloadEdit;
 use flotilla_model::payload_change::PatchOptions;
 use flotilla_model::record::Key;
-use flotilla_model::schema::{FieldType, VectorSlot, datetime_period};
+use flotilla_model::schema::{FieldType, VectorSlot};
 use flotilla_storage::row::{StoredRow, StoredVector};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::moves::MoveStep;
+use crate::machine::derived_vectors::DerivedVectors;
+use crate::machine::moves::{ImportBatch, MoveStep};
 use crate::machine::replacements::ReplacementStep;
 use crate::machine::{Rejection, long_words};
 
 const VERSION: u8 = 4;
 /// The version of commands with a filter in which [`long_words`] count. The layout is the same.
 const VERSION_WITH_LONG_WORDS: u8 = 5;
+/// Maximum number of conditions that a write by keys tests on a worker thread of the runtime.
+const FAST_CONDITIONS_MAX: usize = 32;
 
 /// Identifies the operations that this version can apply. Increases with each new operation: see [`Operation::command_set`].
 /// Set 2 adds target recalls to the changes of the catalogue. Set 3 adds changes of replication factors and of preferred leaders.
 /// Set 4 adds patterns that ignore case, and patches by filter in steps. Set 5 adds text types and text settings to the catalogue.
 /// Set 6 adds annotations to the catalogue.
 /// In filters, set 6 adds slices and higher limits.
-pub const COMMAND_SET: u32 = 6;
+/// Set 7 adds empty sparse vectors, derived vectors, and restores over a collection.
+pub const COMMAND_SET: u32 = 7;
 
 /// A command in a partition's log.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -176,12 +180,73 @@ pub enum PatchStep {
 impl Operation {
     /// Returns the first [`COMMAND_SET`] with this operation. A replica with an older one would skip the command.
     pub fn command_set(&self) -> u32 {
+        if self.has_empty_vector() || self.derived_vectors().is_some() {
+            return 7;
+        }
         if let Operation::PatchInSteps(patch, _) = self {
             return filter_command_set(&patch.filter).max(4);
         }
         let is_new = matches!(self, Operation::Change { .. } | Operation::UpsertMatching { .. });
         let for_filter = self.filter().or(self.condition()).map_or(0, filter_command_set);
         for_filter.max(u32::from(is_new || self.has_long_words()))
+    }
+
+    /// Whether applying the operation can take seconds, because it tests all records or many conditions.
+    pub(super) fn is_slow(&self) -> bool {
+        match self {
+            Operation::DeleteMatching { .. }
+            | Operation::PatchMatching { .. }
+            | Operation::PatchInSteps(..)
+            | Operation::Replace(ReplacementStep::Settle { .. }) => true,
+            _ => {
+                self.condition().is_some_and(|filter| filter.condition_count(&|_| true) > FAST_CONDITIONS_MAX)
+            }
+        }
+    }
+
+    /// Returns `None` unless the operation is a patch in a collection with derived vectors.
+    pub(super) fn derived_vectors(&self) -> Option<&DerivedVectors> {
+        match self {
+            Operation::Patch { rules, .. }
+            | Operation::Change { rules, .. }
+            | Operation::PatchMatching { rules, .. }
+            | Operation::PatchInSteps(FilterPatch { rules, .. }, _) => {
+                Some(&rules.derived).filter(|derived| !derived.fields.is_empty())
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the rules of a patch, or `None` for other operations.
+    pub fn rules_mut(&mut self) -> Option<&mut PayloadRules> {
+        match self {
+            Operation::Patch { rules, .. }
+            | Operation::Change { rules, .. }
+            | Operation::PatchMatching { rules, .. }
+            | Operation::PatchInSteps(FilterPatch { rules, .. }, _) => Some(rules),
+            _ => None,
+        }
+    }
+
+    fn has_empty_vector(&self) -> bool {
+        let has_empty = |vectors: &[StoredVector]| vectors.iter().any(|vector| vector.values.is_empty());
+        match self {
+            Operation::Upsert(rows)
+            | Operation::WithRecordLimit { rows: LimitedRows::Unconditional(rows), .. }
+            | Operation::Move(MoveStep::Import(ImportBatch { rows, .. }))
+            | Operation::Replace(ReplacementStep::Stage { rows, .. }) => {
+                rows.iter().any(|row| has_empty(&row.vectors))
+            }
+            Operation::UpsertIf(rows)
+            | Operation::UpsertMatching { rows, .. }
+            | Operation::WithRecordLimit { rows: LimitedRows::Conditional(rows), .. } => {
+                rows.iter().any(|(_, row)| has_empty(&row.vectors))
+            }
+            Operation::Patch { patches, .. } | Operation::Change { patches, .. } => {
+                patches.iter().any(|patch| has_empty(&patch.vectors))
+            }
+            _ => false,
+        }
     }
 
     fn has_long_words(&self) -> bool {
@@ -220,24 +285,17 @@ impl Operation {
 /// Returns the first [`COMMAND_SET`] that accepts the filter.
 fn filter_command_set(filter: &Filter) -> u32 {
     let mut command_set = 0;
-    let mut conditions = 0;
     let mut remaining = vec![filter];
     while let Some(filter) = remaining.pop() {
-        conditions += 1;
         match filter {
             Filter::Slice(_) => return 6,
             Filter::Except(_, values) if values.len() > FILTER_VALUES_MAX => return 6,
             Filter::GlobIgnoringCase(..) => command_set = 4,
-            // In a datetime field, each date without a time is a condition, and the other values form one more.
-            Filter::In(_, values) => {
-                let periods = values.iter().filter_map(datetime_period);
-                let dates = periods.filter(|period| period.start() != period.end()).count();
-                conditions += dates + usize::from(dates > 0);
-            }
             _ => remaining.extend(filter.parts()),
         }
     }
-    if conditions > SMALL_FILTER_NODES_MAX { 6 } else { command_set }
+    // Without the types of the fields, this is an upper bound.
+    if filter.condition_count(&|_| true) > SMALL_FILTER_NODES_MAX { 6 } else { command_set }
 }
 
 /// Rows of a write with a record limit.
@@ -258,6 +316,9 @@ pub struct PayloadRules {
     pub lenient_fields: BTreeSet<String>,
     /// Whether other fields are rejected.
     pub strict: bool,
+    /// In the log, they follow the command, which keeps the layout of version 0.1.0.
+    #[serde(skip)]
+    pub derived: DerivedVectors,
 }
 
 /// A change of a record, in its stored form.
@@ -323,15 +384,25 @@ impl Command {
         let size: usize = postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default())?;
         let mut bytes = Vec::with_capacity(1 + size);
         bytes.push(if self.body.has_long_words() { VERSION_WITH_LONG_WORDS } else { VERSION });
-        Ok(postcard::to_extend(self, bytes)?.into())
+        bytes = postcard::to_extend(self, bytes)?;
+        if let Some(derived) = self.body.derived_vectors() {
+            bytes = postcard::to_extend(derived, bytes)?;
+        }
+        Ok(bytes.into())
     }
 
     /// Decodes a command. All replicas reject a command that they cannot decode.
     pub fn decode(bytes: &[u8]) -> Result<Command, Rejection> {
         match bytes.split_first() {
             Some((&version @ (VERSION | VERSION_WITH_LONG_WORDS), body)) => {
-                let mut command: Command =
-                    postcard::from_bytes(body).map_err(|e| Rejection::Unreadable(e.to_string()))?;
+                let (mut command, rest) = postcard::take_from_bytes::<Command>(body)
+                    .map_err(|e| Rejection::Unreadable(e.to_string()))?;
+                if let Some(rules) = command.body.rules_mut().filter(|_| !rest.is_empty()) {
+                    let derived: DerivedVectors =
+                        postcard::from_bytes(rest).map_err(|e| Rejection::Unreadable(e.to_string()))?;
+                    rules.derived =
+                        Some(derived).filter(|derived| !derived.fields.is_empty()).unwrap_or_default();
+                }
                 if let Some(filter) = command.body.filter_mut().filter(|_| version == VERSION) {
                     long_words::remove_from(filter);
                 }
@@ -362,6 +433,15 @@ mod tests {
         assert_eq!(Command::decode(&bytes).unwrap(), command);
         bytes[0] = VERSION;
         assert_eq!(Command::decode(&bytes).unwrap(), delete(format!("commit {}", " ".repeat(40))));
+    }
+
+    #[test]
+    fn empty_vectors_wait_for_upgraded_replicas() {
+        for (values, expected) in [(vec![0.0; 2], 0), (Vec::new(), 7)] {
+            let vectors = vec![StoredVector { ordinal: 0, norm: 1.0, values }];
+            let row = StoredRow { key: vec![1], vectors, payload: Bytes::new() };
+            assert_eq!(Operation::Upsert(vec![row]).command_set(), expected);
+        }
     }
 
     #[test]

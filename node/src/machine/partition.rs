@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use flotilla_env::task;
 use flotilla_model::filter::{CompiledFilter, Filter};
 use flotilla_model::ids::{CollectionId, LogIndex};
 use flotilla_model::payload_change::PatchOptions;
@@ -137,6 +138,14 @@ impl PartitionMachine {
         }
         if !command.vectors.is_empty() {
             self.store.declare_vectors(&command.vectors);
+        }
+        // A leader with a stale placement may not know a derived vector whose text it changes. The router retries the patch.
+        if command
+            .body
+            .derived_vectors()
+            .is_some_and(|derived| derived.slots < self.store.vector_slots().len())
+        {
+            return Ok(Reply::Rejected(Rejection::Moved));
         }
         let request = command.request;
         match command.body {
@@ -286,12 +295,14 @@ impl Machine for PartitionMachine {
     }
 
     fn apply(&mut self, index: LogIndex, command: &Bytes) -> Result<Reply, Fault> {
-        match Command::decode(command) {
-            Ok(command) => self
-                .apply_operation(index, command)
-                .inspect_err(|fault| self.signals.quarantine.enter_for_fault(fault)),
+        let result = match Command::decode(command) {
+            Ok(command) if command.body.is_slow() => {
+                task::run_in_place(|| self.apply_operation(index, command))
+            }
+            Ok(command) => self.apply_operation(index, command),
             Err(rejection) => Ok(Reply::Rejected(rejection)),
-        }
+        };
+        result.inspect_err(|fault| self.signals.quarantine.enter_for_fault(fault))
     }
 
     fn publish(&mut self, index: LogIndex, mark: Vec<u8>) -> Result<(), Fault> {

@@ -1,5 +1,6 @@
 //! Tests a partition's state machine with a real store: digests at a log index, and the state after a restart.
 
+mod derived_vectors;
 mod repeated_requests;
 mod replacements;
 mod write_model;

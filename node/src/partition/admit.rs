@@ -39,16 +39,21 @@ pub(super) fn admit(
             let rows = conditions.into_iter().zip(batch.rows(spec, ownership)?).collect();
             Operation::UpsertMatching { rows, filter, fields: spec.fields.clone(), records_max: None }
         }
-        WriteOperation::Patch(patches, options) => {
+        WriteOperation::Patch(patches, options, text_hashes) => {
             check_max("patches", "patches", BATCH_MAX, patches.len())?;
             options.check(spec, patches.len())?;
             let patches = (0..).zip(&patches).map(|(n, patch)| patch_row(spec, n, patch, &options));
             let patches: Vec<PatchRow> = patches.collect::<Result<_, _>>()?;
             ownership.check(patches.iter().map(|patch| patch.key.as_slice()))?;
+            let text_hashes = text_hashes.into_iter().filter_map(|((position, name), hash)| {
+                Some(((position, u16::try_from(spec.vector_ordinal(&name)?).ok()?), hash))
+            });
+            let mut rules = rules(spec);
+            rules.derived.text_hashes = text_hashes.collect();
             if options == PatchOptions::default() {
-                Operation::Patch { patches, rules: rules(spec) }
+                Operation::Patch { patches, rules }
             } else {
-                Operation::Change { patches, rules: rules(spec), options }
+                Operation::Change { patches, rules, options }
             }
         }
         WriteOperation::PatchMatching(filter, edit) => {
@@ -151,6 +156,7 @@ fn rules(spec: &CollectionSpec) -> PayloadRules {
         fields: spec.fields.clone(),
         lenient_fields: spec.lenient_fields.clone(),
         strict: spec.strict,
+        derived: Default::default(),
     }
 }
 

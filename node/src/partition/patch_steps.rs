@@ -74,7 +74,7 @@ impl Replica {
 
     /// Returns the sorted keys of the matching records. The state includes all writes before the rejected command.
     async fn keys_to_patch(&self, patch: &FilterPatch) -> Result<Vec<Key>, ApiError> {
-        let PayloadRules { fields, lenient_fields, strict } = patch.rules.clone();
+        let PayloadRules { fields, lenient_fields, strict, .. } = patch.rules.clone();
         let spec = CollectionSpec { fields, lenient_fields, strict, ..(*self.store.spec()).clone() };
         let filter = CompiledFilter::new(&patch.filter, &spec)?;
         let view = self.store.view();

@@ -2,6 +2,7 @@ mod backpressure;
 mod expiry;
 mod large_patches;
 mod opening;
+mod pending;
 mod query_cache;
 mod record_parts;
 mod resource_limits;

@@ -1,5 +1,6 @@
 //! The write path of a replica: validates a write, proposes it, and converts the state machine's reply.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flotilla_env::clock;
@@ -31,8 +32,8 @@ pub enum WriteOperation {
     UpsertIf(Vec<WriteCondition>, RecordBatch),
     /// Like `UpsertIf`, but replaces an existing record only if it matches the filter.
     UpsertMatching(Filter, Vec<WriteCondition>, RecordBatch),
-    /// Changes records.
-    Patch(Vec<Patch>, PatchOptions),
+    /// Changes records. The map contains the text hashes of computed vectors, by the position of the patch and the vector's name.
+    Patch(Vec<Patch>, PatchOptions, BTreeMap<(usize, String), u64>),
     /// Changes all records that match a filter.
     PatchMatching(Filter, PayloadEdit),
     /// Deletes records by key.
@@ -148,8 +149,13 @@ impl Replica {
     pub(super) async fn propose(
         &self,
         request: Option<RequestId>,
-        body: Operation,
+        mut body: Operation,
     ) -> Result<Reply, ApiError> {
+        let spec = self.store.spec();
+        // A derived vector can have been added since the write was admitted.
+        if let Some(rules) = body.rules_mut() {
+            rules.derived.update(&spec);
+        }
         self.check_command_set(body.command_set())?;
         let affected = match &body {
             Operation::Upsert(rows) => rows.len() as u64,
@@ -161,7 +167,7 @@ impl Replica {
             Operation::Digest { .. } | Operation::Move(_) | Operation::Expire { .. } | Operation::Replace(_)
         );
         let request = request.or_else(|| is_internal.then(|| RequestId::new(flotilla_env::random::u64(), 1)));
-        let vectors = self.store.spec().vector_slots.clone();
+        let vectors = spec.vector_slots.clone();
         let command = Command { collection: self.collection, request, body, vectors };
         let command = command.encode().map_err(|e| ApiError::Internal(e.to_string()))?;
         self.resources.count_write(command.len() as u64);

@@ -51,6 +51,7 @@ enum ReplicaMetric {
     IndexPermille,
     Waiting,
     Stale,
+    Pending,
     IndexEta,
     IsLeader,
     Term,
@@ -61,7 +62,7 @@ enum ReplicaMetric {
     LagEntries,
 }
 
-const REPLICA_METRICS: [(ReplicaMetric, &str, &str); 17] = [
+const REPLICA_METRICS: [(ReplicaMetric, &str, &str); 18] = [
     (ReplicaMetric::Records, "partition_records", "Live records of the partition"),
     (ReplicaMetric::Segments, "partition_segments", "Sealed segments"),
     (ReplicaMetric::Growing, "partition_growing_records", "Records in growing segments"),
@@ -82,6 +83,11 @@ const REPLICA_METRICS: [(ReplicaMetric, &str, &str); 17] = [
         ReplicaMetric::Stale,
         "partition_stale_records",
         "Records in segments without an index for the current type of a field; filters on that field scan them",
+    ),
+    (
+        ReplicaMetric::Pending,
+        "partition_pending_embeddings",
+        "Derived vectors that records with text still lack; 0 on followers",
     ),
     (
         ReplicaMetric::IndexEta,
@@ -192,6 +198,7 @@ impl NodeMetrics {
                         set_time(gauge, &id, lag);
                         continue;
                     }
+                    ReplicaMetric::Pending => replica.fill_backlog().map_or(0, |(pending, _)| pending),
                     ReplicaMetric::Records => status.records,
                     ReplicaMetric::Segments => status.segments,
                     ReplicaMetric::Growing => status.growing_rows,

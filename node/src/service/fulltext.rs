@@ -29,8 +29,10 @@ pub(super) async fn term_stats(
         &request.sources[..]
     {
         let (name, vector) = spec.vector(name)?;
-        vector
-            .check_vector("indices", &Vector::Sparse(indices.iter().map(|index| (*index, 1.0)).collect()))?;
+        vector.check_stored_vector(
+            "indices",
+            &Vector::Sparse(indices.iter().map(|index| (*index, 1.0)).collect()),
+        )?;
         let column = spec.column_name(name).to_owned();
         let (stats, log_index) = replica.sparse_stats(column, indices.clone(), filter, read_terms).await?;
         let stats =

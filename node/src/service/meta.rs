@@ -266,6 +266,18 @@ impl meta_server::Meta for MetaService {
         Ok(Response::new(v1::UpdateCollectionResponse { collection: Some(collection_to_wire(&placement)) }))
     }
 
+    async fn complete_fill(
+        &self,
+        request: Request<shard::CompleteFillRequest>,
+    ) -> Result<Response<shard::CompleteFillResponse>, Status> {
+        let timeout = time_left(&request);
+        let shard::CompleteFillRequest { collection_id, column } = request.into_inner();
+        let id =
+            collection_id.parse().map_err(|_| invalid(Violation::new("collection_id", "is not an id")))?;
+        with_timeout(timeout, self.meta.change_map(Change::CompleteFill(id, column))).await?;
+        Ok(Response::new(shard::CompleteFillResponse {}))
+    }
+
     async fn update_aliases(
         &self,
         request: Request<v1::UpdateAliasesRequest>,

@@ -122,7 +122,8 @@ fn search_from_wire(
     let (name, vector) = spec.vector(&search.vector_name)?;
     partition_search.sums_squares = request.sum_squares.is_some() && vector.can_sum_squares();
     let query = vector_from_wire("vector", request.unweighted.or(request.sum_squares).or(search.vector))?;
-    vector.check_vector("vector", &query)?;
+    // The query can be the vector of a record.
+    vector.check_stored_vector("vector", &query)?;
     // On the wire, 0 means that the request does not set `ef`.
     let ef = match (search.ef, vector.index.hnsw()) {
         (0, Some(hnsw)) => hnsw.ef_search,

@@ -470,7 +470,16 @@ impl shard_server::Shard for ShardService {
         {
             return Ok(Response::new(empty_status(partition)));
         }
+        let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
         let (replica, _) = with_timeout(timeout, self.target(target, timeout)).await?;
+        let embeddings = with_timeout(timeout, async {
+            // The end of a fill depends on these counts, so they must include all acknowledged writes.
+            if fresh.consistency == Consistency::Linearizable && !replica.spec().embeddings.is_empty() {
+                replica.view(fresh).await?;
+            }
+            replica.embedding_status().await
+        })
+        .await?;
         let status = replica.status();
         let (_, log_index) = replica.log_positions();
         let (vectors_per_second, eta) = replica.indexing_progress(&status);
@@ -499,6 +508,7 @@ impl shard_server::Shard for ShardService {
             stored_bytes: status.stored_bytes,
             vectors: super::vector_status::collect(&replica, &status),
             replicas_unavailable: 0,
+            embeddings,
         };
         Ok(Response::new(shard::StatusResponse { status: Some(status), log_index }))
     }

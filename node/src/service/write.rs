@@ -67,14 +67,18 @@ fn upsert_if(
 }
 
 fn patch(command: shard::Patches) -> Result<ConvertedWrite, Violation> {
-    let shard::Patches { patches, indexes: positions, condition, change } = command;
+    let shard::Patches { patches, indexes: positions, condition, change, mut text_hashes } = command;
     let options = patch_options_from_wire(condition, change)?;
     check_max("patches", "patches", BATCH_MAX, patches.len())?;
     check_positions(&positions, patches.len())?;
     let patches = patches.into_iter().enumerate();
     let patches = patches.map(|(n, patch)| patch_from_wire(&format!("patches[{n}]"), patch));
+    let hashes = positions.iter().enumerate().flat_map(|(n, position)| {
+        let hashes = text_hashes.remove(position).unwrap_or_default().by_vector;
+        hashes.into_iter().map(move |(name, hash)| ((n, name), hash))
+    });
     Ok(ConvertedWrite {
-        write: WriteOperation::Patch(patches.collect::<Result<_, _>>()?, options),
+        write: WriteOperation::Patch(patches.collect::<Result<_, _>>()?, options, hashes.collect()),
         positions,
     })
 }

@@ -9,15 +9,21 @@ pub struct SparseIndex<'a> {
     pub index: &'a InvertedIndex,
     /// The row of each slot, ascending; `None` if every row has the vector.
     pub slot_rows: Option<&'a [u32]>,
+    /// The slots with an empty vector, ascending.
+    pub empty_slots: &'a [u32],
 }
 
 impl SparseIndex<'_> {
-    /// Returns the slots of those rows that have the vector.
+    /// Returns the slots of those rows that have the vector with at least one index.
     pub fn slots(&self, rows: impl Iterator<Item = u32>) -> Vec<u32> {
-        match self.slot_rows {
+        let mut slots: Vec<u32> = match self.slot_rows {
             Some(map) => rows.filter_map(|row| Some(map.binary_search(&row).ok()? as u32)).collect(),
             None => rows.collect(),
+        };
+        if !self.empty_slots.is_empty() {
+            slots.retain(|slot| self.empty_slots.binary_search(slot).is_err());
         }
+        slots
     }
 }
 
@@ -26,7 +32,7 @@ impl SparseIndex<'_> {
 pub struct SparseStats {
     /// The counted indices, ascending.
     indices: Vec<u32>,
-    /// Records with the vector.
+    /// Records with the vector, unless it is empty.
     pub records: u64,
     /// For each counted index: records with a value for it.
     pub containing: Vec<u64>,
@@ -40,7 +46,8 @@ impl SparseStats {
 
     /// Adds a record with a vector that has these indices.
     pub(super) fn add_record(&mut self, indices: impl Iterator<Item = u32>) {
-        self.records += 1;
+        let mut indices = indices.peekable();
+        self.records += u64::from(indices.peek().is_some());
         for position in indices.filter_map(|index| self.indices.binary_search(&index).ok()) {
             self.containing[position] += 1;
         }

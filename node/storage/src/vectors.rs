@@ -109,11 +109,7 @@ pub fn unpack(spec: &VectorSpec, packed: &[f32], norm: f32) -> Vector {
 pub fn fits(spec: &VectorSpec, packed: &[f32]) -> bool {
     match spec.form {
         VectorForm::Dense(_) => packed.len() == words(spec),
-        VectorForm::Sparse => {
-            packed.len().is_multiple_of(2)
-                && !packed.is_empty()
-                && pairs(packed).is_sorted_by(|a, b| a.0 < b.0)
-        }
+        VectorForm::Sparse => packed.len().is_multiple_of(2) && pairs(packed).is_sorted_by(|a, b| a.0 < b.0),
         VectorForm::Multi(_) => packed.len().is_multiple_of(words(spec).max(1)) && !packed.is_empty(),
     }
 }
@@ -236,8 +232,9 @@ mod tests {
         for (spec, vector, words) in [(&sparse, pairs, 6), (&multi, multi_vector, 4)] {
             let (packed, norm) = pack(spec, &vector);
             assert_eq!((packed.len(), norm, unpack(spec, &packed, norm)), (words, 1.0, vector));
-            assert!(fits(spec, &packed) && !fits(spec, &packed[1..]) && !fits(spec, &[]));
+            assert!(fits(spec, &packed) && !fits(spec, &packed[1..]));
         }
+        assert!(fits(&sparse, &[]) && !fits(&multi, &[]));
         let unsorted: Vec<f32> =
             [(7, 1.0_f32), (7, 2.0)].iter().flat_map(|(i, v)| [f32::from_bits(*i), *v]).collect();
         assert!(!fits(&sparse, &unsorted));

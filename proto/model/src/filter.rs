@@ -19,6 +19,7 @@
 //!
 //! A filter has two notations: the protobuf message and [`text`]. Both are converted to a [`Filter`].
 
+mod condition_count;
 mod fingerprint;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod generator;

@@ -6,6 +6,7 @@
 mod annotations;
 mod change;
 mod datetime;
+mod embedding;
 mod field;
 mod readable_only;
 mod target_recall;
@@ -17,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use annotations::{AnnotationSubject, Annotations, annotation_bytes, check_annotation_bytes};
 pub use change::{CollectionChange, VectorSlot};
 pub use datetime::{datetime_micros, datetime_period, datetime_text_micros, implausible_millis};
+pub use embedding::{Embedding, joined_text, text_hash};
 pub use field::{FieldType, uuid_of, uuid_text};
 use serde::{Deserialize, Serialize};
 pub use target_recall::TargetRecall;
@@ -237,6 +239,9 @@ pub struct CollectionSpec {
     /// Texts that nodes do not interpret: see [`AnnotationSubject`]. Binary serialization omits this field.
     #[serde(default, with = "readable_only", skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: Annotations,
+    /// The definitions of the derived vectors, by name. Binary serialization omits this field.
+    #[serde(default, with = "readable_only", skip_serializing_if = "BTreeMap::is_empty")]
+    pub embeddings: BTreeMap<String, Embedding>,
 }
 
 /// How keys are assigned to slots. Each slot belongs to one partition.
@@ -369,6 +374,7 @@ impl CollectionSpec {
             return Err(Violation::new("spec.replication_factor", description));
         }
         self.strategy.check(self.partitions)?;
+        self.check_embeddings()?;
         for (name, vector) in &self.vectors {
             check_name("spec.vectors", name)?;
             vector.check(name)?;
@@ -457,7 +463,7 @@ impl CollectionSpec {
                     format!("collection `{}` has no vector of this name", self.name),
                 ));
             };
-            spec.check_vector(&field, values)?;
+            spec.check_stored_vector(&field, values)?;
         }
         Ok(())
     }

@@ -11,6 +11,7 @@ use flotilla_model::schema::{
     VectorForm, VectorSpec, check_delimiter,
 };
 
+use super::embedding::{embedding_to_wire, embeddings_from_wire};
 use super::fields::{
     WireFields, fields_from_wire, fields_to_wire, text_settings_from_wire, text_settings_to_wire,
 };
@@ -22,6 +23,7 @@ pub fn spec_from_wire(spec: v1::CollectionSpec) -> Result<CollectionSpec, Violat
     let idf_vectors =
         spec.vectors.iter().filter(|(_, params)| params.idf).map(|(name, _)| name.clone()).collect();
     let target_recalls = target_recalls_from_wire("spec.vectors", &spec.vectors)?;
+    let embeddings = embeddings_from_wire(&spec.vectors);
     let vectors = spec
         .vectors
         .into_iter()
@@ -53,6 +55,7 @@ pub fn spec_from_wire(spec: v1::CollectionSpec) -> Result<CollectionSpec, Violat
         target_recalls,
         text_settings: text_settings_from_wire(spec.text_settings)?,
         annotations: spec.annotations,
+        embeddings,
     })
 }
 
@@ -272,7 +275,8 @@ pub fn spec_to_wire(spec: &CollectionSpec) -> v1::CollectionSpec {
     let vectors = spec.vectors.iter().map(|(name, vector)| {
         let idf = spec.idf_vectors.contains(name);
         let target_recall = spec.target_recalls.get(name).copied().map(f32::from);
-        (name.clone(), v1::VectorParams { idf, target_recall, ..vector_to_wire(vector) })
+        let embedding = spec.embeddings.get(name).cloned().map(embedding_to_wire);
+        (name.clone(), v1::VectorParams { idf, target_recall, embedding, ..vector_to_wire(vector) })
     });
     v1::CollectionSpec {
         name: spec.name.clone(),

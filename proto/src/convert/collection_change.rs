@@ -9,6 +9,7 @@ use flotilla_model::schema::{CollectionChange, TargetRecall, check_annotation_by
 use flotilla_model::tenant::check_collection;
 
 use super::collection::{target_recalls_from_wire, vector_from_wire, vector_to_wire};
+use super::embedding::{embedding_to_wire, embeddings_from_wire};
 use super::fields::{
     WireFields, fields_from_wire, fields_to_wire, text_settings_from_wire, text_settings_to_wire,
 };
@@ -21,6 +22,7 @@ pub fn collection_change_from_wire(
 ) -> Result<CollectionChange, Violation> {
     check_annotation_bytes(&request.annotations)?;
     let target_recalls = target_changes_from_wire(&request)?;
+    let embeddings = embeddings_from_wire(&request.add_vectors);
     let mut idf = request.idf;
     let mut add_vectors = BTreeMap::new();
     for (name, params) in request.add_vectors {
@@ -33,6 +35,7 @@ pub fn collection_change_from_wire(
         add_fields: fields_from_wire("add_fields", fields)?,
         text_settings: text_settings_from_wire(request.text_settings)?,
         annotations: request.annotations,
+        embeddings,
         is_lenient: request.lenient,
         drop_fields: request.drop_fields,
         add_vectors,
@@ -68,7 +71,10 @@ fn target_changes_from_wire(
 /// Converts the change of the collection `name` to a message.
 pub fn collection_change_to_wire(name: &str, change: &CollectionChange) -> v1::UpdateCollectionRequest {
     let WireFields { types: add_fields, languages, analyzers } = fields_to_wire(&change.add_fields);
-    let add_vectors = change.add_vectors.iter().map(|(name, spec)| (name.clone(), vector_to_wire(spec)));
+    let add_vectors = change.add_vectors.iter().map(|(name, spec)| {
+        let embedding = change.embeddings.get(name).cloned().map(embedding_to_wire);
+        (name.clone(), v1::VectorParams { embedding, ..vector_to_wire(spec) })
+    });
     let targets = change.target_recalls.iter();
     let resets = targets.clone().filter(|(_, target)| target.is_none());
     v1::UpdateCollectionRequest {

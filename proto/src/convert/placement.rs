@@ -7,14 +7,21 @@ use flotilla_model::placement::{
     CollectionPlacement, Node, NodeKind, NodeState, Partition, PlacementMap, Replacements, ReplicaChange,
     SlotMove,
 };
+use flotilla_model::schema::VectorSlot;
 
-use super::collection::{collection_from_wire, collection_to_wire};
+use super::collection::{collection_from_wire, collection_to_wire, vector_from_wire, vector_to_wire};
 use super::tenant::{tenancy_from_wire, tenancy_to_wire};
 use crate::v1;
 
 /// Converts the placement of a collection to a message.
 pub fn placement_to_wire(placement: &CollectionPlacement) -> v1::CollectionPlacement {
+    let vector_slots = placement.spec.vector_slots.iter().map(|slot| v1::collection_placement::VectorSlot {
+        column: slot.column.clone(),
+        params: Some(vector_to_wire(&slot.spec)),
+        is_dropped: slot.is_dropped,
+    });
     v1::CollectionPlacement {
+        vector_slots: vector_slots.collect(),
         collection: Some(collection_to_wire(placement)),
         partitions: placement.partitions.iter().map(partition_to_wire).collect(),
         slots: placement.slots.iter().map(|owner| u32::from(*owner)).collect(),
@@ -45,7 +52,11 @@ fn partition_to_wire(partition: &Partition) -> v1::Partition {
 pub fn placement_from_wire(placement: v1::CollectionPlacement) -> Result<CollectionPlacement, Violation> {
     let collection =
         placement.collection.ok_or_else(|| Violation::new("placement.collection", "is missing"))?;
-    let (spec, id, epoch) = collection_from_wire(collection)?;
+    let (mut spec, id, epoch) = collection_from_wire(collection)?;
+    for v1::collection_placement::VectorSlot { column, params, is_dropped } in placement.vector_slots {
+        let params = vector_from_wire(&column, params.unwrap_or_default())?;
+        spec.vector_slots.push(VectorSlot { column, spec: params, is_dropped });
+    }
     let partitions: Vec<Partition> = placement
         .partitions
         .into_iter()

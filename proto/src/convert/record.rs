@@ -89,7 +89,8 @@ pub fn vector_from_wire(field: &str, vector: Option<v1::Vector>) -> Result<Vecto
         check_max(field, "vectors", MULTI_VECTORS_MAX, members.len())?;
         return Ok(Vector::Multi(members.into_iter().map(|member| member.values).collect()));
     }
-    if indices.is_empty() {
+    // Only a sparse vector can be empty.
+    if indices.is_empty() && !values.is_empty() {
         return Ok(Vector::Dense(values));
     }
     if indices.len() != values.len() {

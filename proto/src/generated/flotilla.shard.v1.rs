@@ -137,7 +137,28 @@ pub struct Patches {
     pub condition: ::core::option::Option<super::super::v1::Filter>,
     #[prost(message, optional, tag = "4")]
     pub change: ::core::option::Option<super::super::v1::PayloadChange>,
+    /// by the value in `indexes`
+    #[prost(btree_map = "uint32, message", tag = "5")]
+    pub text_hashes: ::prost::alloc::collections::BTreeMap<u32, TextHashes>,
 }
+/// The vectors of a patch that the router has computed. Each applies only if the patched record has a text with this hash.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TextHashes {
+    #[prost(btree_map = "string, fixed64", tag = "1")]
+    pub by_vector: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CompleteFillRequest {
+    #[prost(string, tag = "1")]
+    pub collection_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub column: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CompleteFillResponse {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WriteResponse {
     /// number of records written, changed or deleted
@@ -2843,6 +2864,31 @@ pub mod meta_client {
                 .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "Delete"));
             self.inner.unary(req, path, codec).await
         }
+        /// Marks a derived vector as complete. Does nothing if it no longer exists.
+        pub async fn complete_fill(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CompleteFillRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CompleteFillResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.shard.v1.Meta/CompleteFill",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "CompleteFill"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Opens, commits or closes a replacement.
         pub async fn replace(
             &mut self,
@@ -3124,6 +3170,14 @@ pub mod meta_server {
             request: tonic::Request<super::super::super::v1::DeleteCollectionRequest>,
         ) -> std::result::Result<
             tonic::Response<super::super::super::v1::DeleteCollectionResponse>,
+            tonic::Status,
+        >;
+        /// Marks a derived vector as complete. Does nothing if it no longer exists.
+        async fn complete_fill(
+            &self,
+            request: tonic::Request<super::CompleteFillRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CompleteFillResponse>,
             tonic::Status,
         >;
         /// Opens, commits or closes a replacement.
@@ -3762,6 +3816,49 @@ pub mod meta_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.shard.v1.Meta/CompleteFill" => {
+                    #[allow(non_camel_case_types)]
+                    struct CompleteFillSvc<T: Meta>(pub Arc<T>);
+                    impl<T: Meta> tonic::server::UnaryService<super::CompleteFillRequest>
+                    for CompleteFillSvc<T> {
+                        type Response = super::CompleteFillResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CompleteFillRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Meta>::complete_fill(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CompleteFillSvc(inner);
                         let codec = crate::codec::SizedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

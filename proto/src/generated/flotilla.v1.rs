@@ -97,7 +97,8 @@ pub struct Record {
 }
 /// A condition on records. `field` is a dotted path into the payload. It steps through maps by name and fans out over lists: a
 /// condition holds if any value at the path satisfies it. Missing and null values satisfy no condition on a field.
-/// A filter has at most 32 levels and 65,000 conditions. Filters on declared fields use an index; others read the payloads.
+/// A filter has at most 32 levels and 65,000 conditions, or 1,024 in a write. Filters on declared fields use an index; others
+/// read the payloads.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Filter {
     #[prost(
@@ -656,6 +657,41 @@ pub struct VectorParams {
     /// Not for index flat. Absent: the server's default, or else 0.98 for collections of up to 200,000 records and 0.95 for larger ones.
     #[prost(float, optional, tag = "10")]
     pub target_recall: ::core::option::Option<f32>,
+    /// Only for dense vectors of datatype f32 or f16: the server derives the vector from text fields. `dims` may then be 0.
+    #[prost(message, optional, tag = "11")]
+    pub embedding: ::core::option::Option<Embedding>,
+}
+/// How the server derives a vector from the payload. A record without text in these fields has no vector.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Embedding {
+    /// a name from Collections.ListModels
+    #[prost(string, tag = "1")]
+    pub model: ::prost::alloc::string::String,
+    /// 1 to 16 dotted paths; their texts are joined by line breaks, in this order
+    #[prost(string, repeated, tag = "2")]
+    pub fields: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// precedes the text of each search, at most 1,024 bytes; absent: that of the model
+    #[prost(string, optional, tag = "3")]
+    pub query_prefix: ::core::option::Option<::prost::alloc::string::String>,
+    /// precedes the text of each record, at most 1,024 bytes; absent: that of the model
+    #[prost(string, optional, tag = "4")]
+    pub passage_prefix: ::core::option::Option<::prost::alloc::string::String>,
+    /// Another derived vector. Searches by text without a vector name use that one until this one is complete. Absent in
+    /// add_vectors: the vector that such searches use now, if it has the same fields. Empty: none.
+    #[prost(string, optional, tag = "5")]
+    pub replaces: ::core::option::Option<::prost::alloc::string::String>,
+    /// Identifies the weights. The server sets it, like the next two fields, and never uses a model that differs in one of them.
+    #[prost(string, tag = "6")]
+    pub identity: ::prost::alloc::string::String,
+    /// mean | cls | last; empty: an endpoint decides
+    #[prost(string, tag = "7")]
+    pub pooling: ::prost::alloc::string::String,
+    /// longer texts are cut, with a warning; 0: an endpoint decides
+    #[prost(uint32, tag = "8")]
+    pub max_tokens: u32,
+    /// output only: the cluster still computes the vector for records that existed before it
+    #[prost(bool, tag = "9")]
+    pub filling: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CollectionSpec {
@@ -974,6 +1010,25 @@ pub struct CollectionStatus {
     /// voting replicas that are missing, or on nodes that do not answer
     #[prost(uint64, tag = "13")]
     pub replicas_unavailable: u64,
+    /// the derived vectors, by name
+    #[prost(btree_map = "string, message", tag = "14")]
+    pub embeddings: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        EmbeddingStatus,
+    >,
+}
+/// The progress of a derived vector.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EmbeddingStatus {
+    /// records with the vector
+    #[prost(uint64, tag = "1")]
+    pub embedded: u64,
+    /// records with text that wait for the vector
+    #[prost(uint64, tag = "2")]
+    pub pending: u64,
+    /// why the background work makes no progress; empty: no problem is known
+    #[prost(string, tag = "3")]
+    pub error: ::prost::alloc::string::String,
 }
 /// The accuracy and the indexes of a vector, in the replicas that answered.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1102,6 +1157,22 @@ pub struct TextToken {
     /// whether it is a stop word of ranked searches
     #[prost(bool, tag = "7")]
     pub stop_word: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListModelsRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListModelsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub models: ::prost::alloc::vec::Vec<ModelInfo>,
+}
+/// A model that the operator has allowed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ModelInfo {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// local | endpoint
+    #[prost(string, tag = "2")]
+    pub provider: ::prost::alloc::string::String,
 }
 /// How the similarity of two vectors is measured. Hit.score is larger for more similar vectors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -1746,6 +1817,31 @@ pub mod collections_client {
                 .insert(GrpcMethod::new("flotilla.v1.Collections", "Analyze"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the models that collections and searches may use.
+        pub async fn list_models(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListModelsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListModelsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SizedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/flotilla.v1.Collections/ListModels",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("flotilla.v1.Collections", "ListModels"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Deletes a collection with all its records and aliases.
         pub async fn delete(
             &mut self,
@@ -1843,6 +1939,14 @@ pub mod collections_server {
             &self,
             request: tonic::Request<super::AnalyzeRequest>,
         ) -> std::result::Result<tonic::Response<super::AnalyzeResponse>, tonic::Status>;
+        /// Returns the models that collections and searches may use.
+        async fn list_models(
+            &self,
+            request: tonic::Request<super::ListModelsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListModelsResponse>,
+            tonic::Status,
+        >;
         /// Deletes a collection with all its records and aliases.
         async fn delete(
             &self,
@@ -2229,6 +2333,51 @@ pub mod collections_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AnalyzeSvc(inner);
+                        let codec = crate::codec::SizedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.v1.Collections/ListModels" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListModelsSvc<T: Collections>(pub Arc<T>);
+                    impl<
+                        T: Collections,
+                    > tonic::server::UnaryService<super::ListModelsRequest>
+                    for ListModelsSvc<T> {
+                        type Response = super::ListModelsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListModelsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Collections>::list_models(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListModelsSvc(inner);
                         let codec = crate::codec::SizedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -2847,6 +2996,15 @@ pub struct SearchRequest {
     /// Requires text, or a sparse vector with inverse document frequencies. Absent: all records count.
     #[prost(message, optional, tag = "27")]
     pub statistics_filter: ::core::option::Option<Filter>,
+    /// instead of vector: see Nearest.text
+    #[prost(string, tag = "28")]
+    pub near_text: ::prost::alloc::string::String,
+    /// score the best hits again with a model; score_threshold then refers to its scores
+    #[prost(message, optional, tag = "29")]
+    pub rerank: ::core::option::Option<Reranker>,
+    /// hits to rerank: offset + limit to 1,000; 0: 50, or offset + limit if that is more
+    #[prost(uint32, tag = "30")]
+    pub rerank_candidates: u32,
 }
 /// A full-text query on fields declared as text. The score is BM25 with statistics over all partitions. The stop words and synonyms
 /// of each field apply.
@@ -3029,14 +3187,14 @@ pub struct SearchResponse {
     /// filter can express has reached 10,000 hits, or because an input of a stage with a threshold has reached its limit.
     #[prost(bool, tag = "9")]
     pub matches_truncated: bool,
-    /// with explain: each stage, followed by its inputs
+    /// With explain: each stage, followed by its inputs. If the query embeds texts, a last entry of the kind embed counts them as hits.
     #[prost(message, repeated, tag = "10")]
     pub stages: ::prost::alloc::vec::Vec<StagePlan>,
 }
 /// How the router executed a stage of a query.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StagePlan {
-    /// nearest, text, scan, sample, examples, fuse, formula, rescore, diversify or group
+    /// nearest, text, scan, sample, examples, fuse, formula, rescore, rerank, diversify or group
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// 0 for the last stage, 1 for its inputs, and so on
@@ -3209,7 +3367,7 @@ pub struct QueryStage {
     /// as in SearchRequest, for a source or a rescore; does not apply to the inputs
     #[prost(message, optional, tag = "11")]
     pub statistics_filter: ::core::option::Option<Filter>,
-    #[prost(oneof = "query_stage::Kind", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "query_stage::Kind", tags = "1, 2, 3, 4, 5, 6")]
     pub kind: ::core::option::Option<query_stage::Kind>,
 }
 /// Nested message and enum types in `QueryStage`.
@@ -3227,6 +3385,8 @@ pub mod query_stage {
         Rescore(super::Rescore),
         #[prost(message, tag = "5")]
         Diversify(::prost::alloc::boxed::Box<super::Diversify>),
+        #[prost(message, tag = "6")]
+        Rerank(super::Rerank),
     }
 }
 /// A way to score and order records.
@@ -3262,6 +3422,10 @@ pub struct Nearest {
     /// absent: by the target recall of the collection
     #[prost(message, optional, tag = "3")]
     pub effort: ::core::option::Option<Effort>,
+    /// Instead of vector: a text of at most 64 KiB, which the model of a derived vector embeds. Without vector_name, the search uses
+    /// the derived vector of the collection: see Embedding.replaces.
+    #[prost(string, tag = "4")]
+    pub text: ::prost::alloc::string::String,
 }
 /// How thoroughly to search a vector index.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
@@ -3429,6 +3593,28 @@ pub struct Rescore {
     /// omits the hits of the inputs that do not match
     #[prost(message, optional, tag = "3")]
     pub filter: ::core::option::Option<Filter>,
+}
+/// Scores the hits of the inputs again with a model that reads the query and the text of each record.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Rerank {
+    /// 1 to 64, with at most 1,000 hits together
+    #[prost(message, repeated, tag = "1")]
+    pub inputs: ::prost::alloc::vec::Vec<QueryStage>,
+    #[prost(message, optional, tag = "2")]
+    pub by: ::core::option::Option<Reranker>,
+}
+/// A cross-encoder and its input. The scores are those of the model; larger is better.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Reranker {
+    /// a name from Collections.ListModels
+    #[prost(string, tag = "1")]
+    pub model: ::prost::alloc::string::String,
+    /// at most 64 KiB; empty: the text that the inputs search for
+    #[prost(string, tag = "2")]
+    pub query: ::prost::alloc::string::String,
+    /// at most 16 dotted paths, as in Embedding; empty: the fields that the inputs search
+    #[prost(string, repeated, tag = "3")]
+    pub fields: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Maximal marginal relevance (Carbonell and Goldstein, SIGIR 1998): selects hits with high scores that are not similar to each
 /// other. They keep their scores, and are in the order of their selection.
@@ -5708,6 +5894,22 @@ pub struct CollectionPlacement {
     /// absent: the collection does not belong to a tenant
     #[prost(message, optional, tag = "5")]
     pub tenancy: ::core::option::Option<Tenancy>,
+    /// oldest first; empty: no vector was added or dropped
+    #[prost(message, repeated, tag = "6")]
+    pub vector_slots: ::prost::alloc::vec::Vec<collection_placement::VectorSlot>,
+}
+/// Nested message and enum types in `CollectionPlacement`.
+pub mod collection_placement {
+    /// A vector that the collection has or had. A later vector with the same name has another column.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct VectorSlot {
+        #[prost(string, tag = "1")]
+        pub column: ::prost::alloc::string::String,
+        #[prost(message, optional, tag = "2")]
+        pub params: ::core::option::Option<super::VectorParams>,
+        #[prost(bool, tag = "3")]
+        pub is_dropped: bool,
+    }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TenantLimits {
@@ -6539,6 +6741,9 @@ pub struct ReplicaDetail {
     /// growing segments first; at most 1,000
     #[prost(message, repeated, tag = "15")]
     pub segments: ::prost::alloc::vec::Vec<SegmentDetail>,
+    /// an error keeps records from getting a derived vector; only set by the leader
+    #[prost(bool, tag = "16")]
+    pub is_fill_stuck: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SegmentDetail {
@@ -8509,6 +8714,9 @@ pub struct CommitRestoreRequest {
     /// the node with the finished data of each partition
     #[prost(uint64, repeated, tag = "3")]
     pub nodes: ::prost::alloc::vec::Vec<u64>,
+    /// The id of a collection with the same name, which the new one replaces atomically. Requires the role `admin`. Empty: none.
+    #[prost(string, tag = "4")]
+    pub replaced_id: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CommitRestoreResponse {

@@ -170,6 +170,15 @@ impl GraphBuilder<'_> {
             layers.resize_with(layers.len().max(top + 1), Vec::new);
             layers[..=top].iter_mut().for_each(|rows| rows.push(row));
         }
+        // By the Euclidean distance, a zero vector is nearer to a unit vector than most others are, so it would shadow their links.
+        // It gets its only link in the repair. A graph with one layer keeps it, because the entry is then row 0.
+        let has_direction = |row: &u32| self.rows.row(*row).iter().any(|value| *value != 0.0);
+        if self.distance == Distance::Cosine
+            && layers.get(1).is_some_and(|rows| rows.iter().any(has_direction))
+        {
+            layers.iter_mut().for_each(|rows| rows.retain(has_direction));
+            layers.retain(|rows| !rows.is_empty());
+        }
         layers
     }
 }

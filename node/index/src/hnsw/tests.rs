@@ -53,6 +53,20 @@ fn equal_rows_are_reachable() {
     }
 }
 
+#[test]
+fn zero_vectors_are_reachable_by_cosine() {
+    for (len, zeros) in [(3, 1), (300, 1), (300, 100), (300, 300)] {
+        let mut sample = clustered(1, len, 8, 5);
+        sample.data[..zeros * 8].fill(0.0);
+        let params = HnswBuildParams::default();
+        let graph = build(sample.rows(), Distance::Cosine, &params, 1, &Progress::new()).unwrap();
+        let query = VectorQuery::new(sample.rows(), Distance::Cosine, sample.rows().row(len as u32 - 1));
+        let found = graph.search(&query, len, 0, &mut Stats::default());
+        assert_eq!(found.len(), len);
+        assert_eq!(found.iter().filter(|hit| hit.distance == 1.0).count(), zeros);
+    }
+}
+
 /// The copies differ only by rounding errors.
 #[test]
 fn almost_equal_rows_do_not_hide_other_rows() {

@@ -9,7 +9,9 @@ use flotilla_model::limits::{
 };
 use flotilla_model::placement::{CollectionPlacement, NodeKind, Partition, initial_slots};
 use flotilla_model::record::Key;
-use flotilla_model::schema::{CollectionChange, CollectionSpec, Strategy, annotation_bytes, check_max};
+use flotilla_model::schema::{
+    CollectionChange, CollectionSpec, Embedding, Strategy, VectorSlot, annotation_bytes, check_max,
+};
 use flotilla_model::tenant::Tenancy;
 
 use super::moves::MoveKind;
@@ -24,7 +26,7 @@ struct SpecQuota {
     cluster_bytes_max: usize,
 }
 
-const QUOTAS: [SpecQuota; 2] = [
+const QUOTAS: [SpecQuota; 3] = [
     SpecQuota {
         field: "text_settings",
         items: "bytes of stop words and synonyms",
@@ -36,6 +38,13 @@ const QUOTAS: [SpecQuota; 2] = [
         field: "annotations",
         items: "bytes",
         bytes_of: |spec| annotation_bytes(&spec.annotations),
+        tenant_bytes_max: TENANT_ANNOTATIONS_BYTES_MAX,
+        cluster_bytes_max: CLUSTER_ANNOTATIONS_BYTES_MAX,
+    },
+    SpecQuota {
+        field: "embedding",
+        items: "bytes in definitions of derived vectors",
+        bytes_of: |spec| spec.embeddings.values().map(Embedding::bytes).sum(),
         tenant_bytes_max: TENANT_ANNOTATIONS_BYTES_MAX,
         cluster_bytes_max: CLUSTER_ANNOTATIONS_BYTES_MAX,
     },
@@ -138,6 +147,21 @@ impl Catalogue {
         // Open replacements have staged records for the former schema.
         placement.replacements.open.clear();
         Ok(Outcome::Placement(placement.clone()))
+    }
+
+    /// Open replacements continue, because the schema of their records stays the same.
+    pub(super) fn complete_fill(&mut self, id: CollectionId, column: &str) -> Outcome {
+        let epoch = self.next_epoch();
+        let name = VectorSlot::vector_name(column);
+        if let Some(placement) = self.map.collections.iter_mut().find(|collection| collection.id == id)
+            && placement.spec.column_name(name) == column
+            && let Some(embedding) =
+                placement.spec.embeddings.get_mut(name).filter(|embedding| embedding.is_filling)
+        {
+            embedding.is_filling = false;
+            placement.epoch = epoch;
+        }
+        Outcome::Epoch(epoch)
     }
 
     pub(super) fn set_replication_factor(&mut self, name: &str, factor: u32) -> Result<Outcome, ChangeError> {

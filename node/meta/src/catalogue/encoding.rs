@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use flotilla_model::ids::CollectionId;
-use flotilla_model::schema::{Annotations, CollectionSpec, TargetRecall, TextSettings};
+use flotilla_model::schema::{Annotations, CollectionSpec, Embedding, TargetRecall, TextSettings};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -16,7 +16,7 @@ use super::{Catalogue, Change, ChangeError, Outcome};
 
 /// A value with settings that its own serialization omits.
 pub trait Extended: Serialize + DeserializeOwned {
-    /// The omitted settings: maps with target recalls, text settings and annotations. The default means that there are none.
+    /// The omitted settings: maps with target recalls, text settings, annotations and derived vectors. The default is empty.
     type Extension: Default + PartialEq + Serialize + DeserializeOwned;
 
     /// Returns a copy of the omitted settings.
@@ -37,44 +37,59 @@ pub fn encode<T: Extended>(value: &T, bytes: Vec<u8>) -> Result<Vec<u8>, postcar
 pub fn decode<T: Extended>(bytes: &[u8]) -> Result<T, postcard::Error> {
     let (mut value, rest) = postcard::take_from_bytes::<T>(bytes)?;
     if !rest.is_empty() {
-        // Older extensions end after the first or the second map. Each byte 0 is an empty further map, and is ignored otherwise.
-        value.set_extension(postcard::from_bytes(&[rest, &[0, 0]].concat())?);
+        // Older extensions have fewer maps. Each byte 0 is an empty further map, and is ignored otherwise.
+        value.set_extension(postcard::from_bytes(&[rest, &[0; 3]].concat())?);
     }
     Ok(value)
 }
 
 type TargetRecalls = BTreeMap<String, TargetRecall>;
+type Embeddings = BTreeMap<String, Embedding>;
 type FieldSettings = BTreeMap<String, TextSettings>;
 
 impl Extended for Change {
-    type Extension = (BTreeMap<String, Option<TargetRecall>>, FieldSettings, Annotations);
+    type Extension = (BTreeMap<String, Option<TargetRecall>>, FieldSettings, Annotations, Embeddings);
 
     fn extension(&self) -> Self::Extension {
         match self {
-            Change::Create { spec, .. } | Change::Restore(RestoredCollection { spec, .. }) => {
+            Change::Create { spec, .. }
+            | Change::Restore(RestoredCollection { spec, .. })
+            | Change::RestoreOver(RestoredCollection { spec, .. }, _) => {
                 let targets =
                     spec.target_recalls.iter().map(|(vector, target)| (vector.clone(), Some(*target)));
-                (targets.collect(), spec.text_settings.clone(), spec.annotations.clone())
+                (
+                    targets.collect(),
+                    spec.text_settings.clone(),
+                    spec.annotations.clone(),
+                    spec.embeddings.clone(),
+                )
             }
-            Change::Update { change, .. } => {
-                (change.target_recalls.clone(), change.text_settings.clone(), change.annotations.clone())
-            }
+            Change::Update { change, .. } => (
+                change.target_recalls.clone(),
+                change.text_settings.clone(),
+                change.annotations.clone(),
+                change.embeddings.clone(),
+            ),
             _ => Default::default(),
         }
     }
 
-    fn set_extension(&mut self, (targets, text_settings, annotations): Self::Extension) {
+    fn set_extension(&mut self, (targets, text_settings, annotations, embeddings): Self::Extension) {
         match self {
-            Change::Create { spec, .. } | Change::Restore(RestoredCollection { spec, .. }) => {
+            Change::Create { spec, .. }
+            | Change::Restore(RestoredCollection { spec, .. })
+            | Change::RestoreOver(RestoredCollection { spec, .. }, _) => {
                 spec.target_recalls =
                     targets.into_iter().filter_map(|(vector, target)| Some((vector, target?))).collect();
                 spec.text_settings = text_settings;
                 spec.annotations = annotations;
+                spec.embeddings = embeddings;
             }
             Change::Update { change, .. } => {
                 change.target_recalls = targets;
                 change.text_settings = text_settings;
                 change.annotations = annotations;
+                change.embeddings = embeddings;
             }
             _ => {}
         }
@@ -82,23 +97,29 @@ impl Extended for Change {
 }
 
 impl Extended for Result<Outcome, ChangeError> {
-    type Extension = (TargetRecalls, FieldSettings, Annotations);
+    type Extension = (TargetRecalls, FieldSettings, Annotations, Embeddings);
 
     fn extension(&self) -> Self::Extension {
         match self {
             Ok(Outcome::Placement(placement)) => {
                 let spec = &placement.spec;
-                (spec.target_recalls.clone(), spec.text_settings.clone(), spec.annotations.clone())
+                (
+                    spec.target_recalls.clone(),
+                    spec.text_settings.clone(),
+                    spec.annotations.clone(),
+                    spec.embeddings.clone(),
+                )
             }
             _ => Default::default(),
         }
     }
 
-    fn set_extension(&mut self, (targets, text_settings, annotations): Self::Extension) {
+    fn set_extension(&mut self, (targets, text_settings, annotations, embeddings): Self::Extension) {
         if let Ok(Outcome::Placement(placement)) = self {
             placement.spec.target_recalls = targets;
             placement.spec.text_settings = text_settings;
             placement.spec.annotations = annotations;
+            placement.spec.embeddings = embeddings;
         }
     }
 }
@@ -108,6 +129,7 @@ impl Extended for Catalogue {
         BTreeMap<CollectionId, TargetRecalls>,
         BTreeMap<CollectionId, FieldSettings>,
         BTreeMap<CollectionId, Annotations>,
+        BTreeMap<CollectionId, Embeddings>,
     );
 
     fn extension(&self) -> Self::Extension {
@@ -115,14 +137,19 @@ impl Extended for Catalogue {
             by_collection(self, |spec| &spec.target_recalls),
             by_collection(self, |spec| &spec.text_settings),
             by_collection(self, |spec| &spec.annotations),
+            by_collection(self, |spec| &spec.embeddings),
         )
     }
 
-    fn set_extension(&mut self, (mut targets, mut text_settings, mut annotations): Self::Extension) {
+    fn set_extension(
+        &mut self,
+        (mut targets, mut text_settings, mut annotations, mut embeddings): Self::Extension,
+    ) {
         for collection in &mut self.map.collections {
             collection.spec.target_recalls = targets.remove(&collection.id).unwrap_or_default();
             collection.spec.text_settings = text_settings.remove(&collection.id).unwrap_or_default();
             collection.spec.annotations = annotations.remove(&collection.id).unwrap_or_default();
+            collection.spec.embeddings = embeddings.remove(&collection.id).unwrap_or_default();
         }
     }
 }

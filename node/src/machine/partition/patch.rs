@@ -24,6 +24,7 @@ use super::PartitionMachine;
 use super::admit::{AdmittedItems, RejectedItems};
 use crate::machine::command::{FilterPatch, PatchRow, PatchStep, PayloadRules, RequestId, WriteCondition};
 use crate::machine::dedup::{RejectedRecords, WindowId};
+use crate::machine::derived_vectors::DerivedVectors;
 use crate::machine::{RejectedRecord, Rejection, Reply};
 
 const REASON_BYTES_MAX: usize = 300;
@@ -31,14 +32,27 @@ const REASON_BYTES_MAX: usize = 300;
 /// The reason why a record cannot be changed.
 struct PatchError(String);
 
+/// The collection as the leader knew it.
+struct PatchSchema {
+    spec: CollectionSpec,
+    derived: DerivedVectors,
+}
+
+/// A row after an edit, with the texts of its derived vectors.
+struct EditedRow {
+    row: StoredRow,
+    texts: Vec<Option<String>>,
+}
+
 /// Returns the row after the change and the edit, or the reason why it cannot be changed.
 fn apply_edit(
     mut row: StoredRow,
     change: Option<&PayloadChange>,
     edit: &PayloadEdit,
-    spec: &CollectionSpec,
-) -> Result<Result<StoredRow, PatchError>, postcard::Error> {
+    PatchSchema { spec, derived }: &PatchSchema,
+) -> Result<Result<EditedRow, PatchError>, postcard::Error> {
     let mut payload = row.decode()?;
+    let old_texts = derived.texts(&payload);
     if let Some(Err(violation)) = change.map(|change| change.apply(&mut payload)) {
         return Ok(Err(PatchError(violation.to_string())));
     }
@@ -49,10 +63,12 @@ fn apply_edit(
         return Ok(Err(PatchError(violation.to_string())));
     }
     row.replace_payload(&payload)?;
-    Ok(Ok(row))
+    let texts = derived.texts(&payload);
+    derived.remove_stale(&mut row.vectors, &old_texts, &texts);
+    Ok(Ok(EditedRow { row, texts }))
 }
 
-fn set_vectors(row: &mut StoredRow, vectors: &[StoredVector]) {
+fn set_vectors<'a>(row: &mut StoredRow, vectors: impl Iterator<Item = &'a StoredVector>) {
     for vector in vectors {
         match row.vectors.binary_search_by_key(&vector.ordinal, |existing| existing.ordinal) {
             Ok(index) => row.vectors[index] = vector.clone(),
@@ -75,9 +91,10 @@ fn version_conflict(if_version: Option<LogIndex>, present: Option<LogIndex>) -> 
 
 impl PartitionMachine {
     /// Returns the collection's specification with the rules of a command.
-    fn spec_with_rules(&self, rules: PayloadRules) -> CollectionSpec {
-        let PayloadRules { fields, lenient_fields, strict } = rules;
-        CollectionSpec { fields, lenient_fields, strict, ..(*self.store.spec()).clone() }
+    fn patch_schema(&self, rules: PayloadRules) -> PatchSchema {
+        let PayloadRules { fields, lenient_fields, strict, derived } = rules;
+        let spec = CollectionSpec { fields, lenient_fields, strict, ..(*self.store.spec()).clone() };
+        PatchSchema { spec, derived }
     }
 
     /// Publishes all commands before `index`, and returns their view.
@@ -106,14 +123,15 @@ impl PartitionMachine {
             Ok(condition) => condition,
             Err(rejection) => return Ok(Reply::Rejected(rejection)),
         };
-        let spec = self.spec_with_rules(rules);
+        let schema = self.patch_schema(rules);
         let view = self.view_before(index);
-        let changes = patches.into_iter().map(|patch| (patch.key.clone(), patch));
+        let changes =
+            patches.into_iter().enumerate().map(|(position, patch)| (patch.key.clone(), (position, patch)));
         self.decide_items(index, request, changes, |machine, items| {
             let mut changed: BTreeMap<Vec<u8>, StoredRow> = BTreeMap::new();
             let mut rejected = RejectedItems::new();
             for item in items {
-                let PatchRow { edit, vectors, unset_vectors, if_version, .. } = &item.change;
+                let (position, PatchRow { edit, vectors, unset_vectors, if_version, .. }) = &item.change;
                 let present = match changed.get(item.key()) {
                     Some(row) => Some((index, row.clone())),
                     None => find_row(&view, item.key())?,
@@ -132,15 +150,23 @@ impl PartitionMachine {
                     continue;
                 }
                 row.vectors.retain(|vector| !unset_vectors.contains(&vector.ordinal));
-                set_vectors(&mut row, vectors);
                 // An earlier patch of this command has already decoded and checked the same payload.
-                if edit.is_empty() && options.change.is_none() && changed.contains_key(item.key()) {
+                let needs_payload =
+                    !edit.is_empty() || options.change.is_some() || !schema.derived.text_hashes.is_empty();
+                if !needs_payload && changed.contains_key(item.key()) {
+                    set_vectors(&mut row, vectors.iter());
                     changed.insert(item.key().to_vec(), row);
                     continue;
                 }
-                let edited = apply_edit(row, options.change.as_ref(), edit, &spec);
+                let edited = apply_edit(row, options.change.as_ref(), edit, &schema);
                 match edited.map_err(|_| machine.undecodable_record(index, item.key()))? {
-                    Ok(row) => drop(changed.insert(item.key().to_vec(), row)),
+                    Ok(EditedRow { mut row, texts }) => {
+                        let fitting = vectors
+                            .iter()
+                            .filter(|vector| schema.derived.applies(*position, vector.ordinal, &texts));
+                        set_vectors(&mut row, fitting);
+                        changed.insert(item.key().to_vec(), row);
+                    }
                     Err(PatchError(reason)) => rejected.push(item.refused(version, truncate_reason(reason))),
                 }
             }
@@ -162,9 +188,9 @@ impl PartitionMachine {
             Ok(admitted) => admitted,
             Err(rejection) => return Ok(Reply::Rejected(rejection)),
         };
-        let spec = self.spec_with_rules(rules);
+        let schema = self.patch_schema(rules);
         if !admitted.new_items.is_empty()
-            && let Err(rejection) = self.select_bounded(index, filter, &spec, layout, &mut admitted)?
+            && let Err(rejection) = self.select_bounded(index, filter, &schema.spec, layout, &mut admitted)?
         {
             return Ok(Reply::Rejected(rejection));
         }
@@ -177,7 +203,7 @@ impl PartitionMachine {
         let mut changes = Vec::with_capacity(admitted.new_items.len());
         let mut bytes = 0;
         for (window, keys) in admitted.new_items {
-            let change = self.edit_rows(index, &view, keys, edit, &spec, &mut bytes)?;
+            let change = self.edit_rows(index, &view, keys, edit, &schema, &mut bytes)?;
             let Some((rows, rejected)) = change else { return Ok(Reply::Rejected(too_many_bytes())) };
             changes.push((window, rows, rejected));
         }
@@ -252,8 +278,8 @@ impl PartitionMachine {
                 matching.push(key);
             }
         }
-        let spec = self.spec_with_rules(patch.rules);
-        let Some((rows, rejected)) = self.edit_rows(index, &view, matching, &patch.edit, &spec, &mut 0)?
+        let schema = self.patch_schema(patch.rules);
+        let Some((rows, rejected)) = self.edit_rows(index, &view, matching, &patch.edit, &schema, &mut 0)?
         else {
             return Ok(Reply::Rejected(too_many_bytes()));
         };
@@ -294,15 +320,15 @@ impl PartitionMachine {
         view: &View,
         keys: Vec<Key>,
         edit: &PayloadEdit,
-        spec: &CollectionSpec,
+        schema: &PatchSchema,
         bytes: &mut usize,
     ) -> Result<Option<(Vec<StoredRow>, RejectedRecords)>, Fault> {
         let mut rows = Vec::with_capacity(keys.len());
         let mut rejected = RejectedRecords::default();
         for key in keys.iter().map(Key::to_bytes) {
             let Some((version, row)) = find_row(view, &key)? else { continue };
-            match apply_edit(row, None, edit, spec).map_err(|_| self.undecodable_record(index, &key))? {
-                Ok(row) => {
+            match apply_edit(row, None, edit, schema).map_err(|_| self.undecodable_record(index, &key))? {
+                Ok(EditedRow { row, .. }) => {
                     *bytes = bytes.saturating_add(row.size());
                     if *bytes > PATCH_BYTES_MAX {
                         return Ok(None);

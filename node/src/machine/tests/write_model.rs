@@ -203,6 +203,7 @@ fn body(command: &ModelCommand) -> Operation {
 
 fn rules() -> PayloadRules {
     PayloadRules {
+        derived: Default::default(),
         fields: [("n".to_owned(), FieldType::Integer)].into(),
         lenient_fields: Default::default(),
         strict: false,

@@ -63,6 +63,7 @@ fn describe_replica(replica: &Replica) -> ReplicaDetail {
         stored_bytes: status.stored_bytes,
         index_progress: f64::from(status.index_progress),
         is_recall_low: replica.recall_estimates(&status).values().any(|estimate| estimate.is_below_target()),
+        is_fill_stuck: replica.fill_backlog().is_some_and(|(_, is_stuck)| is_stuck),
         ..Default::default()
     }
 }

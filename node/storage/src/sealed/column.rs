@@ -36,6 +36,8 @@ pub(super) struct MappedColumn {
     ends: Option<Mmap>,
     sums: Mmap,
     pub inverted: Option<InvertedIndex>,
+    /// The slots with an empty sparse vector, ascending.
+    pub empty_slots: Vec<u32>,
     pub device_slot: DeviceSlot,
 }
 
@@ -46,13 +48,14 @@ impl MappedColumn {
         let first_part = header.file(dir, &header::part_name(ordinal, shape, 0))?;
         let table = |name: String| header.file(dir, &name)?.map_checked(dir);
         let is_sparse = shape.spec.form == VectorForm::Sparse;
-        let mapped = MappedColumn {
+        let mut mapped = MappedColumn {
             values: VectorParts::open(dir, header.parts(ordinal), shape)?,
             map: column.has_map.then(|| table(header::rows_name(ordinal))).transpose()?,
             norms: column.has_norms.then(|| table(header::norms_name(ordinal))).transpose()?,
             ends: vectors::is_list(&shape.spec).then(|| table(header::ends_name(ordinal))).transpose()?,
             sums: table(header::sums_name(ordinal))?,
             inverted: is_sparse.then(|| open_inverted(dir, header, ordinal)).transpose()?,
+            empty_slots: Vec::new(),
             device_slot: DeviceSlot::new(),
         };
         let count = column.count as usize;
@@ -60,6 +63,10 @@ impl MappedColumn {
             let reason = format!("wrong length for {count} vectors of {} dimensions", shape.spec.dims);
             return Err(Fault::damaged(first_part.path(dir), 0, reason));
         }
+        let ends: &[u32] = mapped.ends.as_ref().and_then(|ends| cast(ends)).unwrap_or_default();
+        let bounds = std::iter::once(&0).chain(ends).zip(ends);
+        mapped.empty_slots =
+            (0..).zip(bounds).filter(|(_, (start, end))| start == end).map(|(slot, _)| slot).collect();
         Ok(mapped)
     }
 

@@ -437,6 +437,7 @@ impl SegmentView for SealedView {
     fn sparse_index(&self, vector: &str) -> Option<SparseIndex<'_>> {
         let ordinal = ordinal(&self.sealed.files.header.shapes, vector)?;
         Some(SparseIndex {
+            empty_slots: &self.sealed.files.columns.get(ordinal)?.empty_slots,
             index: self.sealed.inverted(ordinal)?,
             slot_rows: self.sealed.column(ordinal)?.slot_rows,
         })
@@ -450,16 +451,17 @@ impl SegmentView for SealedView {
     ) -> Result<(), Fault> {
         let Some(sparse) = self.sparse_index(vector) else { return Ok(()) };
         let inverted = sparse.index;
+        let records = (inverted.len() - sparse.empty_slots.len()) as u64;
         if let Some(rows) = rows {
             let slots = sparse.slots(rows.iter());
             stats.add_counts(slots.len() as u64, |index| inverted.count_among(index, &slots) as u64);
         } else if self.live == self.rows() {
-            stats.add_counts(inverted.len() as u64, |index| inverted.count(index) as u64);
+            stats.add_counts(records, |index| inverted.count(index) as u64);
         } else {
             let deleted = self.deleted_sum(SumKey::new(("vectors", vector)), &|rows| {
                 sparse.slots(rows.iter().copied()).len() as u64
             });
-            stats.add_counts(inverted.len() as u64 - deleted, |index| {
+            stats.add_counts(records - deleted, |index| {
                 let deleted = self.deleted_sum(SumKey::new(("index", vector, index)), &|rows| {
                     inverted.count_among(index, &sparse.slots(rows.iter().copied())) as u64
                 });

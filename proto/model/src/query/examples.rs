@@ -175,14 +175,15 @@ pub fn average(spec: &VectorSpec, positive: &[Vector], negative: &[Vector]) -> R
         VectorForm::Dense(_) => {
             let is_cosine = spec.distance == Distance::Cosine;
             let mean = dense_mean(positive, negative, is_cosine);
-            if is_cosine && length(mean.iter().copied()) < LENGTH_MIN {
+            let has_direction = positive.iter().chain(negative).any(|vector| !spec.lacks_direction(vector));
+            if is_cosine && has_direction && length(mean.iter().copied()) < LENGTH_MIN {
                 let reason = "the examples cancel each other out: their average has no direction, and the distance is cosine";
                 return Err(Violation::new("", reason));
             }
             Vector::Dense(fit_datatype(spec, mean))
         }
     };
-    spec.check_vector("", &vector)?;
+    spec.check_stored_vector("", &vector)?;
     Ok(vector)
 }
 
@@ -191,7 +192,8 @@ pub fn dense_mean(positive: &[Vector], negative: &[Vector], is_normalized: bool)
     let mut sums = vec![0.0; positive.first().map_or(0, Vector::value_count)];
     for (vector, weight) in weighted(positive, negative) {
         let values = vector.dense().unwrap_or_default().iter().copied().map(f64::from);
-        let weight = if is_normalized { weight / length(values.clone()) } else { weight };
+        let divisor = if is_normalized { length(values.clone()) } else { 1.0 };
+        let weight = if divisor > 0.0 { weight / divisor } else { 0.0 };
         sums.iter_mut().zip(values).for_each(|(sum, value)| *sum += value * weight);
     }
     sums

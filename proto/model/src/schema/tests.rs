@@ -47,7 +47,6 @@ fn invalid_records_are_rejected() {
         error_of(Record::new("a").vector("dot", vec![f32::INFINITY, 0.0, 0.0]))
             .contains("component 0 is inf")
     );
-    assert!(error_of(Record::new("a").vector("default", vec![0.0; 3])).contains("zero vector"));
     assert!(error_of(Record::new("a").vector("x", vec![0.0; 3])).contains("no vector of this name"));
     assert!(
         error_of(Record::new("a").field("cpu", "four"))
@@ -133,7 +132,8 @@ fn uuid_geo_and_text_fields_are_checked() {
 }
 
 #[test]
-fn zero_vectors_are_valid_without_cosine() {
+fn records_can_have_zero_vectors() {
+    assert!(spec().check_record("r", &Record::new("a").vector("default", vec![0.0; 3])).is_ok());
     assert!(spec().check_record("r", &Record::new("a").vector("dot", vec![0.0; 3])).is_ok());
 }
 

@@ -214,17 +214,42 @@ impl VectorSpec {
         Ok(())
     }
 
-    /// Rejects a vector of a record or a query that has another kind or exceeds a limit.
+    /// Whether the vector has no direction although the distance needs one: it is an empty sparse vector, or only zeros with the
+    /// distance cosine. Its similarity to each vector is 0.
+    pub fn lacks_direction(&self, vector: &Vector) -> bool {
+        match vector {
+            _ if self.form == VectorForm::Sparse => vector.value_count() == 0,
+            _ if self.distance != Distance::Cosine => false,
+            Vector::Dense(values) => is_zero(values),
+            Vector::Multi(members) => members.iter().all(|values| is_zero(values)),
+            Vector::Sparse(_) => false,
+        }
+    }
+
+    /// Like [`VectorSpec::check_stored_vector`], but also rejects a vector that [lacks a direction](VectorSpec::lacks_direction).
+    /// As a query, it would rank all records equally.
     pub fn check_vector(&self, field: &str, vector: &Vector) -> Result<(), Violation> {
+        self.check_stored_vector(field, vector)?;
+        let reason = match self.form {
+            _ if !self.lacks_direction(vector) => return Ok(()),
+            VectorForm::Sparse => "a sparse vector needs at least 1 index",
+            _ => "a zero vector has no direction, and the distance is cosine",
+        };
+        Err(Violation::new(field, reason))
+    }
+
+    /// Rejects a vector of a record that has another kind or exceeds a limit.
+    pub fn check_stored_vector(&self, field: &str, vector: &Vector) -> Result<(), Violation> {
         match (self.form, vector) {
             (VectorForm::Dense(_), Vector::Dense(values)) => self.check_values(field, values),
             (VectorForm::Sparse, Vector::Sparse(pairs)) => check_sparse(field, pairs),
             (VectorForm::Multi(_), Vector::Multi(vectors)) => self.check_multi(field, vectors),
-            // An empty message does not show its kind, and is converted to a dense vector.
-            (VectorForm::Sparse, Vector::Dense(values)) if values.is_empty() => check_sparse(field, &[]),
-            (VectorForm::Multi(_), Vector::Dense(values)) if values.is_empty() => {
-                self.check_multi(field, &[])
-            }
+            // An empty message does not show its kind.
+            (form, vector) if vector.value_count() == 0 => match form {
+                VectorForm::Dense(_) => self.check_values(field, &[]),
+                VectorForm::Sparse => Ok(()),
+                VectorForm::Multi(_) => self.check_multi(field, &[]),
+            },
             (form, vector) => {
                 let form = form.name();
                 let actual = vector.form_name();
@@ -245,15 +270,15 @@ impl VectorSpec {
             // Multivectors are normalized in 32 bits, so the squared length must not underflow. Dense vectors use 64 bits.
             let squared: f32 = values.iter().map(|value| value * value).sum();
             let is_divided = self.distance == Distance::Cosine && self.form.datatype() == Datatype::F32;
-            if is_divided && squared < f32::MIN_POSITIVE {
+            if is_divided && squared < f32::MIN_POSITIVE && !is_zero(values) {
                 return Err(Violation::new(field, "the squared length is below the range of 32-bit floats"));
             }
         }
         Ok(())
     }
 
-    /// Rejects components that are too few or too many, not finite, or out of range. Also rejects zero vectors with the distance
-    /// cosine.
+    /// Rejects components that are too few or too many, not finite, or out of range. With the distance cosine, also rejects
+    /// a vector that would lose its direction by rounding.
     pub fn check_values(&self, field: &str, values: &[f32]) -> Result<(), Violation> {
         if values.len() != self.dims as usize {
             return Err(Violation::new(
@@ -263,16 +288,13 @@ impl VectorSpec {
         }
         let datatype = self.form.datatype();
         let squared = squared_length(values);
-        let has_direction = self.distance != Distance::Cosine || squared > 0.0;
         // If a component is not finite, the squared length is not finite either.
-        if datatype == Datatype::F32 && has_direction && (squared as f32).is_finite() {
+        if datatype == Datatype::F32 && (squared as f32).is_finite() {
             return Ok(());
         }
         values.iter().enumerate().try_for_each(|(index, value)| datatype.check(field, index, *value))?;
-        if self.distance == Distance::Cosine && squared == 0.0 {
-            return Err(Violation::new(field, "a zero vector has no direction, and the distance is cosine"));
-        }
         if self.distance == Distance::Cosine
+            && squared > 0.0
             && values.iter().all(|v| v.abs() <= datatype.largest_rounded_to_zero())
         {
             let name = datatype.name();
@@ -285,6 +307,10 @@ impl VectorSpec {
         }
         Ok(())
     }
+}
+
+fn is_zero(values: &[f32]) -> bool {
+    values.iter().all(|value| *value == 0.0)
 }
 
 fn spec_path(name: &str, part: &str) -> String {
@@ -310,11 +336,8 @@ fn square(value: &f32) -> f64 {
     f64::from(*value) * f64::from(*value)
 }
 
-/// Rejects pairs that are empty, too many, not in ascending order, or not finite.
+/// Rejects pairs that are too many, not in ascending order, or not finite.
 fn check_sparse(field: &str, pairs: &[(u32, f32)]) -> Result<(), Violation> {
-    if pairs.is_empty() {
-        return Err(Violation::new(field, "a sparse vector needs at least 1 index"));
-    }
     check_max(field, "indices", SPARSE_PAIRS_MAX, pairs.len())?;
     if let Some(pair) = pairs.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
         let a = pair[0].0;
@@ -355,6 +378,7 @@ mod tests {
         assert!(error_of(&sparse, pairs(&[(7, f32::NAN)])).contains("index 7 is NaN"));
         assert!(error_of(&sparse, pairs(&[(7, f32::MAX)])).contains("exceeds the range"));
         for empty in [pairs(&[]), Vector::Dense(vec![])] {
+            sparse.check_stored_vector("v", &empty).expect("admitted");
             assert_eq!(error_of(&sparse, empty), "v: a sparse vector needs at least 1 index");
         }
         let many = (0..=SPARSE_PAIRS_MAX as u32).map(|index| (index, 1.0)).collect();
@@ -371,7 +395,10 @@ mod tests {
         };
         let dot = multi(Distance::Dot);
         let cosine = multi(Distance::Cosine);
-        dot.check_vector("v", &Vector::Multi(vec![vec![1.0, 2.0], vec![0.0, 0.0]])).expect("admitted");
+        for spec in [dot, cosine] {
+            spec.check_vector("v", &Vector::Multi(vec![vec![1.0, 2.0], vec![0.0, 0.0]])).expect("admitted");
+        }
+        assert!(error_of(&cosine, Vector::Multi(vec![vec![0.0; 2]])).contains("a zero vector"));
         for empty in [Vector::Multi(vec![]), Vector::Dense(vec![])] {
             assert_eq!(error_of(&dot, empty), "v: a multivector needs at least 1 vector");
         }
@@ -398,7 +425,10 @@ mod tests {
             ..VectorSpec::new(2, distance, IndexKind::Flat)
         };
         let error_of = |datatype, distance, values: [f32; 2]| {
-            spec(datatype, distance).check_values("v", &values).expect_err("refused").to_string()
+            spec(datatype, distance)
+                .check_vector("v", &values.to_vec().into())
+                .expect_err("refused")
+                .to_string()
         };
         let accept = |datatype, distance, values: [f32; 2]| {
             spec(datatype, distance).check_values("v", &values).expect("admitted");
@@ -418,6 +448,7 @@ mod tests {
         assert!(error_of(Datatype::F32, Distance::Dot, [f32::MAX; 2]).contains("exceeds the range"));
         assert!(error_of(Datatype::F32, Distance::Cosine, [0.0, -0.0]).contains("a zero vector"));
         accept(Datatype::F32, Distance::Dot, [0.0; 2]);
+        accept(Datatype::F16, Distance::Cosine, [0.0; 2]);
         accept(Datatype::F32, Distance::Cosine, [f32::from_bits(1), 0.0]);
         assert_eq!(squared_length(&[2.0; 19]), 76.0);
         for (datatype, distance) in [(Datatype::Bit, Distance::Dot), (Datatype::F32, Distance::Hamming)] {
