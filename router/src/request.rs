@@ -2,6 +2,7 @@
 
 pub mod admission;
 pub(crate) mod datetime_warning;
+pub(crate) mod embedding;
 pub(crate) mod expressions;
 pub(crate) mod pattern_warning;
 pub(crate) mod read_context;
@@ -13,3 +14,4 @@ pub(crate) mod slow_queries;
 pub(crate) mod steps;
 pub(crate) mod tenant;
 pub(crate) mod unknown_fields;
+pub mod zero_vectors;

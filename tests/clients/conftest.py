@@ -1,5 +1,6 @@
 """Starts one Flotilla server for all tests of clients in this folder."""
 
+import contextlib
 import os
 import signal
 import socket
@@ -63,12 +64,21 @@ def pytest_configure():
 
 @pytest.fixture(scope="session")
 def server():
+    with running_server({}) as server:
+        yield server
+
+
+@contextlib.contextmanager
+def running_server(environment, folder=None):
+    """Runs a server with further environment variables. Its data and its log are in `folder`, or in a temporary one."""
     port = free_port()
-    with tempfile.TemporaryDirectory(prefix="flotilla-clients-") as folder:
+    with tempfile.TemporaryDirectory(prefix="flotilla-clients-") as temporary:
+        folder = Path(folder or temporary)
+        folder.mkdir(exist_ok=True)
         log = Path(folder, "server.log")
         command = [BINARY, "up", "--data", Path(folder, "data"), "--port", str(port)]
         with log.open("w") as output:
-            process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT)
+            process = subprocess.Popen(command, env=os.environ | environment, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT)
         try:
             wait_until_ready(process, log)
             yield Server(port)

@@ -8,7 +8,7 @@ use flotilla_model::fulltext::Tokenizer;
 use flotilla_model::ids::Epoch;
 use flotilla_model::limits::{ANALYZED_BYTES_MAX, EF_MAX, NAME_BYTES_MAX};
 use flotilla_model::schema::{
-    Annotations, FieldType, TextField, TextSettings, check_max, check_name, check_path,
+    Annotations, Embedding, FieldType, TextField, TextSettings, check_max, check_name, check_path,
 };
 use flotilla_proto::api_error::invalid;
 use flotilla_proto::convert::{
@@ -22,6 +22,7 @@ use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::ResendPolicy;
 use crate::nodes::node_client::rpc;
+use crate::request::embedding::record_models;
 use crate::request::scope::Scope;
 
 /// Creates a collection. With `tenancy`, a tenant owns it.
@@ -31,17 +32,19 @@ pub(crate) async fn create(
     tenancy: Option<v1::Tenancy>,
     deadline: Deadline,
 ) -> Result<v1::CreateCollectionResponse, Status> {
-    let spec = request.spec.clone().ok_or_else(|| Violation::new("spec", "is missing")).map_err(invalid)?;
+    let mut spec = request.spec.ok_or_else(|| Violation::new("spec", "is missing")).map_err(invalid)?;
     if tenancy.is_none() {
         // Only the name of a tenant's collection contains the tenant as a prefix.
         check_name("spec.name", &spec.name).map_err(invalid)?;
     }
+    record_models(router, "spec.vectors", &mut spec.vectors, deadline).await?;
+    let request = shard::CreateRequest { spec: Some(spec.clone()), tenancy };
     let spec = spec_from_wire(spec).map_err(invalid)?;
     spec.check().map_err(invalid)?;
-    let request = shard::CreateRequest { spec: request.spec, tenancy };
     let response: v1::CreateCollectionResponse =
         router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(create)).await?;
     check_text_options_applied(&spec.fields, spec.text_settings, response.collection.as_ref())?;
+    check_embeddings_applied(&spec.embeddings, response.collection.as_ref())?;
     check_annotations_applied(&spec.annotations, response.collection.as_ref())?;
     router.placement.wait_for(epoch(response.collection.as_ref()), deadline).await?;
     Ok(response)
@@ -77,6 +80,20 @@ fn check_annotations_applied(requested: &Annotations, result: Option<&v1::Collec
         ));
     }
     Ok(())
+}
+
+/// Reports derived vectors that a leader of an older version has created as plain ones.
+fn check_embeddings_applied(
+    requested: &BTreeMap<String, Embedding>,
+    result: Option<&v1::Collection>,
+) -> Result<(), Status> {
+    let mut vectors = result.iter().flat_map(|collection| &collection.spec).flat_map(|spec| &spec.vectors);
+    match vectors.find(|(name, params)| requested.contains_key(*name) && params.embedding.is_none()) {
+        Some((name, _)) => Err(Status::failed_precondition(format!(
+            "a node of an older version created vector `{name}` without its model: upgrade all nodes, then drop and add the vector"
+        ))),
+        None => Ok(()),
+    }
 }
 
 fn epoch(collection: Option<&v1::Collection>) -> Epoch {
@@ -125,6 +142,7 @@ pub(crate) async fn update(
     deadline: Deadline,
 ) -> Result<v1::UpdateCollectionResponse, Status> {
     request.add_fields.keys().try_for_each(|path| check_path("add_fields", path)).map_err(invalid)?;
+    record_models(router, "add_vectors", &mut request.add_vectors, deadline).await?;
     let change = collection_change_from_wire(request.clone()).map_err(invalid)?;
     if let Some(collection) = router.placement.wait_for_map(deadline).await?.aliases.get(&request.name) {
         request.name.clone_from(collection);
@@ -137,6 +155,7 @@ pub(crate) async fn update(
     let response: v1::UpdateCollectionResponse =
         router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(update)).await?;
     check_text_options_applied(&change.add_fields, change.text_settings, response.collection.as_ref())?;
+    check_embeddings_applied(&change.embeddings, response.collection.as_ref())?;
     check_annotations_applied(&change.annotations, response.collection.as_ref())?;
     router.placement.wait_for(epoch(response.collection.as_ref()), deadline).await?;
     Ok(response)

@@ -17,25 +17,30 @@ use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::placement::PinnedPlacement;
 use crate::records::write::{WriteContext, filter_warnings, patch_command};
-use crate::records::write_filter;
+use crate::records::{derived_vectors, write_filter};
 use crate::request::datetime_warning;
+use crate::request::zero_vectors::ZeroVectors;
 
 /// Patches the records that the request names, or all that match its filter.
 pub async fn patch(
     router: &Router,
     request: v1::PatchRequest,
+    zero_vectors: ZeroVectors,
     deadline: Deadline,
 ) -> Result<v1::PatchResponse, Status> {
     let placement = router.placement.pinned(&request.collection, deadline).await?;
     let mut warnings = Vec::from_iter(datetime_warning::find_in_patch(&placement.spec, &request));
     let command = match request.target {
         None => return Err(invalid(Violation::new("target", "is missing: set patches or matching"))),
-        Some(Target::Patches(list)) => patch_command(check_patches(&placement, list).map_err(invalid)?),
+        Some(Target::Patches(list)) => {
+            patch_command(check_patches(&placement, list, zero_vectors).map_err(invalid)?)
+        }
         Some(Target::Matching(matching)) => {
             let matching = check_matching(&placement, matching).map_err(invalid)?;
             if let Some(filter) = &matching.filter {
                 warnings.extend(filter_warnings(router, &placement, deadline, filter).await);
             }
+            warnings.extend(derived_vectors::filter_patch_warnings(&placement.spec, &matching));
             Command::PatchMatching(matching)
         }
     };
@@ -53,7 +58,11 @@ pub async fn patch(
 }
 
 /// Checks the patches. The error names the first invalid one.
-fn check_patches(placement: &PinnedPlacement, list: v1::PatchList) -> Result<shard::Patches, Violation> {
+fn check_patches(
+    placement: &PinnedPlacement,
+    list: v1::PatchList,
+    zero_vectors: ZeroVectors,
+) -> Result<shard::Patches, Violation> {
     let v1::PatchList { patches, condition, change } = list;
     check_max("patches", "patches", BATCH_MAX, patches.len())?;
     let options = patch_options_from_wire(condition.clone(), change.clone())?;
@@ -66,10 +75,11 @@ fn check_patches(placement: &PinnedPlacement, list: v1::PatchList) -> Result<sha
         let path = format!("patches[{n}]");
         let patch = patch_from_wire(&path, patch)?;
         patch.check_with(&path, &placement.spec, &options)?;
+        zero_vectors.check(&path, &placement.spec, &patch.vectors)?;
         Ok(patch_to_wire(patch))
     });
     let patches = checked.collect::<Result<_, Violation>>()?;
-    Ok(shard::Patches { patches, indexes, condition, change })
+    Ok(shard::Patches { patches, indexes, condition, change, ..Default::default() })
 }
 
 fn check_matching(

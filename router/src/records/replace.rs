@@ -45,17 +45,21 @@ use crate::nodes::fanout::{CallError, PartitionCall, ReplicaSelector, ResendPoli
 use crate::nodes::node_client::rpc;
 use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
+use crate::records::derived_vectors::{Derivation, DerivationWarnings};
 use crate::records::read::keys;
 use crate::records::read::keys::ContainsKeys;
 use crate::records::write::filter_warnings;
 use crate::records::write_filter;
 use crate::request::datetime_warning;
 use crate::request::read_context::ReadContext;
+use crate::request::zero_vectors::ZeroVectors;
 
 /// A part is sent when it has reached this size in bytes, even with fewer than [`BATCH_MAX`] records.
 const PART_BYTES: usize = 1 << 20;
 /// Interval at which each partition receives a part, if necessary an empty one, as a sign that the replacement is still active.
 const PART_INTERVAL: Duration = Duration::from_secs(15);
+/// Number of records that a model must embed within the default deadline.
+const EMBEDDED_RECORDS_MAX: usize = 128;
 /// Maximum pause between two messages of the client.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a replacement waits for a slot move of the collection.
@@ -85,6 +89,7 @@ struct ReceivedSet {
     hash: ReplacementHash,
     /// Describes the first implausible datetime.
     warning: Option<String>,
+    derivation_warnings: DerivationWarnings,
 }
 
 /// A running replacement. Closed at the meta group if it is dropped before its end.
@@ -129,13 +134,14 @@ where
     };
     let mut replacement = Replacement { registration, placement, filter, hash, epoch: 0, is_over: true };
     let committed_hash = replacement.open().await?;
-    let mut record_warning = None;
+    let mut record_warnings = Vec::new();
     match committed_hash {
         None => {
             let settled = replacement.begin().await?;
             let received = replacement.stream(&condition, first.records, messages).await?;
             replacement.commit(settled, received.hash.value()).await?;
-            record_warning = received.warning;
+            record_warnings
+                .extend(received.warning.into_iter().chain(received.derivation_warnings.sentences()));
         }
         Some(committed_hash) => replacement.check_retry(committed_hash, first.records, messages).await?,
     }
@@ -147,7 +153,7 @@ where
         coverage.warnings = warnings;
     }
     if let Some(coverage) = &mut response.coverage {
-        coverage.warnings.extend(record_warning);
+        coverage.warnings.extend(record_warnings);
     }
     Ok(response)
 }
@@ -261,7 +267,8 @@ impl Replacement {
             .iter()
             .map(|partition| (partition.id, PartitionBuffer::default()))
             .collect();
-        let mut received = ReceivedSet { count: 0, hash: self.hash, warning: None };
+        let mut received =
+            ReceivedSet { count: 0, hash: self.hash, warning: None, derivation_warnings: Default::default() };
         self.take(condition, first, &mut received, &mut buffers).await?;
         let mut next_part_at = Instant::now() + PART_INTERVAL;
         loop {
@@ -310,11 +317,16 @@ impl Replacement {
         check_max("records", "records", BATCH_MAX, records.len()).map_err(invalid)?;
         let count = received.count;
         received.count += records.len();
-        let stored = with_stored_keys(&self.registration.router, &self.placement, records.clone()).await?;
-        for (n, encoded) in stored.into_iter().enumerate() {
+        let mut stored =
+            with_stored_keys(&self.registration.router, &self.placement, records.clone()).await?;
+        let mut owners = Vec::with_capacity(stored.len());
+        for (n, encoded) in stored.iter().enumerate() {
             let record =
-                record_from_encoded(|| format!("records[{}]", count + n), &encoded).map_err(invalid)?;
+                record_from_encoded(|| format!("records[{}]", count + n), encoded).map_err(invalid)?;
             self.placement.spec.check_record_at(count + n, &record).map_err(invalid)?;
+            ZeroVectors::Rejected
+                .check(format_args!("records[{}]", count + n), &self.placement.spec, &record.vectors)
+                .map_err(invalid)?;
             if received.warning.is_none() {
                 received.warning = datetime_warning::find_in_record(&self.placement.spec, &record);
             }
@@ -329,13 +341,44 @@ impl Replacement {
                 );
                 return Err(invalid(Violation::new(format!("records[{}]", count + n), reason)));
             }
-            let partition = self.placement.partition_of(&record.key).map(|partition| partition.id);
-            let buffer = partition.and_then(|id| buffers.get_mut(&id));
-            let buffer =
-                buffer.ok_or_else(|| Status::internal("the placement map has no partition for a key"))?;
+            owners.push(self.placement.owner(&record.key)?);
+        }
+        if !self.placement.spec.embeddings.is_empty() {
+            Box::pin(self.add_derived_vectors(&mut stored, received, buffers)).await?;
+        }
+        for (owner, encoded) in owners.into_iter().zip(stored) {
+            let buffer = buffers.entry(owner).or_default();
             buffer.bytes += encoded.len();
             buffer.records.push(encoded);
         }
+        Ok(())
+    }
+
+    /// A model can need minutes for one message, so the partitions receive their signs of activity meanwhile.
+    async fn add_derived_vectors(
+        &self,
+        records: &mut [Bytes],
+        received: &mut ReceivedSet,
+        buffers: &mut BTreeMap<PartitionId, PartitionBuffer>,
+    ) -> Result<(), Status> {
+        let router = &self.registration.router;
+        let mut derivation = Derivation::new(std::mem::take(&mut received.derivation_warnings));
+        let mut next_part_at = Instant::now() + PART_INTERVAL;
+        for records in records.chunks_mut(EMBEDDED_RECORDS_MAX) {
+            let deadline = router.admission.within(None);
+            let context = ReadContext {
+                router,
+                placement: &self.placement,
+                options: &ReadOptions::default(),
+                deadline,
+            };
+            deadline.enforce(derivation.add_to_records(context, records)).await?;
+            if Instant::now() >= next_part_at {
+                self.send_all(buffers).await?;
+                next_part_at = Instant::now() + PART_INTERVAL;
+            }
+        }
+        received.derivation_warnings = derivation.warnings;
         Ok(())
     }
 

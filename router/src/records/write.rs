@@ -29,7 +29,7 @@ use flotilla_proto::{passed, shard, v1};
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt as _};
 use tokio::time::Instant;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::Router;
 use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
@@ -37,11 +37,13 @@ use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::{CallError, PartitionCall, ReplicaSelector, run_all};
 use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
+use crate::records::derived_vectors::{self, Derivation};
 use crate::records::read::keys;
 use crate::records::write_filter;
 use crate::request::datetime_warning;
 use crate::request::read_context::ReadContext;
 use crate::request::unknown_fields::RequestFields;
+use crate::request::zero_vectors::ZeroVectors;
 
 /// The part of a write for one partition.
 type PartitionCommand = (PartitionId, Command);
@@ -53,7 +55,7 @@ pub(crate) struct WriteResult {
     inserted: u64,
     unlisted_conflicts: BTreeMap<PartitionId, u64>,
     covered: CoverageBuilder,
-    /// Warnings about duplicate keys.
+    /// Warnings about duplicate keys and derived vectors.
     warnings: Vec<String>,
     /// By partition. The second response to a write with a filter includes the first one.
     conflicts: BTreeMap<PartitionId, Vec<v1::Conflict>>,
@@ -116,6 +118,7 @@ impl WriteResult {
 pub async fn upsert(
     router: &Router,
     request: passed::UpsertRequest,
+    zero_vectors: ZeroVectors,
     deadline: Deadline,
 ) -> Result<v1::UpsertResponse, Status> {
     let placement = router.placement.pinned(&request.collection, deadline).await?;
@@ -126,7 +129,7 @@ pub async fn upsert(
         write_filter::compile(condition, &placement.spec).map_err(invalid)?;
     }
     let BatchSummary { has_expiry, has_other_notations, warning, checked } =
-        check(&placement, &records).map_err(invalid)?;
+        check(&placement, &records, zero_vectors).map_err(invalid)?;
     let has_stored_keys = !has_other_notations && condition.is_none();
     let command = if mode == v1::WriteMode::Upsert && !has_expiry && ttl_ms == 0 && condition.is_none() {
         Command::Upsert(shard::Records { records })
@@ -173,25 +176,37 @@ struct BatchSummary {
 }
 
 /// Rejects the first invalid record.
-fn check(placement: &PinnedPlacement, records: &[Bytes]) -> Result<BatchSummary, Violation> {
+fn check(
+    placement: &PinnedPlacement,
+    records: &[Bytes],
+    zero_vectors: ZeroVectors,
+) -> Result<BatchSummary, Violation> {
     check_max("records", "records", BATCH_MAX, records.len())?;
     let key_rule = KeyRule::of(placement.id);
     let mut summary = BatchSummary::default();
+    let mut directions = Ok(());
+    let mut position = 0;
     let mut add = |record: &Record| {
+        if directions.is_ok() {
+            directions =
+                zero_vectors.check(format_args!("records[{position}]"), &placement.spec, &record.vectors);
+        }
+        position += 1;
         summary.has_expiry |= record.expires_at_ms.is_some();
         summary.has_other_notations |= !key_rule.is_stored_form(&record.key);
         if summary.warning.is_none() {
             summary.warning = datetime_warning::find_in_record(&placement.spec, record);
         }
     };
-    if placement.is_in_process() {
-        let checked = placement.check_records(records, add)?;
-        return Ok(BatchSummary { checked: Some(checked), ..summary });
-    }
-    for (n, record) in records.iter().enumerate() {
-        add(&decode_checked(&placement.spec, n, record)?);
-    }
-    Ok(summary)
+    // The node can reuse the decoded records only if the router adds no vectors.
+    let checked = if placement.is_in_process() && placement.spec.embeddings.is_empty() {
+        placement.check_records(records, add).map(Some)
+    } else {
+        let mut decoded =
+            records.iter().enumerate().map(|(n, record)| decode_checked(&placement.spec, n, record));
+        decoded.try_for_each(|record| record.map(|record| add(&record))).map(|()| None)
+    };
+    Ok(BatchSummary { checked: directions.and(checked)?, ..summary })
 }
 
 /// Applies the batches of a stream one after another.
@@ -204,11 +219,13 @@ where
 {
     let mut response = v1::UpsertStreamResponse::default();
     let mut indexes: BTreeMap<u64, v1::PartitionIndex> = BTreeMap::new();
-    let mut warnings = Vec::new();
+    let mut warnings: Vec<String> = Vec::new();
     while let Some(batch) = batches.next().await {
         let started = Instant::now();
         let applied = match batch {
-            Ok(batch) => router.run_part(|deadline| upsert(router, batch, deadline)).await,
+            Ok(batch) => {
+                router.run_part(|deadline| upsert(router, batch, ZeroVectors::Rejected, deadline)).await
+            }
             Err(status) => Err(status),
         };
         router.traffic.writes.record(started.elapsed(), &applied);
@@ -218,9 +235,16 @@ where
         response.conflict_count += batch_response.conflicts.len() as u64;
         response.batches += 1;
         let coverage = batch_response.coverage.unwrap_or_default();
-        // A stream can have any number of batches, so the response contains only the first warning.
+        // A stream can have any number of batches, so the response contains only the first warnings, and the first truncation.
         if warnings.is_empty() {
             warnings = coverage.warnings;
+        } else if !warnings.iter().any(|warning| warning.starts_with(derived_vectors::TRUNCATION)) {
+            warnings.extend(
+                coverage
+                    .warnings
+                    .into_iter()
+                    .filter(|warning| warning.starts_with(derived_vectors::TRUNCATION)),
+            );
         }
         for index in coverage.indexes {
             let newest = indexes.entry(index.partition).or_insert(index);
@@ -332,6 +356,11 @@ impl<'a> WriteContext<'a> {
         }
     }
 
+    /// Sends the keys unchanged. For keys that the caller has read from a partition.
+    pub(crate) fn with_stored_keys(self) -> WriteContext<'a> {
+        WriteContext { has_stored_keys: true, ..self }
+    }
+
     /// Splits the command, sends the parts, and resends the parts that were rejected as stale.
     pub(crate) async fn write(self, mut command: Command) -> Result<WriteResult, Status> {
         let WriteContext { router, placement, deadline, .. } = self;
@@ -341,10 +370,15 @@ impl<'a> WriteContext<'a> {
             if request_id.is_from_client() { content_hash(&command).map_err(invalid)? } else { 0 };
         let context = WriteContext { id: Some(request_id.id), content_hash, ..self };
         let mut result = WriteResult::default();
-        // After the hash, because the result of the conversion can change between a write and its retry.
+        // After the hash, because converted keys and computed vectors can differ between a write and its retry.
+        let read_context = ReadContext { router, placement, options: &ReadOptions::default(), deadline };
         if !self.has_stored_keys {
-            let read_context = ReadContext { router, placement, options: &ReadOptions::default(), deadline };
             result.warnings = keys::convert(read_context, &mut command).await?;
+        }
+        let mut derivation =
+            (!placement.spec.embeddings.is_empty()).then(|| Derivation::new(Default::default()));
+        if let Some(derivation) = &mut derivation {
+            Box::pin(derivation.add_to_command(read_context, &mut command)).await?;
         }
         let mut placements = router.placement.sequence_after(placement, deadline);
         let mut placement = placement.clone();
@@ -352,6 +386,9 @@ impl<'a> WriteContext<'a> {
         loop {
             parts = context.send(&placement, parts, &mut result).await?;
             if parts.is_empty() {
+                result
+                    .warnings
+                    .extend(derivation.iter().flat_map(|derivation| derivation.warnings.sentences()));
                 return Ok(result);
             }
             let newer = placements.next().await?;
@@ -361,6 +398,22 @@ impl<'a> WriteContext<'a> {
                     result.affected()
                 );
                 return Err(ApiError::Aborted(reason).into());
+            }
+            for name in derived_vectors::dropped(&placement.spec, &newer.spec) {
+                parts.iter_mut().try_for_each(|(_, command)| derived_vectors::remove(command, name))?;
+            }
+            // Searches may already use a vector that was added meanwhile.
+            if let Some(derivation) = &mut derivation
+                && !derived_vectors::dropped(&newer.spec, &placement.spec).is_empty()
+            {
+                let deadline = deadline.capped(deadline.remaining() / 2);
+                let read_context = ReadContext { placement: &newer, deadline, ..read_context };
+                for (_, command) in &mut parts {
+                    // Other parts may be written, so a failure leaves the vector to the background fill.
+                    if Box::pin(derivation.add_to_command(read_context, command)).await.is_err() {
+                        break;
+                    }
+                }
             }
             if !newer.has_layout_of(&placement) {
                 parts = rejoin(parts).map_or(Ok(Vec::new()), |command| split(&newer, command))?;
@@ -408,10 +461,26 @@ impl<'a> WriteContext<'a> {
                     result.take(part.0, response, replaces_previous);
                 }
                 Err(CallError::StalePlacement) => stale.push(part),
-                Err(CallError::Failed(status)) => failure = failure.or(Some(status)),
+                Err(CallError::Failed(_)) if failure.is_some() => {}
+                Err(CallError::Failed(status)) => {
+                    if Box::pin(self.is_caused_by_drop(placement, &status)).await {
+                        stale.push(part);
+                    } else {
+                        failure = Some(status);
+                    }
+                }
             }
         }
         failure.map_or(Ok(stale), Err)
+    }
+
+    /// Whether a node has rejected a derived vector that was dropped just after the node had accepted the placement.
+    async fn is_caused_by_drop(&self, placement: &PinnedPlacement, status: &Status) -> bool {
+        if status.code() != Code::InvalidArgument || placement.spec.embeddings.is_empty() {
+            return false;
+        }
+        let newer = self.router.placement.sequence_after(placement, self.deadline).next().await;
+        newer.is_ok_and(|newer| !derived_vectors::dropped(&placement.spec, &newer.spec).is_empty())
     }
 }
 
@@ -444,13 +513,14 @@ fn split(placement: &PinnedPlacement, command: Command) -> Result<Vec<PartitionC
             Ok(parts.into_iter().map(|(p, keys)| (p, Command::Delete(v1::KeyList { keys }))).collect())
         }
         Command::Patch(list) | Command::Change(list) => {
-            let shard::Patches { patches, indexes, condition, change } = list;
+            let shard::Patches { patches, indexes, condition, change, mut text_hashes } = list;
             let empty = shard::Patches { condition, change, ..Default::default() };
             let mut parts: BTreeMap<PartitionId, shard::Patches> = BTreeMap::new();
             for (patch, position) in patches.into_iter().zip(indexes) {
                 let owner = key_owner(placement, "patches.key", patch.key.clone())?;
                 let part = parts.entry(owner).or_insert_with(|| empty.clone());
                 part.patches.push(patch);
+                part.text_hashes.extend(text_hashes.remove_entry(&position));
                 part.indexes.push(position);
             }
             Ok(parts.into_iter().map(|(p, part)| (p, patch_command(part))).collect())
@@ -490,6 +560,7 @@ fn rejoin(parts: Vec<PartitionCommand>) -> Option<Command> {
             (Command::Patch(joined), Command::Patch(part))
             | (Command::Change(joined), Command::Change(part)) => {
                 joined.patches.extend(part.patches);
+                joined.text_hashes.extend(part.text_hashes);
                 joined.indexes.extend(part.indexes);
             }
             (Command::Delete(joined), Command::Delete(part)) => joined.keys.extend(part.keys),

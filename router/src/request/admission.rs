@@ -103,6 +103,7 @@ impl Admission {
         let state = AdmissionState {
             limits,
             running: [0; 4],
+            lent: 0,
             waiting: Default::default(),
             arrivals: 0,
             gauges: (by_class(&gauges.waiting), by_class(&gauges.running)),
@@ -140,6 +141,21 @@ impl Admission {
     /// `RESOURCE_EXHAUSTED` if the queue or the caller's share of it is full, `DEADLINE_EXCEEDED` if no permit is released in time.
     pub async fn acquire(&self, class: Class, deadline: Deadline) -> Result<Permit<'_>, Status> {
         self.acquire_as(Arrival::New, class, deadline).await
+    }
+
+    /// Lets one more request run while the caller waits for a model, so that a slow model blocks no other request.
+    ///
+    /// # Errors
+    /// `RESOURCE_EXHAUSTED` if as many requests wait for models as may run and wait together.
+    pub(crate) fn lend_permit(&self) -> Result<LentPermit<'_>, Status> {
+        let mut state = self.state.lock();
+        if state.lent >= state.limits.running_max.max(1).saturating_add(state.limits.waiting_max) {
+            let what = format!("{} requests are waiting for models", state.lent);
+            return Err(ApiError::Exhausted { what, retry_after: RETRY_AFTER }.into());
+        }
+        state.lent += 1;
+        state.grant_permits();
+        Ok(LentPermit(self))
     }
 
     /// Like [`Admission::acquire`], also for a step of an admitted request.
@@ -195,6 +211,15 @@ impl Drop for Permit<'_> {
     }
 }
 
+/// See [`Admission::lend_permit`]. After it is dropped, new requests wait until the running ones are within the limit again.
+pub(crate) struct LentPermit<'a>(&'a Admission);
+
+impl Drop for LentPermit<'_> {
+    fn drop(&mut self) {
+        self.0.state.lock().lent -= 1;
+    }
+}
+
 /// A position in a queue. When dropped, it leaves the queue, or releases a permit that it already received.
 struct QueuedRequest<'a> {
     admission: &'a Admission,
@@ -217,6 +242,8 @@ impl Drop for QueuedRequest<'_> {
 struct AdmissionState {
     limits: Limits,
     running: [usize; 4],
+    /// Number of running requests that wait for a model.
+    lent: usize,
     waiting: [BTreeMap<u64, oneshot::Sender<()>>; 4],
     /// Number of requests that ever waited; used as the queue position.
     arrivals: u64,
@@ -225,7 +252,7 @@ struct AdmissionState {
 
 impl AdmissionState {
     fn is_full(&self) -> bool {
-        self.running.iter().sum::<usize>() >= self.limits.running_max.max(1)
+        self.running.iter().sum::<usize>() >= self.limits.running_max.max(1).saturating_add(self.lent)
     }
 
     fn has_core(&self, class: Class) -> bool {

@@ -108,6 +108,8 @@ pub struct Options {
     pub server_files: ServerFiles,
     /// The models for derived vectors and for reranking. Default: none.
     pub models: Models,
+    /// Maximum rate at which the [fill](crate::records::fill) of one node embeds records. Default 500.
+    pub fill_records_per_second: u32,
 }
 
 impl Default for Options {
@@ -127,6 +129,7 @@ impl Default for Options {
             slow_query: Duration::ZERO,
             server_files: ServerFiles::default(),
             models: Models::default(),
+            fill_records_per_second: 500,
         }
     }
 }

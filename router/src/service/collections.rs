@@ -87,6 +87,21 @@ impl Collections for PublicApi {
         response.await
     }
 
+    async fn list_models(
+        &self,
+        request: Request<v1::ListModelsRequest>,
+    ) -> Result<Response<v1::ListModelsResponse>, Status> {
+        let response = self.0.run(Operation::system("list_models"), request, |_, _| async {
+            let models = self
+                .0
+                .models
+                .list()
+                .map(|(name, provider)| v1::ModelInfo { name: name.into(), provider: provider.into() });
+            Ok(v1::ListModelsResponse { models: models.collect() })
+        });
+        response.await
+    }
+
     async fn delete(
         &self,
         request: Request<v1::DeleteCollectionRequest>,

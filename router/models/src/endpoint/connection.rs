@@ -195,5 +195,5 @@ fn message_without_key(body: &[u8], key: &str) -> String {
 }
 
 fn root_cause(error: &dyn std::error::Error) -> String {
-    error.source().map_or_else(|| error.to_string(), |source| root_cause(source))
+    error.source().map_or_else(|| error.to_string(), root_cause)
 }

@@ -256,3 +256,15 @@ async fn flooded_class_does_not_starve_others() {
     }
     assert_eq!(order, [Class::System, Class::Write, Class::Background, Class::Read]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn request_that_waits_for_a_model_blocks_no_other() {
+    let (admission, _metrics) = new_admission(1, 1, 0);
+    let deadline = Deadline::after(LONG);
+    let _waiting = admission.acquire(Class::Write, deadline).await.unwrap();
+    let lent = admission.lend_permit().unwrap();
+    let other = admission.acquire(Class::Read, deadline).await.unwrap();
+    assert!(admission.lend_permit().is_err(), "the number of waiting requests is bounded");
+    drop((lent, other));
+    assert!(admission.acquire(Class::Read, deadline).await.is_err());
+}

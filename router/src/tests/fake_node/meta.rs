@@ -139,6 +139,13 @@ impl Meta for FakeNode {
         updated.map(|c| Response::new(v1::UpdateCollectionResponse { collection: Some(c) }))
     }
 
+    async fn complete_fill(
+        &self,
+        _: Request<shard::CompleteFillRequest>,
+    ) -> Result<Response<shard::CompleteFillResponse>, Status> {
+        Err(Status::unimplemented("complete_fill"))
+    }
+
     async fn update_aliases(
         &self,
         _: Request<v1::UpdateAliasesRequest>,

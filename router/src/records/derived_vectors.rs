@@ -1,0 +1,340 @@
+//! Adds the derived vectors to a checked write, before the router sends any part of it.
+//!
+//! The router first reads the stored records, so that it embeds only new texts. An upsert contains both text and vector, so it
+//! is consistent by itself. The text after a patch also depends on the stored record, so the patch contains the hash of the text
+//! that the router has expected.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use flotilla_model::limits::MESSAGE_BYTES_MAX;
+use flotilla_model::projection::Projection;
+use flotilla_model::record::{Key, Record, Vector};
+use flotilla_model::schema::{CollectionSpec, Embedding, check_max, squared_length, text_hash};
+use flotilla_models::Priority;
+use flotilla_port::budget::Reservation;
+use flotilla_proto::api_error::{ApiError, invalid};
+use flotilla_proto::convert::{
+    key_to_wire, patch_from_wire, patch_options_from_wire, record_from_encoded, record_to_encoded,
+    vector_to_wire,
+};
+use flotilla_proto::shard::write_request::Command;
+use flotilla_proto::{shard, v1};
+use tonic::Status;
+
+use crate::nodes::fanout::CallError;
+use crate::records::read::get_once;
+use crate::request::embedding;
+use crate::request::read_context::ReadContext;
+
+/// Number of records per read. They fit into one message even with the largest payloads.
+const RECORDS_PER_READ: usize = 50;
+/// A vector exists as the output of its model, in its record, and in encoded form. So does a text on its way to the model.
+const COPIES: usize = 3;
+const KEYS_NAMED_MAX: usize = 3;
+/// The beginning of the warning about truncated texts.
+pub(crate) const TRUNCATION: &str = "the texts of these records are too long";
+
+/// The state of one write. It keeps the memory of the vectors reserved until it is dropped.
+pub(crate) struct Derivation {
+    memory: Reservation,
+    pub(crate) warnings: DerivationWarnings,
+}
+
+/// The number of records and their first keys, by the description of their problem.
+#[derive(Default)]
+pub(crate) struct DerivationWarnings(BTreeMap<String, (usize, Vec<String>)>);
+
+impl DerivationWarnings {
+    fn add(&mut self, problem: String, key: &Key) {
+        let (count, keys) = self.0.entry(problem).or_default();
+        *count += 1;
+        if keys.len() < KEYS_NAMED_MAX {
+            keys.push(format!("`{key}`"));
+        }
+    }
+
+    pub(crate) fn sentences(&self) -> impl Iterator<Item = String> {
+        self.0.iter().map(|(problem, (count, keys))| match count - keys.len() {
+            0 => format!("{problem}: {}", keys.join(", ")),
+            others => format!("{problem}: {} and {others} more", keys.join(", ")),
+        })
+    }
+}
+
+/// A text without a vector.
+struct NewText {
+    /// Of the record or the patch.
+    position: usize,
+    key: Key,
+    text: String,
+}
+
+impl Derivation {
+    /// Continues the warnings of the earlier parts of a write.
+    pub(crate) fn new(warnings: DerivationWarnings) -> Derivation {
+        Derivation { memory: Reservation::empty(), warnings }
+    }
+
+    /// Requires the stored form of the keys.
+    pub(crate) async fn add_to_command(
+        &mut self,
+        context: ReadContext<'_>,
+        command: &mut Command,
+    ) -> Result<(), Status> {
+        match command {
+            Command::Upsert(shard::Records { records })
+            | Command::UpsertIf(shard::RecordsIf { records, .. })
+            | Command::UpsertMatching(shard::RecordsIf { records, .. }) => {
+                self.add_to_records(context, records).await?
+            }
+            Command::Patch(list) | Command::Change(list) => self.add_to_patches(context, list).await?,
+            _ => return Ok(()),
+        }
+        check_max("request", "bytes with its derived vectors", MESSAGE_BYTES_MAX, command.encoded_len())
+            .map_err(invalid)
+    }
+
+    /// Requires checked records.
+    pub(crate) async fn add_to_records(
+        &mut self,
+        context: ReadContext<'_>,
+        encoded: &mut [Bytes],
+    ) -> Result<(), Status> {
+        let spec = &context.placement.spec;
+        self.memory.grow(COPIES * encoded.iter().map(Bytes::len).sum::<usize>())?;
+        // Only the texts remain decoded, because a decoded payload can be many times as large as its message.
+        let sources = Projection::new(&source_fields(spec)).map_err(invalid)?;
+        let mut records = Vec::with_capacity(encoded.len());
+        for bytes in encoded.iter() {
+            let mut record = decode(bytes)?;
+            if let Some(sources) = &sources {
+                record.payload = sources.apply(record.payload);
+            }
+            records.push(record);
+        }
+        let stored =
+            self.read_stored(context, records.iter().map(|record| record.key.clone()).collect()).await?;
+        for (name, embedding) in &spec.embeddings {
+            let mut new_texts = Vec::new();
+            for (position, Record { key, payload, vectors, .. }) in records.iter_mut().enumerate() {
+                let text = embedding.text(payload);
+                if let Some(old) = stored.get(key)
+                    && let Some(old_vector) = old.vectors.get(name)
+                {
+                    if embedding.text(&old.payload) != text {
+                        // A caller that has read the record sends its former vector.
+                        vectors
+                            .retain(|other, vector| other != name || !has_same_direction(vector, old_vector));
+                    } else if text.is_some() {
+                        vectors.entry(name.clone()).or_insert_with(|| old_vector.clone());
+                    }
+                }
+                match text {
+                    _ if vectors.contains_key(name) => {}
+                    Some(text) => new_texts.push(NewText { position, key: key.clone(), text }),
+                    None => self.warn_without_text(name, embedding, key),
+                }
+            }
+            for (new, vector) in new_texts.iter().zip(self.embed(context, name, &new_texts).await?) {
+                records[new.position].vectors.insert(name.clone(), vector);
+            }
+        }
+        for (bytes, Record { vectors, .. }) in encoded.iter_mut().zip(records) {
+            *bytes = record_to_encoded(&Record { vectors, ..decode(bytes)? }).into();
+        }
+        Ok(())
+    }
+
+    async fn add_to_patches(
+        &mut self,
+        context: ReadContext<'_>,
+        list: &mut shard::Patches,
+    ) -> Result<(), Status> {
+        let spec = &context.placement.spec;
+        let change = patch_options_from_wire(None, list.change.clone()).map_err(invalid)?.change;
+        let mut patches = Vec::new();
+        for (position, patch) in list.patches.iter().enumerate() {
+            if change.is_some()
+                || spec.embeddings.values().any(|embedding| is_affected(embedding, &patch.set, &patch.unset))
+            {
+                patches.push((position, patch_from_wire("patches", patch.clone()).map_err(invalid)?));
+            }
+        }
+        let mut stored =
+            self.read_stored(context, patches.iter().map(|(_, patch)| patch.key.clone()).collect()).await?;
+        let mut new_texts: BTreeMap<&String, Vec<NewText>> = BTreeMap::new();
+        for (position, patch) in patches {
+            // The partition reports missing records and impossible changes as conflicts.
+            let Some(record) = stored.get_mut(&patch.key) else { continue };
+            let mut payload = record.payload.clone();
+            if change.iter().any(|change| change.apply(&mut payload).is_err())
+                || patch.edit.apply(&mut payload).is_err()
+            {
+                continue;
+            }
+            for (name, embedding) in &spec.embeddings {
+                let text = embedding.text(&payload);
+                let has_new_vector = patch.vectors.get(name).is_some_and(|vector| {
+                    record.vectors.get(name).is_none_or(|old_vector| !has_same_direction(vector, old_vector))
+                });
+                if has_new_vector
+                    || patch.unset_vectors.contains(name)
+                    || text == embedding.text(&record.payload)
+                {
+                    continue;
+                }
+                list.patches[position].vectors.remove(name);
+                if let Some(text) = text {
+                    self.memory.grow(COPIES * text.len())?;
+                    new_texts.entry(name).or_default().push(NewText {
+                        position,
+                        key: patch.key.clone(),
+                        text,
+                    });
+                } else {
+                    self.warn_without_text(name, embedding, &patch.key);
+                }
+            }
+            record.payload = payload;
+        }
+        for (name, new_texts) in new_texts {
+            for (new, vector) in new_texts.iter().zip(self.embed(context, name, &new_texts).await?) {
+                list.patches[new.position].vectors.insert(name.clone(), vector_to_wire(vector));
+                let hashes = list.text_hashes.entry(list.indexes[new.position]).or_default();
+                hashes.by_vector.insert(name.clone(), text_hash(&new.text));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the existing records with their text fields and their derived vectors.
+    async fn read_stored(
+        &mut self,
+        context: ReadContext<'_>,
+        keys: BTreeSet<Key>,
+    ) -> Result<BTreeMap<Key, Record>, Status> {
+        let spec = &context.placement.spec;
+        let mut placements = context.router.placement.sequence_after(context.placement, context.deadline);
+        let mut placement = context.placement.clone();
+        let mut request = v1::GetRequest {
+            with_payload: true,
+            with_vectors: true,
+            fields: source_fields(spec),
+            ..Default::default()
+        };
+        let mut stored = BTreeMap::new();
+        for keys in Vec::from_iter(keys).chunks(RECORDS_PER_READ) {
+            request.keys = keys.iter().map(key_to_wire).collect();
+            let response = loop {
+                match get_once(ReadContext { placement: &placement, ..context }, &request, keys).await {
+                    Ok(response) => break response,
+                    Err(CallError::StalePlacement) => placement = placements.next().await?,
+                    Err(CallError::Failed(status)) => return Err(status),
+                }
+            };
+            if placement.id != context.placement.id {
+                let reason = format!("collection `{}` was deleted and recreated during the write", spec.name);
+                return Err(ApiError::Aborted(reason).into());
+            }
+            for bytes in response.records {
+                self.memory.grow_for_records(bytes.len())?;
+                let mut record = decode(&bytes)?;
+                record.vectors.retain(|name, _| spec.embeddings.contains_key(name));
+                stored.insert(record.key.clone(), record);
+            }
+        }
+        Ok(stored)
+    }
+
+    /// Returns one vector for each text. The model reads equal texts once.
+    async fn embed(
+        &mut self,
+        context: ReadContext<'_>,
+        name: &str,
+        new_texts: &[NewText],
+    ) -> Result<Vec<Vector>, Status> {
+        let spec = &context.placement.spec;
+        self.memory.grow(COPIES * new_texts.len() * spec.vectors[name].bytes_max())?;
+        let distinct: BTreeSet<&String> = new_texts.iter().map(|new| &new.text).collect();
+        let texts = distinct.iter().copied().cloned().collect();
+        let outputs =
+            embedding::embed(context.router, spec, name, texts, Priority::Write, context.deadline).await?;
+        let outputs: BTreeMap<_, _> = distinct.into_iter().zip(outputs).collect();
+        let model = &spec.embeddings[name].model;
+        for new in new_texts.iter().filter(|new| outputs[&new.text].is_truncated) {
+            self.warnings.add(format!("{TRUNCATION} for model `{model}`, and were truncated"), &new.key);
+        }
+        Ok(new_texts.iter().map(|new| Vector::Dense(outputs[&new.text].value.clone())).collect())
+    }
+
+    fn warn_without_text(&mut self, name: &str, embedding: &Embedding, key: &Key) {
+        let fields = embedding.fields.join(", ");
+        self.warnings
+            .add(format!("these records have no text in `{fields}`, and therefore no vector `{name}`"), key);
+    }
+}
+
+/// Returns a warning for each vector that a patch by filter leaves to the background fill.
+pub(crate) fn filter_patch_warnings(spec: &CollectionSpec, patch: &v1::PatchMatching) -> Vec<String> {
+    let affected =
+        spec.embeddings.iter().filter(|(_, embedding)| is_affected(embedding, &patch.set, &patch.unset));
+    affected.map(|(name, _)| format!("records with a changed text lack vector `{name}` until the cluster has embedded them in the background")).collect()
+}
+
+/// Returns the derived vectors of `old` that `new` lacks. A new vector with the same name has another column.
+pub(crate) fn dropped<'a>(old: &'a CollectionSpec, new: &CollectionSpec) -> Vec<&'a String> {
+    let names = old.embeddings.keys();
+    names
+        .filter(|name| !new.vectors.contains_key(*name) || old.column_name(name) != new.column_name(name))
+        .collect()
+}
+
+/// Removes a vector that was dropped during the write.
+pub(crate) fn remove(command: &mut Command, name: &str) -> Result<(), Status> {
+    match command {
+        Command::Upsert(shard::Records { records })
+        | Command::UpsertIf(shard::RecordsIf { records, .. })
+        | Command::UpsertMatching(shard::RecordsIf { records, .. }) => {
+            for bytes in records {
+                let mut record = decode(bytes)?;
+                record.vectors.remove(name);
+                *bytes = record_to_encoded(&record).into();
+            }
+        }
+        Command::Patch(list) | Command::Change(list) => {
+            for patch in &mut list.patches {
+                patch.vectors.remove(name);
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+fn decode(bytes: &Bytes) -> Result<Record, Status> {
+    record_from_encoded(|| "records".to_owned(), bytes).map_err(invalid)
+}
+
+/// Returns the fields of all derived vectors. Returns none, which selects the whole payload, if they exceed the limit of a read.
+fn source_fields(spec: &CollectionSpec) -> Vec<String> {
+    let fields: BTreeSet<&String> =
+        spec.embeddings.values().flat_map(|embedding| &embedding.fields).collect();
+    let fields: Vec<String> = fields.into_iter().cloned().collect();
+    if Projection::new(&fields).is_ok() { fields } else { Vec::new() }
+}
+
+/// Whether a path of an edit is one of the fields, contains one, or lies within one.
+fn is_affected(embedding: &Embedding, set: &BTreeMap<String, v1::Value>, unset: &[String]) -> bool {
+    let mut paths = set.keys().chain(unset);
+    paths.any(|path| {
+        embedding.fields.iter().any(|field| path.split('.').zip(field.split('.')).all(|(a, b)| a == b))
+    })
+}
+
+/// Tolerates the rounding of JSON, and the normalization of the Qdrant API.
+fn has_same_direction(a: &Vector, b: &Vector) -> bool {
+    let Some((a, b)) = a.dense().zip(b.dense()) else { return false };
+    let product: f64 = a.iter().zip(b).map(|(a, b)| f64::from(*a) * f64::from(*b)).sum();
+    product > (1.0 - 1e-6) * (squared_length(a) * squared_length(b)).sqrt()
+}

@@ -1,0 +1,135 @@
+//! Calls of models. A derived vector uses a model only if it is still the one that the collection has recorded.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use flotilla_model::Violation;
+use flotilla_model::limits::VECTORS_MAX;
+use flotilla_model::schema::{CollectionSpec, check_max};
+use flotilla_models::{Error, ModelDescription, Output, Priority};
+use flotilla_proto::api_error::{ApiError, invalid};
+use flotilla_proto::v1;
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::Router;
+use crate::nodes::deadline::Deadline;
+
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// Waits for a model, while another request may use the permit of this one. `call` receives a slightly earlier deadline, so that
+/// a timeout names the model.
+pub(crate) async fn call_model<T, F>(
+    router: &Router,
+    deadline: Deadline,
+    call: impl FnOnce(Instant) -> F,
+) -> Result<T, Status>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    let _lent = router.admission.lend_permit()?;
+    call(Instant::now() + deadline.next_hop_timeout()).await.map_err(|error| match error {
+        Error::Rejected(message) => Status::invalid_argument(message),
+        Error::Overloaded(what) => ApiError::Exhausted { what, retry_after: RETRY_AFTER }.into(),
+        Error::Unavailable(message) => ApiError::Unavailable(message).into(),
+        Error::Faulty(message) => Status::failed_precondition(message),
+    })
+}
+
+/// Returns a valid vector for each text, by the model of the derived vector `name`. [`Priority::Search`] selects the query prefix.
+pub(crate) async fn embed(
+    router: &Router,
+    spec: &CollectionSpec,
+    name: &str,
+    mut texts: Vec<String>,
+    priority: Priority,
+    deadline: Deadline,
+) -> Result<Vec<Output<Vec<f32>>>, Status> {
+    let Some((embedding, vector)) = spec.embeddings.get(name).zip(spec.vectors.get(name)) else {
+        return Err(ApiError::NotFound("derived vector", name.to_owned()).into());
+    };
+    if texts.is_empty() {
+        return Ok(Vec::new());
+    }
+    let model = &embedding.model;
+    // The collection has chosen the model, so the request is not at fault.
+    router.models.check_name(model).map_err(|error| Status::failed_precondition(error.to_string()))?;
+    let present = call_model(router, deadline, |deadline| router.models.describe(model, deadline)).await?;
+    let recorded = ModelDescription {
+        identity: embedding.identity.clone(),
+        dims: vector.dims,
+        pooling: embedding.pooling.clone(),
+        tokens_max: embedding.max_tokens,
+        ..ModelDescription::default()
+    };
+    if let Some(difference) = difference(&recorded, &present) {
+        return Err(Status::failed_precondition(format!(
+            "model `{model}` has changed since vector `{name}` was created: it {difference}; configure the former model, or replace the vector"
+        )));
+    }
+    let prefix =
+        if priority == Priority::Search { &embedding.query_prefix } else { &embedding.passage_prefix };
+    texts.iter_mut().for_each(|text| text.insert_str(0, prefix.as_deref().unwrap_or_default()));
+    let outputs =
+        call_model(router, deadline, |deadline| router.models.embed(model, texts, priority, deadline))
+            .await?;
+    for output in &outputs {
+        let checked = vector.check_vector("returned an invalid vector", &output.value.clone().into());
+        checked.map_err(|error| Status::failed_precondition(format!("model `{model}`: {error}")))?;
+    }
+    Ok(outputs)
+}
+
+/// Completes the new derived vectors with the properties of their models. `location` is the name of the vectors in the request.
+pub(crate) async fn record_models(
+    router: &Router,
+    location: &str,
+    vectors: &mut BTreeMap<String, v1::VectorParams>,
+    deadline: Deadline,
+) -> Result<(), Status> {
+    check_max(location, "vectors", VECTORS_MAX, vectors.len()).map_err(invalid)?;
+    for (name, params) in vectors {
+        let Some(embedding) = &mut params.embedding else { continue };
+        let location = format!("{location}[{name}].embedding.model");
+        let model = &embedding.model;
+        router
+            .models
+            .check_name(model)
+            .map_err(|error| invalid(Violation::new(&location, error.to_string())))?;
+        let present =
+            call_model(router, deadline, |deadline| router.models.describe(model, deadline)).await?;
+        let requested = ModelDescription {
+            identity: embedding.identity.clone(),
+            dims: params.dims,
+            pooling: embedding.pooling.clone(),
+            tokens_max: embedding.max_tokens,
+            ..ModelDescription::default()
+        };
+        if let Some(difference) = difference(&requested, &present) {
+            return Err(invalid(Violation::new(location, format!("model `{model}` {difference}"))));
+        }
+        params.dims = present.dims;
+        embedding.identity = present.identity;
+        embedding.pooling = present.pooling;
+        embedding.max_tokens = present.tokens_max;
+        embedding.query_prefix.get_or_insert(present.query_prefix);
+        embedding.passage_prefix.get_or_insert(present.passage_prefix);
+        embedding.filling = false;
+    }
+    Ok(())
+}
+
+/// Describes the first property that `expected` sets and `present` lacks.
+fn difference(expected: &ModelDescription, present: &ModelDescription) -> Option<String> {
+    if !expected.identity.is_empty() && expected.identity != present.identity {
+        Some(format!("has the identity `{}`, not `{:.200}`", present.identity, expected.identity))
+    } else if expected.dims != 0 && expected.dims != present.dims {
+        Some(format!("has {} dimensions, not {}", present.dims, expected.dims))
+    } else if !expected.pooling.is_empty() && expected.pooling != present.pooling {
+        Some(format!("has the pooling `{}`, not `{:.200}`", present.pooling, expected.pooling))
+    } else if expected.tokens_max != 0 && expected.tokens_max != present.tokens_max {
+        Some(format!("has max_tokens {}, not {}", present.tokens_max, expected.tokens_max))
+    } else {
+        None
+    }
+}
