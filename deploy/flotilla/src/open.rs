@@ -24,6 +24,7 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 
 use self::lease::{Notice, ServerLock};
+use crate::models::ModelArgs;
 
 const LOG_FILE: &str = "server.log";
 const RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -37,6 +38,7 @@ const FAILURES_MAX: u32 = 250;
 #[command(after_help = "Examples:
   flotilla open ./data                        prints {\"pid\":4711,\"socket\":\"/tmp/flotilla-Xy12ab/api\"}, and ends at Ctrl-D
   flotilla open ./data --config small.yaml    the file applies only if this command starts the server
+  flotilla open ./data --model ORG/NAME       fails if the server already runs without this model
 
 The Unix socket serves HTTP and gRPC without a key. Other users of the machine cannot reach it. The server stops when the standard input
 of its last command ends, and writes its warnings to DIR/server.log. The packages for Python and TypeScript use this command.")]
@@ -47,6 +49,8 @@ pub struct OpenArgs {
     /// YAML configuration file
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    #[command(flatten)]
+    models: ModelArgs,
     /// Run as the server: standard input is the locked file, and standard output is the first lease
     #[arg(long, hide = true)]
     serve: bool,
@@ -78,13 +82,21 @@ impl OpenArgs {
     /// Holds a lease until standard input ends.
     pub fn run(self) -> anyhow::Result<()> {
         if self.serve {
-            return server::run(self.folder, self.config);
+            return server::run(self.folder, self.config, &self.models);
         }
         let (mut lease, mut notice) = self
             .acquire()
             .with_context(|| format!("cannot open the data folder {}", self.folder.display()))?;
         let lock = ServerLock::open(&self.folder)?;
-        if let Some(Notice::Ready { socket, pid }) = notice {
+        if let Some(Notice::Ready { socket, pid, models }) = notice {
+            if lease.server.is_none()
+                && let Some(missing) = self.models.model.iter().find(|name| !models.contains(name))
+            {
+                bail!(
+                    "the server of this folder (process {pid}) already runs without the model `{missing}`: close all its \
+                     clients, also in notebooks, and open the folder again"
+                );
+            }
             writeln!(io::stdout(), "{}", serde_json::json!({"socket": socket, "pid": pid}))?;
             let connection = lease.connection.get_ref().try_clone()?;
             std::thread::spawn(move || {
@@ -150,6 +162,7 @@ impl OpenArgs {
         if let Some(config) = &self.config {
             command.arg("--config").arg(config);
         }
+        command.args(self.models.model.iter().map(|name| format!("--model={name}")));
         // The server must not report its state as that of the service that uses it.
         command.env_remove("NOTIFY_SOCKET");
         let server = command.stdin(lock.0).stdout(OwnedFd::from(server_side)).stderr(log).spawn()?;

@@ -22,6 +22,9 @@ pub(super) enum Notice {
     Ready {
         socket: String,
         pid: u32,
+        /// The names of the allowed models. Older servers have none.
+        #[serde(default)]
+        models: Vec<String>,
     },
     /// The lease has ended, and the server continues for others.
     Released,

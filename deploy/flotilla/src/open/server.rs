@@ -22,6 +22,7 @@ use crate::config::member::MemberRole;
 use crate::config::reload::{WatchedConfig, reload_signal};
 use crate::embedded::{Embedded, Options};
 use crate::lifecycle::{explain_folder_error, stop_signal};
+use crate::models::ModelArgs;
 use crate::telemetry;
 
 /// A longer temporary folder leaves too little room in the path of a socket.
@@ -30,18 +31,18 @@ const TEMP_PATH_BYTES_MAX: usize = 52;
 const FOLDER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Serves until the last lease ends, or until a signal.
-pub(super) fn run(folder: PathBuf, config: Option<PathBuf>) -> anyhow::Result<()> {
-    configure_and_serve(&folder, config).inspect_err(|error| {
+pub(super) fn run(folder: PathBuf, config: Option<PathBuf>, models: &ModelArgs) -> anyhow::Result<()> {
+    configure_and_serve(&folder, config, models).inspect_err(|error| {
         // The first lease may have ended. The log also contains the error.
         let _ = io::stdout().write_all(&line(&Notice::Failed(format!("{error:#}"))));
     })
 }
 
-fn configure_and_serve(folder: &Path, config: Option<PathBuf>) -> anyhow::Result<()> {
+fn configure_and_serve(folder: &Path, config: Option<PathBuf>, models: &ModelArgs) -> anyhow::Result<()> {
     // Signals from the terminal of the first user must not reach a server that others share.
     rustix::process::setsid()?;
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
-    let watched = WatchedConfig::load(config, Vec::new())?;
+    let watched = WatchedConfig::load(config, models.flag().into_iter().collect())?;
     if watched.member()?.kind != MemberRole::Standalone {
         bail!("the configuration describes a member of a cluster: start it with `flotilla up`");
     }
@@ -69,11 +70,13 @@ async fn serve(watched: WatchedConfig, folder: &Path) -> anyhow::Result<()> {
         private_socket: Some(UnixListener::bind(&api_socket)?),
         ..Options::from_config(&watched.config(), folder)?
     };
+    let models = options.router.models.list().map(|(name, _)| name.to_owned()).collect();
     let running = Embedded::start(options).await.map_err(|error| explain_folder_error(error, folder))?;
     tokio::spawn(watched.follow(reloads, Default::default(), running.config_updater()));
 
     lock.publish(sockets.path())?;
-    let ready = line(&Notice::Ready { socket: api_socket.display().to_string(), pid: std::process::id() });
+    let ready =
+        line(&Notice::Ready { socket: api_socket.display().to_string(), pid: std::process::id(), models });
     let last = tokio::select! {
         last = last_lease(first, listener, &ready) => Some(last),
         () = stop => None,
