@@ -162,7 +162,7 @@ def test_small_batch_does_not_overtake_large_one_with_the_same_key(create, notat
 @pytest.mark.parametrize("form", ["columns", "rows"])
 def test_large_rows_get_smaller_batches(form):
     data = FORMS[form]({"key": range(30), "text": ["x" * 1_000_000] * 30})
-    batches = list(Input(data, "key", None, None, []).batches())
+    batches = list(Input(data, "key", None, None, {}).batches())
     assert rows_of(batch.rows for batch in batches) == list(range(30))
     assert max(len(batch.encoded) for batch in batches) < 10_000_000
 

@@ -2,7 +2,7 @@
 
 `open` returns a `Client` for a local folder, and `connect` for a server. A `Collection` reads and writes
 records. `F` builds filters, `agg` aggregations, and `stage` queries of several stages. `migrate` copies a
-collection from another database.
+collection from another database, and `read_passages` reads a folder of documents.
 """
 
 from . import agg, stage
@@ -27,6 +27,8 @@ from ._models import (
     CollectionInfo,
     CollectionSpec,
     Conflict,
+    Embedding,
+    EmbeddingStatus,
     Fusion,
     Highlight,
     Hit,
@@ -35,6 +37,7 @@ from ._models import (
     Patch,
     Percentiles,
     Record,
+    Reranker,
     SearchedField,
     Stats,
     Text,
@@ -43,6 +46,7 @@ from ._models import (
     VectorParams,
     WriteResult,
 )
+from ._passages import read_passages
 from ._results import Buckets, Hits, Records, Table
 from ._scan import AsyncScan, Scan
 from ._values import SparseVector
@@ -54,6 +58,7 @@ __all__ = [
     "open_async",
     "connect_async",
     "migrate",
+    "read_passages",
     "Client",
     "AsyncClient",
     "Collection",
@@ -80,6 +85,9 @@ __all__ = [
     "Token",
     "Fusion",
     "Highlight",
+    "Reranker",
+    "Embedding",
+    "EmbeddingStatus",
     "VectorParams",
     "HnswParams",
     "LshParams",

@@ -18,6 +18,7 @@ from ._input import Batch, Input
 from ._models import Conflict, WriteResult
 
 _IN_FLIGHT_MAX = 4
+_FAST_BATCH_S = 2
 _PROGRESS_DELAY_S = 1
 _ROW_PATH = re.compile(r"(?:records|patches|keys|searches)\[(\d+)\]\.?")
 
@@ -35,6 +36,7 @@ class Progress:
 
     def update(self, done: int, total: int | None) -> None:
         if self._bar is not None:
+            self._bar.total = total
             self._bar.update(done - self._bar.n)
         elif self._is_shown and time.monotonic() >= self._visible_at:
             # Without ipywidgets, tqdm warns and falls back to text.
@@ -98,11 +100,21 @@ class _Pending:
     rows: range
     fingerprints: set[str]
     request: Request
+    started: float
 
 
 class BulkWrite:
-    def __init__(self, caller: Caller, method: str, message: Callable[[msgspec.Raw], Message]) -> None:
-        self._caller = caller
+    def __init__(
+        self,
+        caller: Caller,
+        method: str,
+        message: Callable[[msgspec.Raw], Message],
+        is_embedded: bool = False,
+    ) -> None:
+        self._caller = caller.with_long_attempts() if is_embedded else caller
+        self._is_embedded = is_embedded
+        # Concurrent batches share the model. With a slow one, all of them would reach their timeout.
+        self._in_flight_max = 1 if is_embedded else _IN_FLIGHT_MAX
         self._method = method
         self._message = message
         self._pending: collections.deque[_Pending] = collections.deque()
@@ -124,12 +136,12 @@ class BulkWrite:
     async def _begin(self, batch: Batch) -> None:
         fingerprints = _fingerprints(batch.keys)
         # The last row of a key must win, so batches with a common key never run at the same time.
-        while len(self._pending) >= _IN_FLIGHT_MAX or any(
+        while len(self._pending) >= self._in_flight_max or any(
             not fingerprints.isdisjoint(pending.fingerprints) for pending in self._pending
         ):
             await self._finish_oldest()
         request = self._caller.prepare(self._method, self._message(batch.encoded))
-        self._pending.append(_Pending(batch.rows, fingerprints, request))
+        self._pending.append(_Pending(batch.rows, fingerprints, request, time.monotonic()))
         await self._caller.transport.begin(request.call)
 
     async def _finish_oldest(self) -> None:
@@ -142,6 +154,12 @@ class BulkWrite:
             if isinstance(error, FlotillaError):
                 locate_row(error, rows.start)
             raise
+        if self._is_embedded:
+            # Only new records show the speed of the model, because the server skips unchanged texts.
+            is_fast = (
+                response.get("inserted") == len(rows) and time.monotonic() - pending.started < _FAST_BATCH_S
+            )
+            self._in_flight_max = _IN_FLIGHT_MAX if is_fast else 1
         add_response(self._result, response, rows.start)
         start = rows.start
         for row in sorted(rows.start + conflict["index"] for conflict in response.get("conflicts", ())):

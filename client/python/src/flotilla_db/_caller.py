@@ -5,7 +5,7 @@ import itertools
 import re
 import threading
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Literal, TypeAlias, cast
 
 from ._errors import invalid, warn
@@ -28,9 +28,10 @@ _RESPONSE_STREAMS = _methods(records="scan_stream pipeline", cluster="watch veri
 _IDEMPOTENT = ((_READS | _WRITES) - _REQUEST_STREAMS - _RESPONSE_STREAMS) | _methods(
     backups="cut keep describe read stage commit list jobs",
     cluster="describe plan moves status nodes summary partitions operate usage identify",
-    collections="get list analyze",
+    collections="get list list_models analyze",
 )
 TIMEOUT_S_MAX = 99_999
+_MODEL_WAIT_S = 600
 _TOKENS_MAX = 1024
 _COLLECTIONS_MAX = 10_000
 
@@ -101,6 +102,14 @@ class Caller:
     transport: Transport
     options: Options
     session: Session | None = None
+
+    def with_long_attempts(self) -> "Caller":
+        """For requests that run a model on many texts. A retry would start this work again."""
+        return replace(self, options=replace(self.options, attempt_timeout=TIMEOUT_S_MAX))
+
+    def with_long_timeout(self) -> "Caller":
+        """For requests without retries that wait for the download of a model, or for a stream of texts."""
+        return replace(self, options=replace(self.options, timeout=max(self.options.timeout, _MODEL_WAIT_S)))
 
     def _with_read_options(self, message: Message) -> Message:
         if "searches" in message:

@@ -11,9 +11,9 @@ from ._collection import AsyncCollection, Collection
 from ._errors import AlreadyExistsError, NotFoundError, invalid
 from ._hosts import FilePath, Host, Hosts, ReadPreference, parse_hosts, tls_context
 from ._local_server import LocalServer
-from ._models import Distance, TextSettings, VectorParams
+from ._models import Distance, Embedding, TextSettings, VectorParams
 from ._runtime import BlockingRuntime, Runtime, blocking, converted, iterate, run
-from ._schema import differences, fields_to_json, spec_from_json, vector_params
+from ._schema import differences, fields_to_json, has_embedding, spec_from_json, vector_params, vector_shape
 from ._transport import Transport
 from ._values import Key, present, to_json
 
@@ -41,7 +41,8 @@ class AsyncClient:
         dims: int | None = None,
         *,
         distance: Distance | None = None,
-        vectors: Mapping[str, int | VectorParams] | None = None,
+        embedding: str | Embedding | None = None,
+        vectors: Mapping[str, int | Embedding | VectorParams] | None = None,
         fields: Mapping[str, str] | None = None,
         text_settings: Mapping[str, TextSettings] | None = None,
         exist_ok: bool = False,
@@ -57,7 +58,9 @@ class AsyncClient:
 
         Args:
             dims: The dimensions of the vector `default`, with `distance` (default: cosine).
-            vectors: Further vectors by name: their dimensions or their parameters.
+            embedding: The server derives the vector `default` from text. A name from `models` embeds the
+                field `text`. The call waits up to 10 minutes for the download of a model.
+            vectors: Further vectors by name: their dimensions, their embedding or their parameters.
             fields: The payload fields to index, with their types: keyword, integer, float, bool, datetime,
                 uuid, geo or text. Text can have a language and options: `text:french/code/ignore_accents`.
             text_settings: Stop words, synonyms and BM25 parameters, by text field.
@@ -72,10 +75,14 @@ class AsyncClient:
             AlreadyExistsError: The name is in use, or with `exist_ok` the schema differs.
         """
         declared = vector_params(vectors or {})
-        if dims is not None or distance is not None:
+        if isinstance(embedding, str):
+            embedding = Embedding(embedding)
+        if dims is not None or distance is not None or embedding is not None:
             if "default" in declared:
-                raise invalid("vectors", "must not contain 'default' together with dims or distance")
-            declared["default"] = VectorParams(dims, distance)
+                raise invalid(
+                    "vectors", "must not contain 'default' together with dims, distance or embedding"
+                )
+            declared["default"] = VectorParams(dims, distance, embedding=embedding)
         schema = fields_to_json(fields or {}, "fields") | present(strict=strict or None)
         spec = present(
             name=name,
@@ -88,15 +95,14 @@ class AsyncClient:
             split_points=split_points,
             shard_delimiter=shard_delimiter,
         )
+        caller = self._caller.with_long_timeout() if has_embedding(declared) else self._caller
         try:
-            response = await self._caller.call("collections/create", {"spec": spec | schema})
+            response = await caller.call("collections/create", {"spec": spec | schema})
         except AlreadyExistsError:
             if not exist_ok:
                 raise
             response = await self._caller.call("collections/get", {"name": name})
-            shapes = {
-                name: VectorParams(each.dims, each.distance, each.kind) for name, each in declared.items()
-            }
+            shapes = {name: vector_shape(each) for name, each in declared.items()}
             wanted = to_json({**schema, "vectors": shapes}, "")
             if problems := "; ".join(differences(wanted, response["collection"]["spec"])):
                 raise AlreadyExistsError(f"collection {name!r} has another schema: {problems}") from None
@@ -114,6 +120,10 @@ class AsyncClient:
         """Returns the sorted names of the collections that the caller may read."""
         response = await self._caller.call("collections/list", {})
         return [collection["spec"]["name"] for collection in response["collections"]]
+
+    async def models(self) -> list[str]:
+        """Returns the sorted names of the models that the server allows for embeddings and reranking."""
+        return [model["name"] for model in (await self._caller.call("collections/list_models", {}))["models"]]
 
     async def aliases(self) -> dict[str, str]:
         """Returns the name of the collection of each alias."""
@@ -214,6 +224,7 @@ class Client:
     create_collection = converted(AsyncClient.create_collection, _blocking_collection)
     delete_collection = blocking(AsyncClient.delete_collection)
     collections = blocking(AsyncClient.collections)
+    models = blocking(AsyncClient.models)
     aliases = blocking(AsyncClient.aliases)
     update_aliases = blocking(AsyncClient.update_aliases)
     session = converted(AsyncClient.session, _blocking_client)
@@ -238,33 +249,42 @@ def _asyncio_runtime() -> Runtime:
     return AsyncioRuntime()
 
 
-async def _open(runtime: Runtime, folder: FilePath, config: FilePath | None, timeout: float) -> AsyncClient:
+async def _open(
+    runtime: Runtime, folder: FilePath, config: FilePath | None, models: Sequence[str], timeout: float
+) -> AsyncClient:
     if not folder or "://" in str(folder):
         raise invalid("folder", f"must be a path, got {folder!r}; an address needs connect()")
     # There is no other host to try, so an attempt always gets the whole timeout.
     options = Options(timeout, attempt_timeout=TIMEOUT_S_MAX)
-    server = await runtime.run_blocking(lambda: LocalServer(folder, config))
+    server = await runtime.run_blocking(lambda: LocalServer(folder, config, models))
     return AsyncClient(Caller(Transport(runtime, [Host(server.address)], server=server), options))
 
 
-def open(folder: FilePath, *, config: FilePath | None = None, timeout: float = 30) -> Client:
+def open(
+    folder: FilePath, *, models: Sequence[str] = (), config: FilePath | None = None, timeout: float = 30
+) -> Client:
     """Opens or creates the database in a folder. Several processes of the same user can open it at once.
 
     The first one starts a private server, which stops when the last one closes its client or ends.
 
     Args:
-        config: A configuration file of the server. It applies only if this call starts the server.
+        models: ONNX models of the Hugging Face hub to allow, such as `Xenova/all-MiniLM-L6-v2`.
+        config: A configuration file of the server, also for models at endpoints or in folders. It applies
+            only if this call starts the server.
         timeout: Seconds for each request, including its retries.
 
     Raises:
-        UnavailableError: The server cannot start, for example because a newer version wrote the folder.
+        UnavailableError: The server cannot start, for example because a newer version wrote the folder,
+            or it already runs without one of the `models`.
     """
-    return Client(run(_open(BlockingRuntime(), folder, config, timeout)))
+    return Client(run(_open(BlockingRuntime(), folder, config, models, timeout)))
 
 
-async def open_async(folder: FilePath, *, config: FilePath | None = None, timeout: float = 30) -> AsyncClient:
+async def open_async(
+    folder: FilePath, *, models: Sequence[str] = (), config: FilePath | None = None, timeout: float = 30
+) -> AsyncClient:
     """Like `open`, for asyncio."""
-    return await _open(_asyncio_runtime(), folder, config, timeout)
+    return await _open(_asyncio_runtime(), folder, config, models, timeout)
 
 
 def connect(

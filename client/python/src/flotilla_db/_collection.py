@@ -3,24 +3,27 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+import time
+from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal
 
 import msgspec
 import numpy
 
-from ._bulk import BulkWrite, add_response, batches_with_progress, locate_row
+from ._bulk import BulkWrite, Progress, add_response, batches_with_progress, locate_row
 from ._caller import Caller, Message
-from ._errors import FlotillaError, invalid
+from ._errors import FlotillaError, error_with_code, invalid, warn
 from ._filters import FilterLike
-from ._input import BATCH_ROWS_MAX, Data, Input, Vectors, key_batches, pack, vectors_to_json
+from ._input import BATCH_ROWS_MAX, BATCH_TEXTS_MAX, Data, Input, Vectors, key_batches, pack, vectors_to_json
 from ._models import (
     CollectionInfo,
     CollectionSpec,
+    Embedding,
     Fusion,
     Highlight,
     Patch,
     Record,
+    Reranker,
     Text,
     TextSettings,
     Token,
@@ -31,7 +34,7 @@ from ._models import (
 from ._results import Hits, Records, aggregations_from_json, default_vector_name, records_from_json
 from ._runtime import blocking, converted
 from ._scan import AsyncScan, Scan, order_to_json
-from ._schema import fields_to_json, spec_from_json, vector_params
+from ._schema import fields_to_json, has_embedding, spec_from_json, vector_params
 from ._values import (
     Key,
     Vector,
@@ -48,6 +51,7 @@ from .stage import Stage
 
 _BATCH_HITS_MAX = 10_000
 _COMPACT_INTERVAL_S = 0.2
+_FILL_INTERVAL_S = 1
 
 
 def _selection(fields: Sequence[str] | None, with_vectors: bool) -> dict[str, Any]:
@@ -60,6 +64,27 @@ def _patch_to_json(patch: object, row: int) -> tuple[int | str, Message]:
     key = key_to_json(patch.key, "key", row)
     vectors = vectors_to_json(patch.vectors or {}, row)
     return key, to_json(msgspec.structs.replace(patch, key=key, vectors=vectors), "", row)
+
+
+def _query_to_json(query: Any, field: str, row: int | None = None) -> Message:
+    if isinstance(query, str):
+        return {"near_text": query}
+    return present(vector=vector_to_json(query, field, row))
+
+
+def _is_small(rows: Any) -> bool:
+    """Whether the rows fit into one batch with any schema."""
+    return rows.__class__ is list and len(rows) <= BATCH_TEXTS_MAX
+
+
+@contextlib.contextmanager
+def _before_write() -> Generator[None, None, None]:
+    try:
+        yield
+    except FlotillaError as error:
+        error.written = []
+        error.uncertain = []
+        raise
 
 
 class AsyncCollection:
@@ -94,7 +119,7 @@ class AsyncCollection:
         lenient: bool = False,
         drop_fields: Sequence[str] | None = None,
         text_settings: Mapping[str, TextSettings] | None = None,
-        add_vectors: Mapping[str, int | VectorParams] | None = None,
+        add_vectors: Mapping[str, int | Embedding | VectorParams] | None = None,
         drop_vectors: Sequence[str] | None = None,
         target_recall: Mapping[str, float] | None = None,
         reset_target_recall: Sequence[str] | None = None,
@@ -106,15 +131,16 @@ class AsyncCollection:
 
         Fields, vectors and `text_settings` are as in `Client.create_collection`; the other dicts are by
         vector name. Dropped fields keep their values, but dropped vectors are deleted. `lenient` fields
-        accept all types.
+        accept all types. After adding an `Embedding`, see `wait_for_embeddings`.
         """
+        added = vector_params(add_vectors or {})
         request = present(
             name=self.name,
             **fields_to_json(add_fields or {}, "add_fields"),
             text_settings=text_settings,
             lenient=lenient,
             drop_fields=drop_fields,
-            add_vectors=vector_params(add_vectors or {}),
+            add_vectors=added,
             drop_vectors=drop_vectors,
             target_recall=target_recall,
             reset_target_recall=reset_target_recall,
@@ -122,9 +148,41 @@ class AsyncCollection:
             idf=idf,
             replication_factor=replication_factor,
         )
-        response = await self._caller.call("collections/update", request)
+        caller = self._caller.with_long_timeout() if has_embedding(added) else self._caller
+        response = await caller.call("collections/update", request)
         self._cached_spec = spec_from_json(response["collection"])
         return self._cached_spec
+
+    async def wait_for_embeddings(
+        self, *, timeout: float | None = None, progress: bool | None = None
+    ) -> None:
+        """Waits until all records with text have their derived vectors. `progress` is as in `upsert`.
+
+        The server retries after a failure of a model, so such a failure is only a `FlotillaWarning`.
+        Raises `UnavailableError` after `timeout` seconds; the server continues its work.
+        """
+        started = time.monotonic()
+        errors: set[str] = set()
+        with contextlib.closing(Progress(self.name, progress)) as bar:
+            while True:
+                response = await self._caller.call("collections/get", {"name": self.name})
+                vectors = spec_from_json(response["collection"]).vectors.values()
+                statuses = response["status"].get("embeddings", {}).values()
+                # The bar shows the vector with the most work left.
+                counts = [(status["pending"], status["embedded"]) for status in statuses]
+                pending, embedded = max(counts, default=(0, 0))
+                bar.update(embedded, embedded + pending)
+                is_filling = any(params.embedding and params.embedding.filling for params in vectors)
+                if not (is_filling or pending or response["status"]["coverage"]["missing"]):
+                    return
+                previous = errors
+                errors = {status["error"] for status in statuses if status["error"]}
+                for error in errors - previous:
+                    warn(error)
+                if timeout is not None and time.monotonic() - started >= timeout:
+                    message = f"the embeddings are incomplete after {timeout} s, with {pending} pending"
+                    raise error_with_code("deadline_exceeded", "; ".join([message, *errors]))
+                await self._caller.transport.runtime.sleep(_FILL_INTERVAL_S)
 
     async def compact(self) -> None:
         """Removes deleted and replaced records from the files of all nodes. Waits without a time limit."""
@@ -137,14 +195,9 @@ class AsyncCollection:
         kind: type[Any] = data.__class__
         are_records = issubclass(kind, list) and all(isinstance(row, Record) for row in data)
         has_vector_names = isinstance(vectors, Mapping) or (vectors is None and are_records)
-        try:
-            return Input(
-                data, key, keys, vectors, [] if has_vector_names else list((await self._spec()).vectors)
-            )
-        except FlotillaError as error:
-            error.written = []
-            error.uncertain = []
-            raise
+        with _before_write():
+            needs_schema = not (has_vector_names and _is_small(data))
+            return Input(data, key, keys, vectors, (await self._spec()).vectors if needs_schema else {})
 
     async def upsert(
         self,
@@ -168,6 +221,7 @@ class AsyncCollection:
             keys: One key for each row, instead of a column.
             vectors: A matrix of the shape (rows, dims), the name of a column, or a dict of these by vector
                 name. Default: the column `vector`, and those with the name of a vector. Sent as float32.
+                The server computes derived vectors.
             mode: Which records to write. The others are `conflicts` of the result.
             ttl_ms: The server deletes the records after this time.
             condition: Replaces an existing record only if it matches. The others are conflicts.
@@ -179,7 +233,12 @@ class AsyncCollection:
         """
         source = await self._input(data, key, keys, vectors)
         request = self._request(mode=mode, ttl_ms=ttl_ms, condition=condition)
-        write = BulkWrite(self._caller, "records/upsert", lambda records: {**request, "records": records})
+        write = BulkWrite(
+            self._caller,
+            "records/upsert",
+            lambda records: {**request, "records": records},
+            source.has_embedding,
+        )
         with contextlib.closing(batches_with_progress(source, self.name, progress)) as batches:
             return await write.run(batches)
 
@@ -209,9 +268,10 @@ class AsyncCollection:
                 count = batch.rows.stop
             sent_rows.append(range(count))
 
-        request = self._caller.prepare("records/replace", messages())
+        caller = self._caller.with_long_timeout() if source.has_embedding else self._caller
+        request = caller.prepare("records/replace", messages())
         try:
-            return add_response(WriteResult(), await self._caller.finish(request))
+            return add_response(WriteResult(), await caller.finish(request))
         except FlotillaError as error:
             locate_row(error, 0)
             error.written = []
@@ -225,13 +285,17 @@ class AsyncCollection:
 
         Records that do not exist, or that fail `condition` or `if_version`, are `conflicts` of the result.
         """
-        rows = enumerate([patches] if isinstance(patches, Patch) else patches)
+        patches = [patches] if isinstance(patches, Patch) else patches
+        with _before_write():
+            is_embedded = not _is_small(patches) and has_embedding((await self._spec()).vectors)
         write = BulkWrite(
             self._caller,
             "records/patch",
             lambda batch: self._request(patches=present(patches=batch, condition=condition)),
+            is_embedded,
         )
-        return await write.run(pack((_patch_to_json(patch, row) for row, patch in rows), "patches"))
+        rows = (_patch_to_json(patch, row) for row, patch in enumerate(patches))
+        return await write.run(pack(rows, "patches", BATCH_TEXTS_MAX if is_embedded else BATCH_ROWS_MAX))
 
     async def patch_matching(
         self, filter: FilterLike, *, set: Mapping[str, Any] | None = None, unset: Sequence[str] | None = None
@@ -303,10 +367,12 @@ class AsyncCollection:
         response = await self._caller.call("collections/analyze", self._request(field=field, text=text))
         return msgspec.convert(response["tokens"], list[Token])
 
-    async def _query_vector(self, vector: Any, name: str | None) -> Any:
+    async def _query_vector(self, vector: Any, name: str | None) -> Message:
         if isinstance(vector, str):
-            raise invalid("vector", f"must contain numbers, got {show(vector)}; pass words as text=")
-        if getattr(vector, "ndim", 1) == 2:
+            is_doubtful = self._cached_spec and not has_embedding(self._cached_spec.vectors)
+            if is_doubtful and not has_embedding((await self.info()).spec.vectors):
+                raise invalid("vector", "a text requires a vector with an Embedding; pass words as text=")
+        elif getattr(vector, "ndim", 1) == 2:
             declared = (await self._spec()).vectors
             params = declared.get(name or default_vector_name(list(declared)))
             if params and params.kind != "multi":
@@ -315,11 +381,11 @@ class AsyncCollection:
                 reject_mask(vector, "vector")
                 # Embedding models return a matrix also for one text.
                 vector = numpy.asarray(vector)[0]
-        return vector_to_json(vector, "vector")
+        return _query_to_json(vector, "vector")
 
     async def search(
         self,
-        vector: Vector | None = None,
+        vector: Vector | str | None = None,
         *,
         text: str | Text | None = None,
         filter: FilterLike | None = None,
@@ -330,6 +396,8 @@ class AsyncCollection:
         with_vectors: bool = False,
         highlight: bool | Highlight = False,
         fusion: Fusion | None = None,
+        rerank: str | Reranker | None = None,
+        rerank_candidates: int | None = None,
         statistics_filter: FilterLike | None = None,
         score_threshold: float | None = None,
         group_by: str | None = None,
@@ -343,15 +411,17 @@ class AsyncCollection:
         exact: bool = False,
         explain: bool = False,
     ) -> Hits:
-        """Searches by a vector, by words, or by both (hybrid search). A larger score is better.
+        """Searches by a vector or meaning, by words, or by both (hybrid search). A larger score is better.
 
         Args:
             vector: The shape (dims,) or (1, dims), for a multivector (members, dims), or a `SparseVector`.
+                For a derived vector also a text, which the server embeds.
             text: Words to find in all text fields, or a `Text` with fields and options.
             limit: The number of hits or groups. `offset + limit` is at most 10,000.
-            vector_name: Default: the only vector, or `default`.
+            vector_name: Default: the only vector, or `default`; for a text, the derived vector.
             fields: Dotted paths of the payload to return. Default: all. An empty list omits the payload.
             highlight: Returns the passages with the words found, as `Hit.highlights`.
+            rerank: A model that scores the best `rerank_candidates` hits again (default: 50).
             statistics_filter: Only these records count for the weights of words. It does not restrict hits.
             group_by: Returns `Hits.groups` by this field, with `group_size` hits each (default: 3).
             aggregations: Computed over all matches, or with `aggregation_scope` only over the hits.
@@ -368,7 +438,7 @@ class AsyncCollection:
             fusion = Fusion()
         request = present(
             collection=self.name,
-            vector=await self._query_vector(vector, vector_name),
+            **await self._query_vector(vector, vector_name),
             text=text if text is None or isinstance(text, Text) else Text(text),
             filter=filter,
             limit=limit,
@@ -376,6 +446,8 @@ class AsyncCollection:
             vector_name=vector_name,
             highlight=Highlight() if highlight is True else highlight or None,
             fusion=fusion,
+            rerank=Reranker(rerank) if isinstance(rerank, str) else rerank,
+            rerank_candidates=rerank_candidates,
             statistics_filter=statistics_filter,
             score_threshold=score_threshold,
             group_by=group_by,
@@ -390,11 +462,12 @@ class AsyncCollection:
             explain=explain,
         )
         request |= _selection(fields, with_vectors)
-        return Hits(await self._caller.call("search/search", request, has_binary_vectors=with_vectors))
+        caller = self._caller.with_long_attempts() if rerank else self._caller
+        return Hits(await caller.call("search/search", request, has_binary_vectors=with_vectors))
 
     async def search_batch(
         self,
-        vectors: Iterable[Vector],
+        vectors: Iterable[Vector | str],
         *,
         filter: FilterLike | None = None,
         limit: int = 10,
@@ -406,7 +479,9 @@ class AsyncCollection:
         ef: int | None = None,
         exact: bool = False,
     ) -> list[Hits]:
-        """Like `search` for each row of a matrix of the shape (queries, dims), with fewer requests."""
+        """Like `search` for each text, or each row of a matrix (queries, dims), with fewer requests."""
+        if isinstance(vectors, str):
+            raise invalid("vectors", f"must be a list of queries, got {show(vectors)}")
         common = self._request(
             filter=filter,
             limit=limit,
@@ -417,10 +492,9 @@ class AsyncCollection:
             exact=exact,
             **_selection(fields, with_vectors),
         )
-        searches = [
-            {**common, "vector": vector_to_json(each, "vectors", row)} for row, each in enumerate(vectors)
-        ]
-        step = min(_BATCH_HITS_MAX // max(limit, 1), BATCH_ROWS_MAX) or 1
+        searches = [{**common, **_query_to_json(each, "vectors", row)} for row, each in enumerate(vectors)]
+        rows_max = BATCH_TEXTS_MAX if any("near_text" in each for each in searches) else BATCH_ROWS_MAX
+        step = min(_BATCH_HITS_MAX // max(limit, 1), rows_max) or 1
         results: list[Hits] = []
         for start in range(0, len(searches), step):
             request = {"searches": searches[start : start + step]}
@@ -461,14 +535,14 @@ class AsyncCollection:
             explain=explain,
             **_selection(fields, with_vectors),
         )
-        return Hits(await self._caller.call("search/query", request, has_binary_vectors=with_vectors))
+        caller = self._caller.with_long_attempts() if "rerank" in stage.message else self._caller
+        return Hits(await caller.call("search/query", request, has_binary_vectors=with_vectors))
 
 
 class Collection:
     """The records of a collection. All methods raise `NotFoundError` if it does not exist.
 
-    The object caches the names of the vectors. `info` reloads them, for example after another client has
-    changed the schema.
+    The object caches the schema. `info` reloads it, for example after another client has added a vector.
     """
 
     def __init__(self, inner: AsyncCollection) -> None:
@@ -497,4 +571,5 @@ class Collection:
     analyze = blocking(AsyncCollection.analyze)
     info = blocking(AsyncCollection.info)
     alter = blocking(AsyncCollection.alter)
+    wait_for_embeddings = blocking(AsyncCollection.wait_for_embeddings)
     compact = blocking(AsyncCollection.compact)

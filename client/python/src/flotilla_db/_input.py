@@ -1,7 +1,7 @@
 """Splits the input of a write into encoded batches. Tables are converted column by column."""
 
 import itertools
-from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
+from collections.abc import Iterable, Iterator, Mapping, Sized
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeAlias, cast
 
@@ -11,8 +11,9 @@ from numpy.typing import NDArray
 
 from ._columns import drop_nulls, restore_nulls
 from ._errors import InvalidArgumentError, invalid
-from ._models import Record
+from ._models import Record, VectorParams
 from ._results import default_vector_name, optional_module
+from ._schema import has_embedding
 from ._values import (
     SupportsArray,
     Vector,
@@ -46,6 +47,8 @@ VectorColumn: TypeAlias = str | SupportsArray | Iterable[Vector | None]
 Vectors: TypeAlias = VectorColumn | Mapping[str, VectorColumn]
 
 BATCH_ROWS_MAX = 1000
+# For rows that the server embeds. At 20 texts per second, a batch needs 1.6 s.
+BATCH_TEXTS_MAX = 32
 _BATCH_BYTES_MAX = 8 * 1024 * 1024
 
 
@@ -56,14 +59,14 @@ class Batch:
     encoded: msgspec.Raw
 
 
-def pack(items: Iterable[tuple[int | str, Any]], field: str) -> Iterator[Batch]:
+def pack(items: Iterable[tuple[int | str, Any]], field: str, rows_max: int) -> Iterator[Batch]:
     """Groups converted records or patches, each with its key, into JSON lists of bounded size."""
     numbered = enumerate(items)
     while True:
         keys: list[int | str] = []
         parts: list[bytes] = []
         size = row = 0
-        for row, (key, item) in itertools.islice(numbered, BATCH_ROWS_MAX):
+        for row, (key, item) in itertools.islice(numbered, rows_max):
             keys.append(key)
             parts.append(serialize(item, field, row))
             size += len(parts[-1])
@@ -156,17 +159,25 @@ class _Parts:
 
 
 class Input:
-    """The arguments of `upsert` and `replace`. `declared` contains the vector names of the collection."""
+    """The arguments of `upsert` and `replace`. `declared` contains the vectors of the collection."""
 
-    def __init__(self, data: Any, key: str, keys: Any, vectors: Any, declared: Sequence[str]) -> None:
+    def __init__(
+        self, data: Any, key: str, keys: Any, vectors: Any, declared: Mapping[str, VectorParams]
+    ) -> None:
         self._data: Any = [data] if isinstance(data, Record) else {} if data is None else data
         self._key = key
         self._keys = None if keys is None else _sliceable(keys, "keys")
-        default_name = default_vector_name(declared)
+        self.has_embedding = has_embedding(declared)
+        self._rows_max = BATCH_TEXTS_MAX if self.has_embedding else BATCH_ROWS_MAX
+        default_name = default_vector_name(list(declared))
         # The vector name of each column, and the vectors that are passed beside the data.
         self._vector_names = {name: name for name in declared}
         if default_name in declared:
             self._vector_names.setdefault("vector", default_name)
+        # A derived vector can have the name of its source field.
+        for params in declared.values():
+            for path in params.embedding.fields if params.embedding else ():
+                self._vector_names.pop(path.partition(".")[0], None)
         self._vectors: dict[str, Any] = {}
         self._is_explicit = vectors is not None
         if vectors is not None:
@@ -198,7 +209,7 @@ class Input:
                 yield from self._column_batches(parts, first_row)
                 first_row += len(frame)
         elif is_column(data) and not issubclass(kind, numpy.ndarray):
-            yield from pack(self._records(list(data) if has_side_columns else data), "data")
+            yield from pack(self._records(list(data) if has_side_columns else data), "data", self._rows_max)
         else:
             raise invalid("data", f"must be rows or a table, got {kind.__name__}; pass a matrix as vectors=")
 
@@ -216,7 +227,7 @@ class Input:
                 vectors[name] = payload.pop(column)
             elif self._is_explicit:
                 raise invalid("vectors", f"no column {column!r} in {list(fields)}", row)
-        if self._vector_names and not vectors:
+        if self._vector_names and not vectors and not self.has_embedding:
             expected = list(self._vector_names)[-1]
             advice = "pass the name of the column as vectors=, or vectors={} for records without vectors"
             raise invalid("vectors", f"no column {expected!r} in {list(fields)}; {advice}", row)
@@ -263,8 +274,8 @@ class Input:
     def _column_batches(self, table: _Parts, first_row: int) -> Iterator[Batch]:
         count = len(table.key)
         _check_lengths(table, count)
-        for start in range(0, count, BATCH_ROWS_MAX):
-            yield from _encode_columns(table, start, min(start + BATCH_ROWS_MAX, count), first_row)
+        for start in range(0, count, self._rows_max):
+            yield from _encode_columns(table, start, min(start + self._rows_max, count), first_row)
 
 
 def _check_lengths(table: _Parts, count: int) -> None:

@@ -9,6 +9,7 @@ import selectors
 import subprocess
 import threading
 import weakref
+from collections.abc import Sequence
 from typing import IO
 
 import msgspec
@@ -38,9 +39,10 @@ def _release(process: "subprocess.Popen[bytes]", reader: IO[bytes], writer: IO[b
 
 
 class LocalServer:
-    def __init__(self, folder: FilePath, config: FilePath | None) -> None:
+    def __init__(self, folder: FilePath, config: FilePath | None, models: Sequence[str]) -> None:
         self._folder = os.path.abspath(os.path.expanduser(folder))
         command = [find_program(), "open", self._folder, *(["--config", config] if config else [])]
+        command += [f"--model={name}" for name in ([models] if isinstance(models, str) else models)]
         read_end, write_end = os.pipe()
         reader = os.fdopen(read_end, "rb", buffering=0)
         writer = os.fdopen(write_end, "wb", buffering=0)

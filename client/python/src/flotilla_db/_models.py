@@ -167,6 +167,50 @@ class Highlight(Struct, frozen=True, kw_only=True):
     """The words to mark. Default: those of the query."""
 
 
+class Reranker(Struct, frozen=True):
+    """A model that scores hits again. It reads the query together with the text of each record."""
+
+    model: str
+    """A name from `Client.models`."""
+    query: str | None = None
+    """Default: the text of the search."""
+    fields: Sequence[str] | None = None
+    """Default: the searched fields."""
+
+
+class Embedding(Struct, frozen=True, repr_omit_defaults=True):
+    """Declares a vector that the server derives from text. A record without text has no such vector."""
+
+    model: str
+    """A name from `Client.models`."""
+    fields: Sequence[str] = ("text",)
+    """1 to 16 dotted paths. Their texts are joined by line breaks."""
+    query_prefix: str | None = None
+    """Precedes the text of each search. Default: that of the model, as for `passage_prefix`."""
+    passage_prefix: str | None = None
+    replaces: str | None = None
+    """Searches use that vector until this one is complete. Default: the present one, with equal fields."""
+    identity: str | None = None
+    """Identifies the weights. The server sets this attribute and the following ones."""
+    pooling: str | None = None
+    max_tokens: int | None = None
+    """Longer texts are cut, with a `FlotillaWarning`."""
+    filling: bool | None = None
+    """The server still computes the vector for older records."""
+
+    def __post_init__(self) -> None:
+        force_setattr(self, "fields", (self.fields,) if isinstance(self.fields, str) else tuple(self.fields))
+
+
+class EmbeddingStatus(Struct):
+    """The numbers of records that have a derived vector, and that wait for it."""
+
+    embedded: int
+    pending: int
+    error: str
+    """Why the background work makes no progress. Can be empty."""
+
+
 class HnswParams(Struct, frozen=True, repr_omit_defaults=True):
     """Each number overrides the preset: fast, balanced, high_recall or maximum_recall."""
 
@@ -187,7 +231,7 @@ class VectorParams(Struct, frozen=True, repr_omit_defaults=True):
     """Declares a vector. The default is a dense float32 vector with the cosine distance."""
 
     dims: int | None = None
-    """1 to 65,536. Sparse vectors have none."""
+    """1 to 65,536. Sparse vectors have none, and derived vectors those of their model."""
     distance: Distance | None = None
     kind: Literal["dense", "sparse", "multi"] | None = None
     index: Literal["hnsw", "flat", "lsh"] | None = None
@@ -199,6 +243,7 @@ class VectorParams(Struct, frozen=True, repr_omit_defaults=True):
     """Weights a sparse query by the inverse document frequency."""
     target_recall: float | None = None
     """The share of the nearest records that searches return by default, above 0 and at most 1."""
+    embedding: Embedding | None = None
 
 
 class CollectionSpec(Struct):
@@ -240,6 +285,8 @@ class CollectionInfo(Struct):
     vectors: dict[str, dict[str, Any]]
     """The measured recall and the index sizes of each vector: the message `VectorStatus`."""
     index_eta_ms: int | None = None
+    embeddings: dict[str, EmbeddingStatus] = {}
+    """The progress of each derived vector."""
 
 
 class Stats(Struct):

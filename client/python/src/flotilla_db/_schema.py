@@ -5,7 +5,7 @@ from typing import Any, cast
 
 import msgspec
 
-from ._models import CollectionSpec, VectorParams
+from ._models import CollectionSpec, Embedding, VectorParams
 
 
 def fields_to_json(fields: Mapping[str, str], types_name: str) -> dict[str, Any]:
@@ -23,10 +23,24 @@ def fields_to_json(fields: Mapping[str, str], types_name: str) -> dict[str, Any]
     return message
 
 
-def vector_params(vectors: Mapping[str, int | VectorParams]) -> dict[str, VectorParams]:
-    return {
-        name: each if isinstance(each, VectorParams) else VectorParams(each) for name, each in vectors.items()
-    }
+def _params(vector: int | Embedding | VectorParams) -> VectorParams:
+    if isinstance(vector, Embedding):
+        return VectorParams(embedding=vector)
+    return vector if isinstance(vector, VectorParams) else VectorParams(vector)
+
+
+def vector_params(vectors: Mapping[str, int | Embedding | VectorParams]) -> dict[str, VectorParams]:
+    return {name: _params(vector) for name, vector in vectors.items()}
+
+
+def has_embedding(vectors: Mapping[str, VectorParams]) -> bool:
+    return any(params.embedding for params in vectors.values())
+
+
+def vector_shape(params: VectorParams) -> VectorParams:
+    """Returns the parameters that determine the meaning of a vector."""
+    embedding = params.embedding and msgspec.structs.replace(params.embedding, replaces=None, filling=None)
+    return VectorParams(params.dims, params.distance, params.kind, embedding=embedding)
 
 
 def spec_from_json(collection: Mapping[str, Any]) -> CollectionSpec:

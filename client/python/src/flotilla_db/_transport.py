@@ -28,6 +28,8 @@ _OVERLOAD_DELAY_MS_DEFAULT = 500
 _QUOTAS = ("max_collections", "max_vectors_per_collection", "max_storage_bytes")
 # The client waits this much longer than the server, whose error names the cause of a timeout.
 _GRACE_S = 0.1
+# With a smaller share of the timeout, a retry would only replace the error by a misleading one.
+_RETRY_SHARE_MIN = 0.02
 # Independent of `random.seed` and of `fork`.
 _random = random.SystemRandom()
 
@@ -191,7 +193,7 @@ class Transport:
                     delay = max(_random.uniform(backoff / 2, backoff), (error.retry_after_ms or 0) / 1000)
                 else:
                     raise
-                if time.monotonic() + delay >= deadline:
+                if time.monotonic() + delay >= deadline - call.timeout * _RETRY_SHARE_MIN:
                     raise
             await self.runtime.sleep(delay)
             backoff = min(backoff * 2, _BACKOFF_S_MAX)

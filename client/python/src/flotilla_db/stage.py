@@ -5,7 +5,7 @@ from typing import Any, Literal, TypeAlias
 
 from ._errors import invalid
 from ._filters import FilterLike
-from ._models import SearchedFields, Text
+from ._models import Reranker, SearchedFields, Text
 from ._scan import order_to_json
 from ._values import (
     Expression,
@@ -73,10 +73,10 @@ def _examples(examples: Iterable[Example], field: str) -> list[dict[str, Any]]:
     return [_example(example, field, row) for row, example in enumerate(vector_rows(examples, field))]
 
 
-def nearest(vector: Vector, *, vector_name: str | None = None) -> VectorStage:
-    """The records nearest to a vector of the shape (dims,), a multivector or a `SparseVector`."""
-    source = present(vector=vector_to_json(vector, "vector"), vector_name=vector_name)
-    return VectorStage({"source": {"nearest": source}})
+def nearest(vector: Vector | str, *, vector_name: str | None = None) -> VectorStage:
+    """The records nearest to a vector of the shape (dims,), a multivector, a `SparseVector` or a text."""
+    query = {"text": vector} if isinstance(vector, str) else {"vector": vector_to_json(vector, "vector")}
+    return VectorStage({"source": {"nearest": present(**query, vector_name=vector_name)}})
 
 
 def text(
@@ -187,6 +187,11 @@ def rescore(*inputs: Stage, by: Stage, filter: FilterLike | None = None) -> Stag
     if list(by.message) != ["source"]:
         raise invalid("by", f"must be a source without inputs, filter or limit, got {list(by.message)}")
     return Stage({"rescore": present(inputs=inputs, by=by.message["source"], filter=filter)})
+
+
+def rerank(*inputs: Stage, by: str | Reranker) -> Stage:
+    """Scores at most 1,000 hits again with a model that reads the query and the text of each record."""
+    return Stage({"rerank": {"inputs": inputs, "by": Reranker(by) if isinstance(by, str) else by}})
 
 
 def diversify(input: Stage, diversity: float = 0.5, *, vector_name: str | None = None) -> Stage:
