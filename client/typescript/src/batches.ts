@@ -8,6 +8,8 @@ import { mergeTokens } from "./session.js";
 import type { WriteResult } from "./types.js";
 
 const BATCH_ROWS_MAX = 1_000;
+/** For rows that the server embeds. At 20 texts per second, a batch needs 3.2 s. */
+const BATCH_TEXTS_MAX = 64;
 /** A batch ends with the row that reaches this size, far below the limit of a message. */
 const BATCH_CHARS = 4 << 20;
 
@@ -26,8 +28,15 @@ export function checkItems(name: string, items: unknown): void {
   }
 }
 
-/** Encodes each row at once, so the source may reuse its buffers. */
-export async function* batches(name: Argument, items: Items<unknown>): AsyncGenerator<Batch> {
+/**
+ * Encodes each row at once, so the source may reuse its buffers. `isEmbedded` can need a request, so only
+ * long inputs call it.
+ */
+export async function* batches(
+  name: Argument,
+  items: Items<unknown>,
+  isEmbedded?: () => Promise<boolean>,
+): AsyncGenerator<Batch> {
   checkItems(name, items);
   let batch: Batch = { start: 0, rows: [] };
   let chars = 0;
@@ -36,7 +45,9 @@ export async function* batches(name: Argument, items: Items<unknown>): AsyncGene
     const text = encode(packVectors(item), [name, row]);
     batch.rows.push(new RawJson(text));
     chars += text.length;
-    if (batch.rows.length === BATCH_ROWS_MAX || chars >= BATCH_CHARS) {
+    const isFull =
+      batch.rows.length === BATCH_TEXTS_MAX ? await isEmbedded?.() : batch.rows.length === BATCH_ROWS_MAX;
+    if (isFull || chars >= BATCH_CHARS) {
       yield batch;
       batch = { start: row + 1, rows: [] };
       chars = 0;
@@ -80,12 +91,15 @@ export async function writeBatches(
   name: Argument,
   items: Items<unknown>,
   write: (rows: RawJson[]) => Promise<{ coverage?: Coverage; conflicts?: Conflict[] }>,
-  onProgress?: (rows: number) => void,
+  {
+    onProgress,
+    isEmbedded,
+  }: { onProgress?: (rows: number) => void; isEmbedded?: () => Promise<boolean> } = {},
 ): Promise<WriteResult> {
   const progress: WriteProgress = { written: 0, uncertain: 0, conflicts: [] };
   let tokens: PartitionIndex[] = [];
   try {
-    for await (const batch of batches(name, items)) {
+    for await (const batch of batches(name, items, isEmbedded)) {
       const { coverage, conflicts = [] } = await write(batch.rows).catch((error) => {
         progress.uncertain = error?.mayBeApplied === false ? 0 : batch.rows.length;
         rethrowAtRow(error, batch);

@@ -3,6 +3,7 @@
 import { Collection } from "./collection.js";
 import { Connection } from "./connection.js";
 import { Dispatcher } from "./dispatcher.js";
+import { hasEmbedding } from "./embeddings.js";
 import { describe, FlotillaError, invalid } from "./error.js";
 import type * as v1 from "./generated/messages.js";
 import { parseHosts } from "./hosts.js";
@@ -57,19 +58,25 @@ export class Client {
     const collection = this.collection<P>(name);
     try {
       await this.call("collections/create", { spec: { ...spec, name } }, callOptions);
+      return new Collection(this.#dispatcher, name, hasEmbedding(spec.vectors));
     } catch (error) {
       if (!(existOk && error instanceof FlotillaError && error.code === "already_exists")) {
         throw error;
       }
       const info = await collection.info(callOptions);
       checkSchema(spec, info.collection!.spec!);
+      return collection;
     }
-    return collection;
   }
 
   /** Returns all collections that the caller may read, ordered by name. */
   async collections(options?: CallOptions): Promise<v1.Collection[]> {
     return (await this.call("collections/list", {}, options)).collections;
+  }
+
+  /** Returns the models that the server allows for embeddings and reranking, ordered by name. */
+  async models(options?: CallOptions): Promise<v1.ModelInfo[]> {
+    return (await this.call("collections/list_models", {}, options)).models;
   }
 
   /** Deletes a collection with all its records and aliases. */
@@ -161,6 +168,10 @@ function checkSchema(requested: v1.CollectionSpecInput, existing: v1.CollectionS
   for (const [name, vector] of Object.entries(requested.vectors ?? {})) {
     for (const part of ["dims", "distance", "kind", "datatype"] as const) {
       compare(`vectors.${name}.${part}`, vector[part], existing.vectors[name]?.[part]);
+    }
+    for (const part of ["model", "fields", "query_prefix", "passage_prefix"] as const) {
+      const found = existing.vectors[name]?.embedding?.[part];
+      compare(`vectors.${name}.embedding.${part}`, vector.embedding?.[part]?.toString(), found?.toString());
     }
   }
   for (const part of ["fields", "languages"] as const) {

@@ -2,10 +2,11 @@
 
 import { batches, checkItems, rethrowAtRow, writeBatches } from "./batches.js";
 import type { Dispatcher } from "./dispatcher.js";
+import { areEmbeddingsComplete, hasEmbedding } from "./embeddings.js";
 import { describe, FlotillaError, invalid } from "./error.js";
 import type * as v1 from "./generated/messages.js";
 import type { Items, ResponseOf, UnaryMethod } from "./methods.js";
-import { type CallOptions, checkObject, splitOptions } from "./options.js";
+import { type CallOptions, checkNames, checkObject, splitOptions } from "./options.js";
 import type {
   AggregateResult,
   DeleteResult,
@@ -21,9 +22,11 @@ import type {
   StoredRecord,
   UpsertOptions,
   UpsertResult,
+  WaitOptions,
 } from "./types.js";
 
 const SCAN_PAGE_RECORDS = 1_000;
+const FILL_INTERVAL_MS = 1_000;
 
 /**
  * A collection or an alias. All methods reject with a {@link FlotillaError}.
@@ -33,23 +36,48 @@ const SCAN_PAGE_RECORDS = 1_000;
 export class Collection<P extends object = Payload> {
   readonly #dispatcher: Dispatcher;
   readonly name: string;
+  /** Whether the last known schema has a derived vector. */
+  #hasEmbedding?: boolean;
 
   /** @internal */
-  constructor(dispatcher: Dispatcher, name: string) {
+  constructor(dispatcher: Dispatcher, name: string, hasEmbedding?: boolean) {
     this.#dispatcher = dispatcher;
     this.name = name;
+    this.#hasEmbedding = hasEmbedding;
   }
 
   /** Returns the schema, the size and the progress of the indexes. */
   async info(options: CallOptions = {}): Promise<v1.GetCollectionResponse> {
-    return this.#call("collections/get", options);
+    return this.#cacheSchema(await this.#call("collections/get", options));
   }
 
   /** Adds and drops fields and vectors, and changes search defaults and `text_settings`. Keeps the rest. */
   async update(
     change: Omit<v1.UpdateCollectionRequest, "name"> & CallOptions,
   ): Promise<v1.UpdateCollectionResponse> {
-    return this.#call("collections/update", change);
+    return this.#cacheSchema(await this.#call("collections/update", change));
+  }
+
+  /**
+   * Waits until all records with text have their derived vectors, for example after `add_vectors`. The
+   * server retries after a failure of a model, so such a failure is only a warning.
+   */
+  async waitForEmbeddings(options: WaitOptions = {}): Promise<void> {
+    checkNames("options", options, ["signal", "onProgress"]);
+    const { signal, onProgress } = options;
+    let reported: string[] = [];
+    for (;;) {
+      const info = await this.info({ signal });
+      const embeddings = info.status?.embeddings ?? {};
+      onProgress?.(embeddings);
+      if (areEmbeddingsComplete(info)) {
+        return;
+      }
+      const errors = Object.values(embeddings).flatMap(({ error }) => error || []);
+      errors.filter((error) => !reported.includes(error)).forEach((error) => this.#dispatcher.warn(error));
+      reported = errors;
+      await this.#dispatcher.connection.sleep(FILL_INTERVAL_MS, signal);
+    }
   }
 
   /** Splits a text into tokens, with the rules and the stop words of a text field. */
@@ -66,7 +94,8 @@ export class Collection<P extends object = Payload> {
   }
 
   /**
-   * Inserts or replaces any number of records, in batches of up to 1,000. The timeout applies to each batch.
+   * Inserts or replaces any number of records, in batches of up to 1,000, or 64 with a derived vector.
+   * The timeout applies to each batch.
    *
    * @throws {@link FlotillaError} with the invalid `row`, and with the written records in `progress`.
    */
@@ -79,7 +108,10 @@ export class Collection<P extends object = Payload> {
       counts.inserted += Number(response.inserted);
       return response;
     };
-    const result = await writeBatches("records", records, write, onProgress);
+    const result = await writeBatches("records", records, write, {
+      onProgress,
+      isEmbedded: () => this.#isEmbedded(options),
+    });
     return { ...counts, ...result };
   }
 
@@ -90,12 +122,15 @@ export class Collection<P extends object = Payload> {
   ): Promise<PatchResult> {
     const [fields, callOptions] = splitOptions(options);
     let patched = 0;
-    const result = await writeBatches("patches", patches, async (rows) => {
+    const write = async (rows: unknown[]) => {
       const response = await this.#call("records/patch", callOptions, {
         patches: { ...fields, patches: rows },
       });
       patched += Number(response.patched);
       return response;
+    };
+    const result = await writeBatches("patches", patches, write, {
+      isEmbedded: () => this.#isEmbedded(options),
     });
     return { patched, ...result };
   }
@@ -135,9 +170,10 @@ export class Collection<P extends object = Payload> {
   ): Promise<v1.ReplaceResponse> {
     checkItems("records", records);
     const collection = this.name;
+    const isEmbedded = () => this.#isEmbedded(options);
     async function* messages() {
       yield { collection, filter };
-      for await (const batch of batches("records", records)) {
+      for await (const batch of batches("records", records, isEmbedded)) {
         yield { records: batch.rows };
       }
     }
@@ -220,7 +256,7 @@ export class Collection<P extends object = Payload> {
     return (await this.#call("records/aggregate", options, { aggregations })) as AggregateResult<N>;
   }
 
-  /** Searches by `vector`, by `text`, by both (hybrid search), or by the examples of `recommend`. */
+  /** Searches by `vector` or `near_text`, by `text`, by both (hybrid search), or by `recommend`. */
   async search<F extends string = string>(
     request: Read<v1.SearchRequest, F> & CallOptions,
   ): Promise<SearchResult<Selected<P, F>>> {
@@ -238,11 +274,23 @@ export class Collection<P extends object = Payload> {
     return responses.map((response) => searchResult(response));
   }
 
-  /** Runs a tree of stages that find, fuse, rescore and diversify hits. */
+  /** Runs a tree of stages that find, fuse, rescore, rerank and diversify hits. */
   async query<F extends string = string>(
     request: Read<v1.QueryRequest, F> & CallOptions,
   ): Promise<SearchResult<Selected<P, F>>> {
     return searchResult(await this.#call("search/query", withPayload(request)));
+  }
+
+  #cacheSchema<R extends { collection?: v1.Collection }>(response: R): R {
+    this.#hasEmbedding = hasEmbedding(response.collection?.spec?.vectors);
+    return response;
+  }
+
+  async #isEmbedded({ signal, timeoutMs }: CallOptions): Promise<boolean> {
+    if (this.#hasEmbedding === undefined) {
+      await this.info({ signal, timeoutMs });
+    }
+    return this.#hasEmbedding === true;
   }
 
   /** Sends a request with the name of this collection, the request fields among `options`, and `more`. */
@@ -253,7 +301,9 @@ export class Collection<P extends object = Payload> {
   ): Promise<ResponseOf<M>> {
     const [fields, callOptions] = splitOptions(options);
     const nameField = method.startsWith("collections/") ? "name" : "collection";
-    return this.#dispatcher.call(method, { ...more, ...fields, [nameField]: this.name }, callOptions);
+    const runsModel = this.#hasEmbedding && (method === "records/upsert" || method === "records/patch");
+    const dispatcher = runsModel ? this.#dispatcher.withLongAttempts() : this.#dispatcher;
+    return dispatcher.call(method, { ...more, ...fields, [nameField]: this.name }, callOptions);
   }
 }
 

@@ -9,6 +9,8 @@ const BACKOFF_MS_MIN = 20;
 const BACKOFF_MS_MAX = 1_000;
 /** The client waits this much longer than the server, because the server's error contains the reason. */
 const TIMEOUT_GRACE_MS = 100;
+/** With a smaller share of the timeout, a retry would only replace the error by a misleading one. */
+const RETRY_SHARE_MIN = 0.02;
 /** These tenant limits stay exceeded until data is deleted. */
 const SIZE_LIMITS = ["max_collections", "max_vectors_per_collection", "max_storage_bytes"];
 
@@ -56,10 +58,10 @@ export class Connection {
           return;
         }
         const delayMs = retryDelayMs(call, error, backoffMs);
-        if (performance.now() + delayMs >= deadline) {
+        if (performance.now() + delayMs + call.timeoutMs * RETRY_SHARE_MIN >= deadline) {
           throw error;
         }
-        await this.#sleep(delayMs, call.signal);
+        await this.sleep(delayMs, call.signal);
         backoffMs = Math.min(backoffMs * 2, BACKOFF_MS_MAX);
       }
     } catch (error) {
@@ -160,7 +162,8 @@ export class Connection {
     }
   }
 
-  async #sleep(delayMs: number, signal?: AbortSignal): Promise<void> {
+  /** Rejects after an abort of `signal`, and after `close`. */
+  async sleep(delayMs: number, signal?: AbortSignal): Promise<void> {
     const scope = this.#enter(signal);
     let timer: ReturnType<typeof setTimeout> | undefined;
     try {

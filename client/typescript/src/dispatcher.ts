@@ -2,8 +2,9 @@
 
 import { checkItems } from "./batches.js";
 import type { Call, Connection } from "./connection.js";
+import { hasEmbedding } from "./embeddings.js";
 import { describe, invalid } from "./error.js";
-import type { Coverage, ReadOptions } from "./generated/messages.js";
+import type { CollectionSpecInput, Coverage, ReadOptions } from "./generated/messages.js";
 import { REQUEST_STREAMS, RESPONSE_STREAMS } from "./generated/methods.js";
 import { parse, stringify } from "./json.js";
 import {
@@ -28,12 +29,18 @@ import { Session } from "./session.js";
 
 const TIMEOUT_MS_DEFAULT = 30_000;
 const ATTEMPT_TIMEOUT_MS_DEFAULT = 10_000;
+/** The declaration of a derived vector can wait for the download of its model. */
+const DOWNLOAD_TIMEOUT_MS = 600_000;
 
 /** The fields of requests that the dispatcher reads. */
 interface RequestFields {
   collection?: string;
   request?: unknown;
   matching?: unknown;
+  rerank?: unknown;
+  stage?: { rerank?: unknown };
+  spec?: CollectionSpecInput;
+  add_vectors?: CollectionSpecInput["vectors"];
   read?: ReadOptions;
   searches?: RequestFields[];
 }
@@ -63,6 +70,18 @@ export class Dispatcher {
     const dispatcher = new Dispatcher(this.connection, this.#options, this.#requestIds);
     dispatcher.#session = new Session();
     return dispatcher;
+  }
+
+  /** For writes that the server embeds. A retry would start this work again. */
+  withLongAttempts(): Dispatcher {
+    const options = { ...this.#options, attemptTimeoutMs: Infinity };
+    const dispatcher = new Dispatcher(this.connection, options, this.#requestIds);
+    dispatcher.#session = this.#session;
+    return dispatcher;
+  }
+
+  warn(warning: string): void {
+    (this.#options.onWarning ?? printWarning)(warning);
   }
 
   async call<M extends UnaryMethod>(
@@ -119,7 +138,7 @@ export class Dispatcher {
       }
       const results = method === "records/pipeline" ? Object.values(response) : [response];
       for (const warning of new Set(results.flatMap(warningsOf))) {
-        (this.#options.onWarning ?? printWarning)(warning);
+        this.warn(warning);
       }
       yield response;
     }
@@ -131,6 +150,9 @@ export class Dispatcher {
     options: CallOptions,
   ): Pick<Call, "timeoutMs" | "attemptTimeoutMs"> {
     const timeoutMs = options.timeoutMs ?? this.#options.timeoutMs ?? TIMEOUT_MS_DEFAULT;
+    if (hasEmbedding(request.spec?.vectors ?? request.add_vectors)) {
+      return { timeoutMs: options.timeoutMs ?? Math.max(timeoutMs, DOWNLOAD_TIMEOUT_MS) };
+    }
     // A newer server can have methods without a rule.
     if ((RULES[method] ?? "once") === "once") {
       return { timeoutMs };
@@ -138,10 +160,11 @@ export class Dispatcher {
     if (REQUEST_STREAMS.has(method) || RESPONSE_STREAMS.has(method)) {
       return { timeoutMs: options.timeoutMs ?? Infinity };
     }
-    // The retry of a patch by filter starts again, so an attempt can use the whole time.
-    const attemptTimeoutMs = request.matching
-      ? timeoutMs
-      : (this.#options.attemptTimeoutMs ?? ATTEMPT_TIMEOUT_MS_DEFAULT);
+    // The retry of a patch by filter or of a reranking starts again, so an attempt can use the whole time.
+    const attemptTimeoutMs =
+      request.matching || request.rerank || request.stage?.rerank
+        ? timeoutMs
+        : (this.#options.attemptTimeoutMs ?? ATTEMPT_TIMEOUT_MS_DEFAULT);
     return { timeoutMs, attemptTimeoutMs };
   }
 

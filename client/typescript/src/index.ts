@@ -32,8 +32,8 @@ export async function open(folder: string, options: OpenOptions = {}): Promise<C
   if (typeof folder !== "string" || folder === "" || folder.includes("://")) {
     throw invalid("folder", `must be a path, got ${describe(folder)}; use connect() for an address`);
   }
-  checkOptions(options, [...CLIENT_OPTIONS, "config", "signal"]);
-  const server = new FolderServer(resolve(folder), options.config);
+  checkOptions(options, [...CLIENT_OPTIONS, "models", "config", "signal"]);
+  const server = new FolderServer(resolve(folder), options);
   const transport = new NodeTransport({ socketPath: await server.ready(options.signal) });
   const connection = new Connection([new Host("http://localhost", "master")], {
     send: (request) => transport.send(request),

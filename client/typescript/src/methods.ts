@@ -53,6 +53,7 @@ export const RULES: Record<Method, "read" | "write" | "idempotent" | "once"> = {
   "collections/delete": "once",
   "collections/get": "idempotent",
   "collections/list": "idempotent",
+  "collections/list_models": "idempotent",
   "collections/update": "once",
   "collections/update_aliases": "once",
   "records/aggregate": "read",

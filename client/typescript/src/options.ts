@@ -59,7 +59,9 @@ export interface ConnectOptions extends ClientOptions {
 }
 
 export interface OpenOptions extends ClientOptions {
-  /** Path of a configuration file. It applies only if this call starts the server. */
+  /** ONNX models of the Hugging Face hub to allow. `open` fails if the server already runs without one. */
+  models?: readonly string[];
+  /** Path of a configuration file, also for other models. It applies only if this call starts the server. */
   config?: string;
   /** Aborts the wait for the server's start. */
   signal?: AbortSignal;

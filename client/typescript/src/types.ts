@@ -77,6 +77,13 @@ export interface UpsertOptions extends Pick<v1.UpsertRequest, "mode" | "ttl_ms" 
   onProgress?: (rows: number) => void;
 }
 
+export interface WaitOptions {
+  /** Ends the wait, for example `AbortSignal.timeout(60_000)`. The server continues its work. */
+  signal?: AbortSignal;
+  /** Receives the progress of each derived vector, about once per second. */
+  onProgress?: (embeddings: Record<string, v1.EmbeddingStatus>) => void;
+}
+
 export interface WriteResult {
   /** The rows that failed a condition. `index` is the position in the whole input. */
   conflicts: v1.Conflict[];

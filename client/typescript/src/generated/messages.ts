@@ -644,6 +644,10 @@ export type CollectionSpecInput = {
 export type CollectionStatus = {
   coverage?: Coverage;
   disk_bytes: Int64;
+  /** the derived vectors, by name */
+  embeddings: {
+    [key: string]: EmbeddingStatus;
+  };
   /**
    * records in growing segments
    */
@@ -684,6 +688,8 @@ export type CommitRestoreRequest = {
   collection_id?: string;
   /** the node with the finished data of each partition */
   nodes?: Int64[];
+  /** The id of a collection with the same name, which the new one replaces atomically. Requires the role `admin`. Empty: none. */
+  replaced_id?: string;
   schema?: CollectionSchemaInput;
 };
 
@@ -984,6 +990,74 @@ export type EffortCandidates = {
   oversampling?: number;
 };
 
+/** How the server derives a vector from the payload. A record without text in these fields has no vector. */
+export type Embedding = {
+  /** 1 to 16 dotted paths; their texts are joined by line breaks, in this order */
+  fields: string[];
+  /** output only: the cluster still computes the vector for records that existed before it */
+  filling: boolean;
+  /** Identifies the weights. The server sets it, like the next two fields, and never uses a model that differs in one of them. */
+  identity: string;
+  /**
+   * longer texts are cut, with a warning; 0: an endpoint decides
+   */
+  max_tokens: number;
+  /** a name from Collections.ListModels */
+  model: string;
+  /** precedes the text of each record, at most 1,024 bytes; absent: that of the model */
+  passage_prefix?: string;
+  /** mean | cls | last; empty: an endpoint decides */
+  pooling: string;
+  /** precedes the text of each search, at most 1,024 bytes; absent: that of the model */
+  query_prefix?: string;
+  /**
+   * Another derived vector. Searches by text without a vector name use that one until this one is complete. Absent in
+   * add_vectors: the vector that such searches use now, if it has the same fields. Empty: none.
+   */
+  replaces?: string;
+};
+
+/** How the server derives a vector from the payload. A record without text in these fields has no vector. */
+export type EmbeddingInput = {
+  /** 1 to 16 dotted paths; their texts are joined by line breaks, in this order */
+  fields?: string[];
+  /** output only: the cluster still computes the vector for records that existed before it */
+  filling?: boolean;
+  /** Identifies the weights. The server sets it, like the next two fields, and never uses a model that differs in one of them. */
+  identity?: string;
+  /**
+   * longer texts are cut, with a warning; 0: an endpoint decides
+   */
+  max_tokens?: number;
+  /** a name from Collections.ListModels */
+  model?: string;
+  /** precedes the text of each record, at most 1,024 bytes; absent: that of the model */
+  passage_prefix?: string;
+  /** mean | cls | last; empty: an endpoint decides */
+  pooling?: string;
+  /** precedes the text of each search, at most 1,024 bytes; absent: that of the model */
+  query_prefix?: string;
+  /**
+   * Another derived vector. Searches by text without a vector name use that one until this one is complete. Absent in
+   * add_vectors: the vector that such searches use now, if it has the same fields. Empty: none.
+   */
+  replaces?: string;
+};
+
+/** The progress of a derived vector. */
+export type EmbeddingStatus = {
+  /**
+   * records with the vector
+   */
+  embedded: Int64;
+  /** why the background work makes no progress; empty: no problem is known */
+  error: string;
+  /**
+   * records with text that wait for the vector
+   */
+  pending: Int64;
+};
+
 export type ErrorResponse = {
   error: Failure;
 };
@@ -1086,7 +1160,8 @@ export type FilePiece = {
 
 /** A condition on records. `field` is a dotted path into the payload. It steps through maps by name and fans out over lists: a
  * condition holds if any value at the path satisfies it. Missing and null values satisfy no condition on a field.
- * A filter has at most 32 levels and 65,000 conditions. Filters on declared fields use an index; others read the payloads. */
+ * A filter has at most 32 levels and 65,000 conditions, or 1,024 in a write. Filters on declared fields use an index; others
+ * read the payloads. */
 export type Filter =
   | string
   | {
@@ -1620,6 +1695,12 @@ export type ListCollectionsResponse = {
   total: number;
 };
 
+export type ListModelsRequest = { [key: string]: never };
+
+export type ListModelsResponse = {
+  models: ModelInfo[];
+};
+
 export type ListValue = Value[];
 
 export type ListValueInput = ValueInput[];
@@ -1659,6 +1740,13 @@ export type MissingPartition = {
   partition: Int64;
   /** error message of the partition */
   reason: string;
+};
+
+/** A model that the operator has allowed. */
+export type ModelInfo = {
+  name: string;
+  /** local | endpoint */
+  provider: string;
 };
 
 /** Moves a replica between nodes, or slots between partitions. */
@@ -1743,6 +1831,11 @@ export type MultivectorMemberInput = number[];
 export type Nearest = {
   /** absent: by the target recall of the collection */
   effort?: Effort;
+  /**
+   * Instead of vector: a text of at most 64 KiB, which the model of a derived vector embeds. Without vector_name, the search uses
+   * the derived vector of the collection: see Embedding.replaces.
+   */
+  text?: string;
   vector?: VectorInput;
   /** empty: the only vector of the collection, or "default" */
   vector_name?: string;
@@ -2424,26 +2517,28 @@ export type QueryRequest = {
 
 /** A step of a query. It returns a list of hits, best first. */
 export type QueryStage = {
-  /** At most one of: source, fuse, formula, rescore, diversify. */
+  /** At most one of: source, fuse, formula, rescore, diversify, rerank. */
   diversify?: Diversify;
   /** applies to this stage and to all its inputs */
   filter?: Filter;
-  /** At most one of: source, fuse, formula, rescore, diversify. */
+  /** At most one of: source, fuse, formula, rescore, diversify, rerank. */
   formula?: Formula;
-  /** At most one of: source, fuse, formula, rescore, diversify. */
+  /** At most one of: source, fuse, formula, rescore, diversify, rerank. */
   fuse?: Fuse;
   /**
    * Number of hits: 1 to 10,000, and at most 200,000 for all inputs together. Absent: 10 for the last stage, 100 for an input.
    */
   limit?: number;
-  /** At most one of: source, fuse, formula, rescore, diversify. */
+  /** At most one of: source, fuse, formula, rescore, diversify, rerank. */
+  rerank?: Rerank;
+  /** At most one of: source, fuse, formula, rescore, diversify, rerank. */
   rescore?: Rescore;
   /** return only hits with at least this score */
   score_threshold?: number;
   /**
    * finds records in the collection
    *
-   * At most one of: source, fuse, formula, rescore, diversify.
+   * At most one of: source, fuse, formula, rescore, diversify, rerank.
    */
   source?: Source;
   /** as in SearchRequest, for a source or a rescore; does not apply to the inputs */
@@ -2630,6 +2725,8 @@ export type ReplicaDetail = {
   error: string;
   /** 0 to 1 */
   index_progress: number | ("NaN" | "Infinity" | "-Infinity");
+  /** an error keeps records from getting a derived vector; only set by the leader */
+  is_fill_stuck: boolean;
   /** the measured recall of a vector is below its target */
   is_recall_low: boolean;
   /**
@@ -2699,6 +2796,23 @@ export type RequestRate = {
   p99_ms?: number | ("NaN" | "Infinity" | "-Infinity");
   /** including errors */
   per_second: number | ("NaN" | "Infinity" | "-Infinity");
+};
+
+/** Scores the hits of the inputs again with a model that reads the query and the text of each record. */
+export type Rerank = {
+  by?: Reranker;
+  /** 1 to 64, with at most 1,000 hits together */
+  inputs?: QueryStage[];
+};
+
+/** A cross-encoder and its input. The scores are those of the model; larger is better. */
+export type Reranker = {
+  /** at most 16 dotted paths, as in Embedding; empty: the fields that the inputs search */
+  fields?: string[];
+  /** a name from Collections.ListModels */
+  model?: string;
+  /** at most 64 KiB; empty: the text that the inputs search for */
+  query?: string;
 };
 
 /** Scores the hits of the inputs again, and omits those that `by` does not find. Vectors are compared exactly. */
@@ -2853,6 +2967,8 @@ export type SearchRequest = {
    * number of hits: 1 to 10,000; absent: 10
    */
   limit?: number;
+  /** instead of vector: see Nearest.text */
+  near_text?: string;
   /**
    * Number of hits to skip; offset + limit is at most 10,000. All pages of a query need the same limit.
    */
@@ -2865,6 +2981,12 @@ export type SearchRequest = {
   read?: ReadOptions;
   /** instead of vector: examples of wanted and unwanted records */
   recommend?: Recommend;
+  /** score the best hits again with a model; score_threshold then refers to its scores */
+  rerank?: Reranker;
+  /**
+   * hits to rerank: offset + limit to 1,000; 0: 50, or offset + limit if that is more
+   */
+  rerank_candidates?: number;
   /**
    * Instead of vector or text: return a uniform random sample of the records that match. The same seed selects the same records.
    * The scores are the random numbers, 0 to 1.
@@ -2915,7 +3037,7 @@ export type SearchResponse = {
   results: {
     [key: string]: AggregationResult;
   };
-  /** with explain: each stage, followed by its inputs */
+  /** With explain: each stage, followed by its inputs. If the query embeds texts, a last entry of the kind embed counts them as hits. */
   stages: StagePlan[];
   /** with explain and text: statistics of the words */
   text_plan?: TextPlan;
@@ -3098,7 +3220,7 @@ export type StagePlan = {
    * number of hits or groups that it returned
    */
   hits: Int64;
-  /** nearest, text, scan, sample, examples, fuse, formula, rescore, diversify or group */
+  /** nearest, text, scan, sample, examples, fuse, formula, rescore, rerank, diversify or group */
   kind: string;
   /**
    * Time including that of its inputs, in microseconds. Inputs that share their calls to the nodes report the same time.
@@ -3767,6 +3889,8 @@ export type VectorParams = {
    */
   dims: number;
   distance: Distance;
+  /** Only for dense vectors of datatype f32 or f16: the server derives the vector from text fields. `dims` may then be 0. */
+  embedding?: Embedding;
   /** only for index hnsw */
   hnsw?: HnswParams;
   /**
@@ -3795,6 +3919,8 @@ export type VectorParamsInput = {
    */
   dims?: number;
   distance?: Distance;
+  /** Only for dense vectors of datatype f32 or f16: the server derives the vector from text fields. `dims` may then be 0. */
+  embedding?: EmbeddingInput;
   /** only for index hnsw */
   hnsw?: HnswParamsInput;
   /**

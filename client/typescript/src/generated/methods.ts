@@ -234,6 +234,13 @@ export interface Methods {
     response: v1.ListCollectionsResponse;
     isResponseStream: false;
   };
+  /** Returns the models that collections and searches may use. */
+  "collections/list_models": {
+    request: v1.ListModelsRequest;
+    isRequestStream: false;
+    response: v1.ListModelsResponse;
+    isResponseStream: false;
+  };
   /** Adds and removes fields and vectors, and changes search defaults. Keeps everything that the request does not contain. Nodes index
    * existing records in the background. To change the type of a field, drop and add it. */
   "collections/update": {

@@ -7,6 +7,7 @@ import type { Socket } from "node:net";
 import { createInterface } from "node:readline";
 
 import { aborted, FlotillaError } from "../error.js";
+import type { OpenOptions } from "../options.js";
 import { findProgram } from "./program.js";
 
 const STDERR_CHARS_MAX = 8_192;
@@ -18,9 +19,10 @@ export class FolderServer {
 
   constructor(
     readonly folder: string,
-    config?: string,
+    { config, models = [] }: OpenOptions,
   ) {
     const args = ["open", folder, ...(config === undefined ? [] : [`--config=${config}`])];
+    args.push(...[models].flat().map((name) => `--model=${name}`));
     // In a session of its own, the command outlives a Ctrl-C that this process handles.
     this.#child = spawn(findProgram(), args, { detached: true });
     let stderr = "";

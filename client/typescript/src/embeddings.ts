@@ -1,0 +1,16 @@
+// The state of the vectors that the server derives from text.
+
+import type * as v1 from "./generated/messages.js";
+
+export function hasEmbedding(vectors?: Record<string, { embedding?: unknown }>): boolean {
+  return Object.values(vectors ?? {}).some((vector) => vector?.embedding);
+}
+
+/** Whether each record with text has its derived vectors, and searches use them. */
+export function areEmbeddingsComplete({ collection, status }: v1.GetCollectionResponse): boolean {
+  return (
+    !status?.coverage?.missing.length &&
+    !Object.values(collection?.spec?.vectors ?? {}).some(({ embedding }) => embedding?.filling) &&
+    !Object.values(status?.embeddings ?? {}).some(({ pending }) => pending > 0)
+  );
+}
