@@ -190,6 +190,7 @@ const SNIPPET_FORMS: Record<string, string>[] = [
     recall: "exact",
     filter: `label = ${JSON.stringify(ODD_LABEL)}`,
   },
+  { meaning: `it's "full"`, words: "disk", rerank: "longest" },
   { using: "terms", vector: '{"indices": [1, 9], "values": [2, 0.5]}', limit: "20" },
   { using: "tokens", vector: "[[1, 0], [0.5, 1]]", words: "full", fusion: "rrf" },
   {
@@ -214,6 +215,7 @@ consoleTest(
         default: { dims: 2 },
         terms: { kind: "sparse", distance: "dot" },
         tokens: { kind: "multi", dims: 2 },
+        meaning: { embedding: { model: "letters", fields: ["body"] } },
       },
     });
     await notes.upsert(

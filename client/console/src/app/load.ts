@@ -117,6 +117,11 @@ export function useCall<M extends UnaryMethod>(
   );
 }
 
+/** The names of the allowed models. Empty while they load, and for a server without models. */
+export function useModels(): string[] {
+  return useCall("collections/list_models").data?.models.map(({ name }) => name) ?? [];
+}
+
 function requestKey(request: unknown): string {
   try {
     return stringifyJson(request ?? {});

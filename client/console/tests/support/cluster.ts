@@ -9,6 +9,7 @@ import { join } from "node:path";
 
 import { type Client, connect } from "flotilla-db";
 
+import { ModelEndpoint } from "./model-endpoint";
 import { freePort, PROGRAM, Server } from "./server";
 import { eventually, TIMEOUT_MS } from "./wait";
 
@@ -17,6 +18,7 @@ const NODE_COUNT = 3;
 export class Cluster {
   readonly folder = mkdtempSync(join(tmpdir(), "cluster-"));
   readonly nodes: Server[] = [];
+  readonly endpoint = new ModelEndpoint();
   readonly #keysByName = new Map<string, string>();
   readonly keys = {
     admin: this.#writeKey("admin", ["admin"]),
@@ -31,7 +33,7 @@ export class Cluster {
   #seedPort?: number;
 
   async start(): Promise<void> {
-    this.#writeConfiguration();
+    this.#writeConfiguration(await this.endpoint.start());
     const first = await this.#startNode();
     const others = [await this.#startNode(), await this.#startNode()];
     const nodes = [first, ...others].map((node) => `--node=${node.address}`);
@@ -91,13 +93,15 @@ export class Cluster {
   async stop(): Promise<void> {
     await this.db?.close();
     await Promise.all([this.router?.kill(), ...this.nodes.map((node) => node.kill())]);
+    this.endpoint.stop();
   }
 
-  #writeConfiguration(): void {
+  #writeConfiguration(models: object): void {
     writeFileSync(join(this.folder, "cluster.key"), randomUUID(), { mode: 0o600 });
     const security = { cluster_key_file: "cluster.key" };
     const node = {
       security,
+      models,
       // Only the tests move replicas.
       cluster: { auto_balance: false, heal_after_seconds: 0 },
       storage: { sync: false, reserve_bytes: 0 },
@@ -105,6 +109,7 @@ export class Cluster {
     };
     const router = {
       security: { ...security, api_keys_file: "keys.json" },
+      models,
     };
     // JSON is valid YAML.
     writeFileSync(join(this.folder, "node.yaml"), JSON.stringify(node));

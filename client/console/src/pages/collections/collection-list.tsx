@@ -80,8 +80,8 @@ export function StateBadge({ progress, isPartial }: { progress: number; isPartia
 }
 
 function describeVectors({ vectors }: v1.CollectionSpec): string {
-  const parts = Object.values(vectors).map(({ dims, distance }) =>
-    dims ? `${dims} · ${distance}` : "sparse",
+  const parts = Object.values(vectors).map(({ dims, distance, embedding }) =>
+    dims ? `${dims} · ${embedding?.model ?? distance}` : "sparse",
   );
   return truncate(parts.join(", "), 50) || "None";
 }

@@ -39,7 +39,10 @@ export function CollectionPage({ name, tab }: { name: string; tab: string }) {
   const info = useMemo(() => ({ collection, status }), [collection, status]);
   const progress = Number(status?.index_progress ?? 1);
   const isPartial = Boolean(status?.coverage?.missing.length);
-  useEffect(() => setChanging(progress < 1 || isPartial), [progress, isPartial]);
+  const isFilling = Object.values(collection?.spec?.vectors ?? {}).some(
+    ({ embedding }) => embedding?.filling,
+  );
+  useEffect(() => setChanging(progress < 1 || isPartial || isFilling), [progress, isPartial, isFilling]);
   const canWrite = useRight("write");
   const isMissing = load.error instanceof FlotillaError && load.error.code === "not_found";
   const mayHaveEdits = collection && tab === "records";
@@ -81,7 +84,9 @@ export function CollectionPage({ name, tab }: { name: string; tab: string }) {
                 {tab === "records" && <RecordsTab spec={collection!.spec!} onChange={load.reload} />}
                 {tab === "search" && <SearchTab name={name} info={info} />}
                 {tab === "map" && <MapTab name={name} info={info} />}
-                {tab === "schema" && <SchemaTab collection={collection!} status={status!} />}
+                {tab === "schema" && (
+                  <SchemaTab collection={collection!} status={status!} onChange={load.reload} />
+                )}
               </>
             )}
           </Loaded>

@@ -3,8 +3,9 @@ import { Plus, X } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { useId, useState } from "preact/hooks";
 
-import { client, collectionHref, navigate, useAction } from "../../app";
+import { client, collectionHref, navigate, useAction, useModels } from "../../app";
 import { Button, Dialog, ErrorNotice, Field, IconButton, Input, Select, sentence, toast } from "../../ui";
+import { toEmbedding } from "./embeddings";
 
 export const FIELD_TYPES: v1.FieldType[] = [
   "keyword",
@@ -19,12 +20,15 @@ export const FIELD_TYPES: v1.FieldType[] = [
 export const DISTANCES: v1.Distance[] = ["cosine", "dot", "euclidean", "manhattan"];
 const NEW_FIELD = { name: "", type: "keyword" as v1.FieldType };
 const NEW_VECTOR = { name: "default", dims: "384", distance: "cosine" as v1.Distance };
+const NEW_EMBEDDING = { name: "default", model: "", fields: "text" };
 
 export function CreateDialog({ onClose }: { onClose(): void }) {
   const formId = useId();
   const [name, setName] = useState("");
   const [fields, setFields] = useState<(typeof NEW_FIELD)[]>([]);
   const [vectors, setVectors] = useState<(typeof NEW_VECTOR)[]>([]);
+  const [embeddings, setEmbeddings] = useState<(typeof NEW_EMBEDDING)[]>([]);
+  const models = useModels();
   const [partitions, setPartitions] = useState("");
   const [replicas, setReplicas] = useState("0");
   const create = useAction(async (event: Event) => {
@@ -32,7 +36,11 @@ export function CreateDialog({ onClose }: { onClose(): void }) {
     const spec = {
       name: name.trim(),
       fields: byName(fields, ({ type }) => type),
-      vectors: byName(vectors, ({ dims, distance }) => ({ dims: Number(dims), distance })),
+      vectors: byName([...embeddings, ...vectors], (vector) =>
+        "model" in vector
+          ? { embedding: toEmbedding(vector.model, vector.fields) }
+          : { dims: Number(vector.dims), distance: vector.distance },
+      ),
       partitions: Number(partitions),
       replication_factor: Number(replicas),
     };
@@ -54,6 +62,35 @@ export function CreateDialog({ onClose }: { onClose(): void }) {
         <Field label="Name" hint="Letters, digits, _, - and dots.">
           <Input required autofocus value={name} onValue={setName} />
         </Field>
+        {models[0] && (
+          <Declarations
+            noun="embedding"
+            title="Embeddings"
+            hint="Vectors that the server derives from text."
+            blank={{ ...NEW_EMBEDDING, model: models[0] }}
+            items={embeddings}
+            onItems={setEmbeddings}
+          >
+            {(embedding, change) => (
+              <>
+                <Field label="Vector name">
+                  <Input required value={embedding.name} onValue={(name) => change({ name })} />
+                </Field>
+                <Field label="Model">
+                  <Select options={models} value={embedding.model} onValue={(model) => change({ model })} />
+                </Field>
+                <Field label="Text fields">
+                  <Input
+                    required
+                    placeholder="title, body"
+                    value={embedding.fields}
+                    onValue={(fields) => change({ fields })}
+                  />
+                </Field>
+              </>
+            )}
+          </Declarations>
+        )}
         <Declarations
           noun="vector"
           title="Vectors"

@@ -25,6 +25,7 @@ import {
   toast,
 } from "../../ui";
 import { DeleteDialog } from "./delete-dialog";
+import { EmbeddingsCard } from "./embeddings-card";
 import { useRight } from "./rights";
 import { own } from "./values";
 
@@ -132,9 +133,11 @@ function indexHint(status: v1.CollectionStatus): string {
 export function SchemaTab({
   collection,
   status,
+  onChange,
 }: {
   collection: v1.Collection;
   status: v1.CollectionStatus;
+  onChange(): void;
 }) {
   const spec = collection.spec!;
   const [isDeleting, setDeleting] = useState(false);
@@ -177,6 +180,7 @@ export function SchemaTab({
           <Table label="Vectors" rows={vectors} rowKey={({ name }) => name} columns={VECTOR_COLUMNS} />
         </Card>
       )}
+      <EmbeddingsCard spec={spec} status={status} onChange={onChange} />
       <div class="columns schema-columns">
         <Card flush title="Indexed fields">
           <Table

@@ -11,6 +11,7 @@ const STAGE_NAMES: Record<string, string> = {
   examples: "Search by example",
   text: "Full-text search",
   fuse: "Fusion",
+  rerank: "Reranking",
 };
 
 const METHOD_NAMES: Record<string, string> = {
@@ -32,6 +33,7 @@ export function Bar({ share }: { share: number }) {
 
 export function Explain({ result }: { result: SearchResult<Payload> }) {
   const root = stageTree(result.stages);
+  const embedding = result.stages.find(({ kind }) => kind === "embed");
   const words = result.text_plan?.words ?? [];
   return (
     <>
@@ -39,7 +41,10 @@ export function Explain({ result }: { result: SearchResult<Payload> }) {
         <figure class="search-flow" aria-label="Stages">
           <Stage stage={root} totalMicros={Number(root.micros)} />
           <Badge tone="info">Result</Badge>
-          <figcaption class="small muted">The time of a stage includes that of its inputs.</figcaption>
+          <figcaption class="small muted">
+            The time of a stage includes that of its inputs.
+            {embedding && ` Embedding the query took another ${formatMicros(embedding.micros)}.`}
+          </figcaption>
         </figure>
       )}
       {words.length > 0 && <Words words={words} />}

@@ -4,8 +4,9 @@ import type { v1 } from "flotilla-db";
 import { Shuffle } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 
-import { client, useAction } from "../../app";
+import { client, useAction, useModels } from "../../app";
 import { ErrorNotice, Field, IconButton, Input, Select } from "../../ui";
+import { derivedVectors } from "../collections/embeddings";
 import { FilterInput } from "../collections/filter/filter-input";
 import {
   InputError,
@@ -59,6 +60,10 @@ const FUSIONS: Choices = [
   ["rrf", "By rank (RRF)"],
 ];
 
+function withDefault(label: string, names: string[]): Choices {
+  return ["", ...names].map((name) => [name, name || label]);
+}
+
 function controlsOf<T extends Record<string, string>>({ draft, error, edit, submit }: FormPart<T>) {
   const errorOf = (name: keyof T) => error instanceof InputError && error.input === name && error.message;
   return {
@@ -102,6 +107,8 @@ export function QueryFields(props: FormPart<Query> & { using: string; children: 
   });
   return (
     <form class="search-form" role="search" onSubmit={onSubmit}>
+      {(derivedVectors(spec).length > 0 || applied.meaning !== "") &&
+        text("meaning", "Meaning", "A question or a description")}
       {textFields(spec).length > 0 &&
         text("words", "Words", 'words, "a phrase", +required, -excluded, prefix*')}
       {vector && (
@@ -144,20 +151,28 @@ export function QueryFields(props: FormPart<Query> & { using: string; children: 
 /** Shows only the settings that affect the query. */
 export function SettingsFields(props: FormPart<Settings> & { query: Query }) {
   const { spec, query } = props;
-  const { only, using } = props.draft;
+  const { only, using, rerank } = props.draft;
   const { text, choice, onSubmit } = controlsOf(props);
   const hasWords = query.words !== "" && only !== "vector";
-  const hasVector = query.like + query.vector !== "" && only !== "words";
-  const vectors: Choices = vectorNames(spec).map((name, index) => [index === 0 ? "" : name, name]);
+  const hasVector = query.meaning + query.like + query.vector !== "" && only !== "words";
+  const hasMeaning = hasVector && query.meaning !== "";
+  const names = hasMeaning ? derivedVectors(spec) : vectorNames(spec);
+  const vectors = hasMeaning ? withDefault("Automatic", names) : withDefault(names[0] ?? "", names.slice(1));
+  // The server does not report the kind of a model.
+  const rerankers = useModels().filter(
+    (model) => !Object.values(spec.vectors).some(({ embedding }) => embedding?.model === model),
+  );
+  const canRerank = (hasWords || hasMeaning) && (rerankers.length > 0 || rerank !== "");
   return (
     <form class="search-settings" onSubmit={onSubmit}>
       {((hasWords && hasVector) || only !== "") && choice("only", "Search by", PARTS)}
       {hasWords && hasVector && choice("fusion", "Fusion", FUSIONS)}
-      {(vectors.length > 1 || using !== "") && choice("using", "Vector name", vectors)}
+      {(names.length > 1 || using !== "") && choice("using", "Vector name", vectors)}
       {hasVector && choice("recall", "Accuracy", RECALLS)}
       {hasWords && text("fields", "Fields and weights", `All, or ${textFields(spec)[0] ?? "title"}^2, …`)}
       {hasWords && choice("operator", "Match", OPERATORS)}
       {hasWords && choice("typos", "Spelling", TYPOS)}
+      {canRerank && choice("rerank", "Reranking", withDefault("None", rerankers))}
     </form>
   );
 }

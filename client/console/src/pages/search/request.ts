@@ -3,7 +3,15 @@
 import type { v1 } from "flotilla-db";
 
 /** The part of a search that both sides of a comparison share. */
-export const EMPTY_QUERY = { words: "", like: "", unlike: "", vector: "", filter: "", limit: "" };
+export const EMPTY_QUERY = {
+  meaning: "",
+  words: "",
+  like: "",
+  unlike: "",
+  vector: "",
+  filter: "",
+  limit: "",
+};
 export type Query = typeof EMPTY_QUERY;
 
 /** An empty text selects the default of the server. */
@@ -18,6 +26,8 @@ export const DEFAULT_SETTINGS = {
   recall: "",
   /** The weight of the words in percent, or `rrf`. */
   fusion: "",
+  /** The name of a model. */
+  rerank: "",
 };
 export type Settings = typeof DEFAULT_SETTINGS;
 
@@ -120,8 +130,14 @@ function vectorQuery(
   if (negative.length > 0 && positive.length === 0) {
     throw new InputError("unlike", "Also enter at least one similar record.");
   }
+  const meaning = query.meaning.trim();
   if (positive.length === 0 && !query.vector.trim()) {
-    return undefined;
+    return meaning
+      ? { near_text: meaning, ...(settings.using && { vector_name: settings.using }) }
+      : undefined;
+  }
+  if (meaning) {
+    throw new InputError("meaning", "A search by meaning cannot also have records or a query vector.");
   }
   const name = settings.using || vectorNames(spec)[0] || "default";
   const params = spec.vectors[name];
@@ -136,8 +152,6 @@ function vectorQuery(
   return {
     ...(positive.length > 0 ? { recommend } : { vector }),
     ...(name !== "default" && { vector_name: name }),
-    ...(settings.recall === "exact" && { exact: true }),
-    ...(Number(settings.recall) > 0 && { target_recall: Number(settings.recall) }),
   };
 }
 
@@ -149,7 +163,7 @@ function fusion(setting: string): v1.Fusion {
 }
 
 /**
- * Returns `undefined` for a query without words, vector and examples.
+ * Returns `undefined` for a query without meaning, words, vector and examples.
  *
  * @throws {@link InputError}
  */
@@ -167,8 +181,12 @@ export function buildRequest(
   return {
     collection,
     ...byVector,
+    ...(byVector && settings.recall === "exact" && { exact: true }),
+    ...(byVector && Number(settings.recall) > 0 && { target_recall: Number(settings.recall) }),
     ...(words && { text: textQuery(words, settings), highlight: {} }),
     ...(words && byVector && settings.fusion && { fusion: fusion(settings.fusion) }),
+    ...((words || byVector?.near_text) &&
+      settings.rerank && { rerank: { model: settings.rerank, query: byVector?.near_text ?? words } }),
     ...(query.filter.trim() && { filter: query.filter }),
     limit: LIMITS.includes(query.limit) ? Number(query.limit) : 10,
     with_payload: true,

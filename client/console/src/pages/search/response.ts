@@ -27,10 +27,10 @@ export interface StageTree extends v1.StagePlan {
   inputs: StageTree[];
 }
 
-/** Returns the last stage. In `stages`, each stage precedes its inputs. */
+/** Returns the last stage. In `stages`, each stage precedes its inputs. The embedding is not in the tree. */
 export function stageTree(stages: v1.StagePlan[]): StageTree | undefined {
   const latestByDepth: StageTree[] = [];
-  for (const stage of stages) {
+  for (const stage of stages.filter(({ kind }) => kind !== "embed")) {
     const tree = { ...stage, inputs: [] };
     latestByDepth[stage.depth - 1]?.inputs.push(tree);
     latestByDepth[stage.depth] = tree;

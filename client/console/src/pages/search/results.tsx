@@ -20,6 +20,7 @@ import {
   sentence,
   truncate,
 } from "../../ui";
+import { embeddedFields } from "../collections/embeddings";
 import { isFilterError } from "../collections/filter/text";
 import { addPaths, previewText, valueAt } from "../collections/values";
 import { Bar, Explain, formatMicros } from "./explain";
@@ -81,7 +82,8 @@ export function Results({ title, load, children, ...context }: ResultsProps) {
 }
 
 function summaryOf({ hits, stages, plans }: Outcome["result"]): string {
-  const summary = `${plural(hits.length, "hit")} in ${formatMicros(stages[0]?.micros ?? 0)}`;
+  const micros = stages.reduce((sum, stage) => sum + (stage.depth === 0 ? Number(stage.micros) : 0), 0);
+  const summary = `${plural(hits.length, "hit")} in ${formatMicros(micros)}`;
   return plans.some((plan) => plan.cached) ? `${summary}, cached` : summary;
 }
 
@@ -157,10 +159,8 @@ function RankChange({ rank, otherRank, otherName }: { rank: number; otherRank?: 
 function Excerpt({ hit, spec }: { hit: Hit<Payload>; spec: v1.CollectionSpec }) {
   const { payload } = hit.record;
   const exists = (path: string) => valueAt(payload, path) != null;
-  const textPaths = [...new Set([...hit.highlight_fields, ...textFields(spec).filter(exists)])].slice(
-    0,
-    TEXTS_MAX,
-  );
+  const searched = [...textFields(spec), ...embeddedFields(spec)];
+  const textPaths = [...new Set([...hit.highlight_fields, ...searched.filter(exists)])].slice(0, TEXTS_MAX);
   const texts = textPaths.map((path) => ({
     path,
     text: hit.highlights[hit.highlight_fields.indexOf(path)] ?? previewText(valueAt(payload, path), 220),

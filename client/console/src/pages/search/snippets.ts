@@ -51,10 +51,20 @@ function keywordArguments(values: object): string[] {
 }
 
 function pythonSearch(request: v1.SearchRequest): string {
-  const { collection, vector, text, fusion, highlight, with_payload: _, ...rest } = request;
+  const {
+    collection,
+    vector,
+    near_text,
+    text,
+    fusion,
+    rerank,
+    highlight,
+    with_payload: _,
+    ...rest
+  } = request;
   const lines = [];
-  if (Array.isArray(vector)) {
-    lines.push(source(vector, "python"));
+  if (near_text || Array.isArray(vector)) {
+    lines.push(source(near_text ?? vector, "python"));
   } else if (typeof vector === "object") {
     lines.push(`flotilla_db.SparseVector(${keywordArguments(vector).join(", ")})`);
   }
@@ -66,6 +76,9 @@ function pythonSearch(request: v1.SearchRequest): string {
   }
   if (fusion) {
     lines.push(`fusion=flotilla_db.Fusion(${keywordArguments(fusion).join(", ")})`);
+  }
+  if (rerank) {
+    lines.push(`rerank=flotilla_db.Reranker(${keywordArguments(rerank).join(", ")})`);
   }
   lines.push(...keywordArguments({ ...rest, highlight: highlight && true }));
   return `hits = db.collection(${JSON.stringify(collection)}).search(
@@ -118,6 +131,7 @@ function command(request: v1.SearchRequest, server: Server): string {
     to: server.url,
     collection: request.collection,
     vector: vector && JSON.stringify(vector),
+    "near-text": request.near_text,
     positive: recommend?.positive?.map(({ key }) => key),
     negative: recommend?.negative?.map(({ key }) => key),
     "vector-name": request.vector_name,
@@ -131,6 +145,8 @@ function command(request: v1.SearchRequest, server: Server): string {
     fusion: fusion?.kind,
     "vector-weight": fusion?.vector_weight,
     "text-weight": fusion?.text_weight,
+    rerank: request.rerank?.model,
+    "rerank-query": request.rerank?.query,
     filter: request.filter,
     limit: request.limit,
     "with-payload": request.with_payload,

@@ -18,6 +18,7 @@ import {
   truncate,
 } from "../../../ui";
 import { DISTANCES, FIELD_TYPES } from "../create-dialog";
+import { derivedVectors } from "../embeddings";
 import { previewText } from "../values";
 import { type ImportTask, RejectList } from "./import-progress";
 import { ImportJob, type Reject, rejectOf } from "./job";
@@ -91,7 +92,10 @@ export function ImportPreview({
   );
   const rejects = useMemo(() => sampleRejects(plan), [plan]);
   const vectors = plannedVectors(plan);
-  const absentVectors = Object.keys(existing?.vectors ?? {}).filter((vector) => !vectors.has(vector));
+  const derived = existing ? derivedVectors(existing) : [];
+  const absentVectors = Object.keys(existing?.vectors ?? {}).filter(
+    (vector) => !vectors.has(vector) && !derived.includes(vector),
+  );
   const keyOptions = sample.columns
     .filter(({ path, shape }) => path && !shape)
     .map(({ path }) => ({ value: path, label: truncate(path, 60) }));
@@ -102,7 +106,11 @@ export function ImportPreview({
       // The collection can also exist after a failed call.
       await client().createCollection(name, plannedSchema(plan, distance)).finally(target.reload);
     }
-    onStart({ collection: name, mode: existing ? mode : "upsert", job: new ImportJob(file, plan) });
+    onStart({
+      collection: name,
+      mode: existing ? mode : "upsert",
+      job: new ImportJob(file, plan, derived.length > 0),
+    });
   });
 
   return (

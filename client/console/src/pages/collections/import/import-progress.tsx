@@ -10,9 +10,11 @@ import {
   ErrorNotice,
   formatCount,
   formatPercent,
+  Notice,
   plural,
   Progress,
   Prose,
+  sentence,
   Stat,
   Stats,
   Table,
@@ -78,6 +80,11 @@ export function ImportProgress({
           <p ref={status} class="import-status" tabIndex={-1} role="status">
             {job.isComplete ? `Imported ${plural(job.inserted + job.replaced, "row")}.` : activity}
           </p>
+          {job.warnings.map((warning) => (
+            <Notice tone="warning">
+              <Prose text={sentence(warning)} />
+            </Notice>
+          ))}
           <ErrorNotice error={action.error !== PAUSE && action.error} />
           <div class="row">
             {job.isComplete && (

@@ -7,8 +7,11 @@ import { encodeRow, type ImportPlan } from "./plan";
 import { readRows, type Row } from "./rows";
 
 const BATCH_ROWS_MAX = 1_000;
+/** For rows that the server embeds. */
+const BATCH_TEXTS_MAX = 64;
 const BATCH_CHARS_MAX = 2 << 20;
 export const REJECTS_MAX = 1_000;
+const WARNINGS_MAX = 3;
 
 export interface Reject {
   line: number;
@@ -19,7 +22,7 @@ export interface Reject {
 
 export type Upsert = (
   records: RawJson[],
-) => Promise<Pick<v1.UpsertResponse, "upserted" | "inserted" | "conflicts">>;
+) => Promise<Pick<v1.UpsertResponse, "upserted" | "inserted" | "conflicts" | "coverage">>;
 type Batch = { row: Row; record: RawJson }[];
 
 export function rejectOf(row: Row, error: unknown): Reject {
@@ -44,10 +47,13 @@ export class ImportJob {
   isComplete = false;
   /** By line, because a continued import can reject a row again. */
   readonly rejects = new Map<number, Reject>();
+  /** The first warnings of the server, for example about texts that are too long for a model. */
+  warnings: string[] = [];
 
   constructor(
     readonly file: Blob,
     readonly plan: ImportPlan,
+    readonly isEmbedded = false,
   ) {}
 
   /** After an error, a further call continues after the last acknowledged row. */
@@ -65,7 +71,7 @@ export class ImportJob {
       } catch (error) {
         this.#reject(row, error);
       }
-      if (batch.length === BATCH_ROWS_MAX || chars >= BATCH_CHARS_MAX) {
+      if (batch.length === (this.isEmbedded ? BATCH_TEXTS_MAX : BATCH_ROWS_MAX) || chars >= BATCH_CHARS_MAX) {
         await this.#write(batch, upsert);
         batch = [];
         chars = 0;
@@ -86,6 +92,8 @@ export class ImportJob {
       this.inserted += Number(response.inserted);
       this.replaced += Number(response.upserted) - Number(response.inserted);
       this.skipped += response.conflicts.length;
+      const warnings = new Set([...this.warnings, ...(response.coverage?.warnings ?? [])]);
+      this.warnings = [...warnings].slice(0, WARNINGS_MAX);
     } catch (error) {
       const invalid = error instanceof FlotillaError && batch[error.row ?? -1];
       if (!invalid) {

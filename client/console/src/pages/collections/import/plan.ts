@@ -161,7 +161,7 @@ export function planColumns(
 ): Map<string, Column> {
   const freeVectors = new Map(
     Object.entries(existing?.vectors ?? {}).filter(
-      ([name]) => !sample.columns.some(({ path }) => path === name),
+      ([name, { embedding }]) => !embedding && !sample.columns.some(({ path }) => path === name),
     ),
   );
   const columns = sample.columns.map((inferred) => {

@@ -14,10 +14,12 @@ import {
   Notice,
   plural,
   Segmented,
+  sentence,
   TextArea,
   toast,
   truncate,
 } from "../../../ui";
+import { derivedVectors } from "../embeddings";
 import { own, prettyJson, previewText } from "../values";
 import { changedNames, type Merge, merge, parseObject } from "./edits";
 import type { RecordRow } from "./use-scan";
@@ -39,13 +41,16 @@ export async function readRecord(
 
 /** Without `base`, inserts the record. Otherwise keeps its expiry time and its unchanged vectors. */
 async function writeRecord(
-  name: string,
+  collection: string,
   record: RecordRow,
   base: RecordRow | null,
-): Promise<v1.Conflict | undefined> {
-  const collection = client().collection(name);
+): Promise<v1.UpsertResponse | v1.PatchResponse> {
   if (!base) {
-    return (await collection.upsert([record], { mode: "insert_only" })).conflicts[0];
+    return client().call("records/upsert", {
+      collection,
+      records: [record as v1.RecordInput],
+      mode: "insert_only",
+    });
   }
   const changed = changedNames(base.vectors, record.vectors);
   const patch = {
@@ -58,8 +63,8 @@ async function writeRecord(
     ),
     unset_vectors: changed.filter((vector) => (own(record.vectors, vector) ?? null) === null),
   };
-  return (await collection.patch([patch], { change: { replace: record.payload as v1.MapValueInput } }))
-    .conflicts[0];
+  const change = { replace: record.payload as v1.MapValueInput };
+  return client().call("records/patch", { collection, patches: { patches: [patch], change } });
 }
 
 function toTexts(record?: { payload?: unknown; vectors?: unknown }) {
@@ -92,9 +97,14 @@ export function RecordEditor({ spec, record, onSave, onClose }: RecordEditorProp
       vectors: parseObject("Vectors", texts.Vectors),
     };
     const edited = { key: newKey, ...record, ...content } as RecordRow;
-    const conflict = await writeRecord(spec.name, edited, base);
+    if (record && !base) {
+      // The vectors of a deleted record can belong to an older text.
+      derivedVectors(spec).forEach((name) => delete edited.vectors[name]);
+    }
+    const { conflicts, coverage } = await writeRecord(spec.name, edited, base);
+    const [conflict] = conflicts;
     if (!conflict) {
-      toast("Saved the record.");
+      toast(["Saved the record.", ...(coverage?.warnings ?? []).map(sentence)].join(" "));
       onSave(edited);
       onClose();
       return;
