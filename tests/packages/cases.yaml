@@ -148,6 +148,25 @@ cases:
                 - {source: {text: {field: note, query: slow}}, limit: 3}
         returns: {hits: [{record: {key: 2}}, {record: {key: 3}}]}
 
+  models:
+    list of models:
+      - {call: collections/list_models, returns: [ranker, words64]}
+    search by meaning, and reranking:
+      - call: collections/create
+        with: {spec: {name: new, partitions: 1, vectors: {default: {embedding: {model: words64, fields: [note]}}}}}
+      - call: records/upsert
+        with: {collection: new, records: [{key: 1, payload: {note: disk is full today}}, {key: 2, payload: {note: disk}}]}
+      - call: search/search
+        with: {collection: new, near_text: disk is full}
+        returns: {hits: [{record: {key: 1}}, {record: {key: 2}}]}
+      - call: search/search
+        with: {collection: new, near_text: disk is full, rerank: {model: ranker}}
+        returns: {hits: [{record: {key: 2}}, {record: {key: 1}, score: 0.75}]}
+    model that is not allowed:
+      - call: collections/create
+        with: {spec: {name: new, partitions: 1, vectors: {default: {embedding: {model: other, fields: [note]}}}}}
+        fails: {kind: fix_request, message: {contains: words64}}
+
   administration:
     create, change and delete a collection:
       - {<<: *create, returns: new}

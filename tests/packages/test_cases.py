@@ -1,5 +1,6 @@
 """Runs each case of `cases.yaml` with each client, through proxies in front of a real server."""
 
+import runpy
 import subprocess
 import uuid
 from contextlib import ExitStack, closing
@@ -10,7 +11,7 @@ import pytest
 from cases import CASES, SUCCESSFUL_STEPS, create_collection, matches, run_step
 from proxies import REQUEST_TYPES, GrpcProxy, HttpProxy, Script
 from runner import CLIENTS
-from servers import BINARY, free_port, single_server, wait_until
+from servers import BINARY, ROOT, free_port, single_server, wait_until
 
 GRANTS = {
     "operator": ["--grant=admin"],
@@ -34,8 +35,15 @@ def api_keys(keys_file):
 
 
 @pytest.fixture(scope="module")
-def server(keys_file, api_keys, tmp_path_factory):
+def endpoint():
+    with runpy.run_path(ROOT / "tests/clients/model_endpoint.py")["ModelEndpoint"]() as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def server(keys_file, api_keys, endpoint, tmp_path_factory):
     settings = {
+        **endpoint.environment("words64", "ranker"),
         "FLOTILLA_BACKUP_TO": str(tmp_path_factory.mktemp("backups")),
         "FLOTILLA_BACKUP_INTERVAL_SECONDS": "0",
         "FLOTILLA_SECURITY_API_KEYS_FILE": str(keys_file),

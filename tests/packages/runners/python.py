@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 
 import flotilla_db
 import msgspec
-from flotilla_db import Patch, Record, Text, VectorParams, agg, stage
+from flotilla_db import Patch, Record, Reranker, Text, VectorParams, agg, stage
 
 ERROR_KINDS = {
     flotilla_db.InvalidArgumentError: "fix_request",
@@ -48,13 +48,15 @@ def call_collections(db, method, request):
     match method:
         case "collections/create":
             spec = request["spec"]
-            vectors = {name: VectorParams(**params) for name, params in spec.pop("vectors", {}).items()}
+            vectors = msgspec.convert(spec.pop("vectors", {}), dict[str, VectorParams])
             return wait(db.create_collection(**spec, vectors=vectors)).name
         case "collections/get":
             info = wait(db[request["name"]].info())
             return {"collection": {"spec": info.spec}, "status": {"records": info.records}}
         case "collections/list":
             return wait(db.collections())
+        case "collections/list_models":
+            return wait(db.models())
         case "collections/update":
             return wait(db[request["name"]].alter(add_fields=request["add_fields"]))
         case "collections/update_aliases":
@@ -95,6 +97,10 @@ def call_records(collection, method, request):
         case "search/search":
             if "text" in request:
                 request["text"] = Text(**request["text"])
+            if "near_text" in request:
+                request["vector"] = request.pop("near_text")
+            if "rerank" in request:
+                request["rerank"] = Reranker(**request["rerank"])
             request["highlight"] = "highlight" in request
             return search_result(wait(collection.search(**request)))
         case "search/query":

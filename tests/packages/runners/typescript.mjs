@@ -41,6 +41,7 @@ const METHODS = {
   "collections/create": async ({ spec: { name, ...spec } }) => (await db.createCollection(name, spec)).name,
   "collections/get": ({ name }) => db.collection(name).info(),
   "collections/list": async () => (await db.collections()).map(({ spec }) => spec.name),
+  "collections/list_models": async () => (await db.models()).map(({ name }) => name),
   "collections/update": ({ name, ...change }) => db.collection(name).update(change),
   "collections/update_aliases": ({ changes }) =>
     db.updateAliases(Object.fromEntries(changes.map(({ alias, collection }) => [alias, collection]))),
