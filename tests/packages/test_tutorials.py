@@ -20,15 +20,11 @@ def examples_of(page):
 
 
 def check_examples(examples, folder):
-    """Runs the examples as one script with the bundled program. A first line such as `# name.py` marks a module."""
-    script = ""
-    expected = ""
-    for code, output in examples:
-        if module := re.match(r"# (\w+\.py)\n", code):
-            (folder / module[1]).write_text(code, "utf-8")
-        else:
-            script += f"{code}print({SEPARATOR!r})\n"
-            expected += f"{output}{SEPARATOR}\n"
+    """Runs the examples as one script with the bundled program."""
+    script = "".join(f"{code}print({SEPARATOR!r})\n" for code, _ in examples)
+    expected = "".join(f"{output}{SEPARATOR}\n" for _, output in examples)
+    if "models=[" in script and os.environ.get("FLOTILLA_TEST_NO_MODEL"):
+        pytest.skip("requires the download of a model")
     (folder / "main.py").write_text(script, "utf-8")
     environment = {name: value for name, value in os.environ.items() if name != "FLOTILLA_BIN"}
     command = [sys.executable, "main.py"]
@@ -42,3 +38,13 @@ def test_tutorial_prints_documented_output(name, tmp_path):
 
 def test_readme_example_prints_documented_output(tmp_path):
     check_examples(examples_of("README.md")[:1], tmp_path)
+
+
+def test_guide_example_with_model_prints_documented_output(tmp_path):
+    check_examples([each for each in examples_of("docs/src/python.md") if "models=[" in each[0]], tmp_path)
+
+
+def test_first_answer_needs_six_lines():
+    code, _ = examples_of("docs/src/tutorials/documents.md")[1]
+    assert code.startswith("import ") and "read_passages" in code
+    assert len([line for line in code.splitlines() if line]) <= 6
