@@ -18,7 +18,7 @@ class Connection:
         self.http = http.client.HTTPConnection("127.0.0.1", port, timeout=120)
 
     def call(self, method, **request):
-        self.http.request("POST", f"/v1/{method}", json.dumps(request).encode(), {"content-type": "application/json"})
+        self.http.request("POST", f"/v1/{method}?timeout_ms=110000", json.dumps(request).encode(), {"content-type": "application/json"})
         response = self.http.getresponse()
         body = response.read()
         if response.status != 200:
