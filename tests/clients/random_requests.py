@@ -175,11 +175,7 @@ class RandomRequests(RandomData):
 
     def prefetch(self, parent_kind, depth):
         if parent_kind == "dbsf":
-            # Difference: `dbsf` with distances.
-            names = [
-                name for name, parameters in self.vectors.items() if parameters.get("distance") not in ("Euclid", "Manhattan")
-            ]
-            stage = self.search("nearest", self.choice(names))
+            stage = self.search("nearest", self.choice(list(self.vectors)))
         elif depth > 0 and self.chance(0.25):
             stage = self.stage(self.choice(["rescore", "rrf", "dbsf", "formula"]), depth)
         else:

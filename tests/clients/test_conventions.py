@@ -262,12 +262,28 @@ def test_small_collection_has_no_indexed_vectors(rest):
     assert rest("GET").json()["result"]["indexed_vectors_count"] == 0
 
 
-def test_write_warns_of_a_vector_that_is_not_stored(rest):
-    rest("PUT /vectors/unit", {"dense": {"size": 2, "distance": "Cosine"}}).raise_for_status()
-    for request in ("PUT /points", "PUT /points/vectors"):
-        for x in (0, 1):
-            response = rest(request, {"points": [{"id": 1, "vector": {"unit": [x, 0]}}]}).raise_for_status()
-            assert ("not stored" in response.headers.get("flotilla-warning", "")) == (x == 0)
+def test_upsert_warns_of_lists_that_do_not_fit_an_index(rest):
+    for path in ("a.x", "b[].x", "c"):
+        rest("PUT /index", {"field_name": path, "field_schema": "integer"}).raise_for_status()
+    fitting = [{}, {"a": {"x": [1]}, "b": [{"x": 1}, {}], "c": [1, None], "d": [[1]]}, {"a": [], "b": None, "c": []}]
+    for payload in [*fitting, {"a": [{"x": 1}]}, {"b": {"x": 1}}, {"c": [[1]]}, {"c": [None]}]:
+        response = rest("PUT /points", {"points": [{"id": 1, "vector": {}, "payload": payload}]}).raise_for_status()
+        assert ("flotilla-warning" in response.headers) == (payload not in fitting), payload
+
+
+def test_empty_and_nested_lists(flotilla, qdrant):
+    """The in-process engine of qdrant-client has other results."""
+    payloads = [{"a": [], "b": [{"c": [None]}]}, {"a": [5]}, {"d": [[{"c": 1}]]}]
+    for engine in (flotilla, qdrant):
+        engine.write({"upsert": {"points": [{"id": n, "vector": [1.0, 0.0], "payload": p} for n, p in enumerate(payloads)]}})
+        hits = engine.query({"prefetch": [{"query": NEAREST}], "query": {"formula": "a", "defaults": {"a": 7}}})
+        assert {hit["id"]: hit["score"] for hit in hits} == {0: 7, 1: 5, 2: 7}
+        for condition, expected in [
+            ({"is_null": {"key": "b[].c"}}, [0]),
+            ({"key": "a", "values_count": {"lt": 1}}, [0, 2]),
+            ({"nested": {"key": "d", "filter": {"must": [{"key": "c", "match": {"value": 1}}]}}}, []),
+        ]:
+            assert ids(engine.scroll({"filter": {"must": [condition]}})[0]) == expected
 
 
 def test_lookup_reports_a_missing_point_before_a_missing_vector(rest, collection_name):

@@ -81,7 +81,7 @@ class TextCollection:
             text = value if isinstance(value, str) else ""
             payload = {"t": value, "parity": n % 2}
             points.append(models.PointStruct(id=n, vector={"words": document(text)}, payload=payload))
-            # Flotilla does not store an empty vector. Qdrant would count it in a corpus.
+            # Difference: Qdrant would count an empty vector in a corpus.
             vector = edge.Bm25().embed_document(text)
             shard.update(edge.UpdateOperation.upsert_points([edge.Point(n, {"words": vector} if vector.indices else {}, payload)]))
         client.upsert(name, points)

@@ -8,6 +8,7 @@
 
 mod alternatives;
 mod field_condition;
+mod indexed_paths;
 mod list_route;
 
 use std::fmt;
@@ -16,7 +17,7 @@ use std::num::NonZeroU32;
 
 use flotilla_model::limits::FILTER_VALUES_MAX;
 use flotilla_model::parse_memory;
-use flotilla_model::schema::{AnnotationSubject, CollectionSpec};
+use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::v1;
 use flotilla_proto::v1::filter::Kind;
 use serde::de::value::{MapAccessDeserializer, StrDeserializer};
@@ -26,14 +27,15 @@ use serde::{Deserialize, Deserializer};
 use self::alternatives::merge_alternatives;
 pub(crate) use self::field_condition::index_need::IndexNeed;
 use self::field_condition::{FieldTests, Flag, GeoBox, GeoPolygon, GeoRadius, Match, Range, ValuesCount};
-use self::list_route::{ListRoute, dotted_path, merge_requirements};
+pub(crate) use self::indexed_paths::IndexedPaths;
+use self::indexed_paths::declared_path;
+use self::list_route::{ListRoute, dotted_path, has_elements, merge_requirements};
 use crate::failure::{Failure, at_least, in_range};
 use crate::ids::PointId;
 use crate::json_path::{JsonPath, PathStep};
 use crate::list_memory::{ListMemory, converted_bytes, read_elements};
 use crate::metered::{MemberName, MeteredBox};
 use crate::names::stored_vector;
-use crate::settings;
 
 /// A filter in JSON. All members hold.
 #[derive(Debug, Default, Deserialize)]
@@ -109,10 +111,7 @@ impl ConditionScope<'_> {
         if self.list.is_some() || !self.spec.fields.contains_key(path) || key.dotted().is_none() {
             return false;
         }
-        // Only a path with brackets or quotes is stored.
-        let declared = settings::get(self.spec, AnnotationSubject::Field(path), "field_name");
-        let declared = declared.as_str().and_then(|text| JsonPath::parse(text).ok());
-        declared.is_none_or(|declared| declared.steps() == key.steps())
+        declared_path(self.spec, path).is_none_or(|declared| declared.steps() == key.steps())
     }
 }
 
@@ -278,8 +277,10 @@ impl Nested {
         let steps = self.key.steps();
         let steps = steps.strip_suffix(&[PathStep::Elements]).unwrap_or(steps);
         let list = dotted_path(scope.list, steps)?;
-        let inner = all(self.filter.parts(ConditionScope { list: Some(&list), ..scope })?);
-        Ok(ListRoute::new(scope.list, steps, false)?.wrap(element(list, None, inner)))
+        let mut parts = self.filter.parts(ConditionScope { list: Some(&list), ..scope })?;
+        // Qdrant skips an element that is itself a list.
+        parts.push(not(has_elements(list.clone())));
+        Ok(ListRoute::new(scope.list, steps, false)?.wrap(element(list, None, all(parts))))
     }
 }
 
