@@ -12,6 +12,7 @@ from servers import ROOT, single_server
 
 def pytest_addoption(parser):
     parser.addoption("--long", action="store_true", help="also run the slow tests")
+    parser.addoption("--local-models", help="change between real models: a JSON list of two entries of models.local")
     parser.addoption("--seed", type=int, default=1, help="seed of the requests that schemathesis generates")
 
 

@@ -102,7 +102,7 @@ class Cluster:
 
 
 @contextmanager
-def started_cluster():
+def started_cluster(settings=None):
     """Runs three nodes and two routers."""
     peer_ports = [free_port() for _ in range(3)]
     with ExitStack() as stack:
@@ -112,10 +112,10 @@ def started_cluster():
             arguments += [f"--seed=127.0.0.1:{other}" for other in peer_ports if other != port]
             if not nodes:
                 arguments.append("--bootstrap")
-            nodes.append(stack.enter_context(Server(arguments)))
+            nodes.append(stack.enter_context(Server(arguments, settings)))
         wait_until(lambda: all(node.is_ready() for node in nodes), "the nodes are ready")
         arguments = ["router", *(f"--node={node.address}" for node in nodes)]
-        routers = [stack.enter_context(Server(arguments)) for _ in range(2)]
+        routers = [stack.enter_context(Server(arguments, settings)) for _ in range(2)]
         wait_until(lambda: all(router.is_ready() for router in routers), "the routers are ready")
         wait_until(
             lambda: len(routers[0].call("cluster/describe")["placement"]["meta"]) == len(nodes),

@@ -19,6 +19,8 @@ use crate::request::read_context::ReadContext;
 
 /// Timeout for the status of a partition.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a status waits for the leaders before it accepts the numbers of other replicas.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the collection and the totals of its partitions. The coverage lists the partitions that answered.
 pub async fn collection_status(
@@ -27,11 +29,32 @@ pub async fn collection_status(
     deadline: Deadline,
 ) -> Result<v1::GetCollectionResponse, Status> {
     let deadline = deadline.capped(STATUS_TIMEOUT);
-    let options = ReadOptions::best_effort();
+    // Only leaders have the errors of the fill, and a follower can lack records that have just become pending.
+    if !router.placement.pinned(name, deadline).await?.spec.embeddings.is_empty() {
+        let timeout = LEADER_TIMEOUT.min(deadline.remaining() / 2);
+        if let Ok(response) =
+            read_status(router, name, &ReadOptions::default(), deadline.capped(timeout)).await
+        {
+            return Ok(response);
+        }
+    }
+    read_status(router, name, &ReadOptions::best_effort(), deadline).await
+}
+
+/// Like [`collection_status`], from the replicas that `options` allow.
+///
+/// # Errors
+/// If a partition does not answer, unless the options allow a partial response.
+pub(crate) async fn read_status(
+    router: &Router,
+    name: &str,
+    options: &ReadOptions,
+    deadline: Deadline,
+) -> Result<v1::GetCollectionResponse, Status> {
     let mut placements = router.placement.sequence(name, deadline);
     loop {
         let placement = placements.next().await?;
-        let context = ReadContext { router, placement: &placement, options: &options, deadline };
+        let context = ReadContext { router, placement: &placement, options, deadline };
         let calls = placement.partitions.iter().map(|partition| -> BoxFuture<'_, _> {
             context.call("status", partition.id, |mut shard, call| {
                 let message = call.request(shard::StatusRequest { target: call.target() });
@@ -41,6 +64,11 @@ pub async fn collection_status(
         let results = run_all(calls.collect()).await;
         if results.iter().any(|result| matches!(result, Err(CallError::StalePlacement))) {
             continue;
+        }
+        if !options.allows_partial
+            && let Some(Err(CallError::Failed(status))) = results.iter().find(|result| result.is_err())
+        {
+            return Err(status.clone());
         }
         let mut status = sum_status(&placement.spec, placement.partitions.iter().map(|p| p.id).zip(results))?;
         status.replicas_unavailable = router.monitor.unavailable_replicas(&placement);
@@ -106,6 +134,14 @@ fn sum_status(
                 total.index_eta_ms =
                     total.index_eta_ms.zip(part.index_eta_ms).map(|(longest, more)| longest.max(more));
                 total.indexing.extend(part.indexing);
+                for (name, part) in part.embeddings {
+                    let sum = total.embeddings.entry(name).or_default();
+                    sum.embedded += part.embedded;
+                    sum.pending += part.pending;
+                    if sum.error.is_empty() {
+                        sum.error = part.error;
+                    }
+                }
                 for (name, vector) in part.vectors {
                     add_vector_status(total.vectors.entry(name).or_default(), vector);
                 }
@@ -125,6 +161,15 @@ fn sum_status(
             for name in spec.approximate_vectors() {
                 let recall = total.vectors.entry(name.clone()).or_default().recall.get_or_insert_default();
                 recall.target = spec.target_recall(name, total.records);
+            }
+            for (name, embedding) in &spec.embeddings {
+                let replaced = embedding.replaces.as_ref().and_then(|old| total.embeddings.get(old));
+                let replaces_vectors = embedding.is_filling && replaced.is_some_and(|old| old.embedded > 0);
+                let status = total.embeddings.entry(name.clone()).or_default();
+                // The error keeps searches from switching to a vector with a misspelled field.
+                if replaces_vectors && status.embedded == 0 && status.pending == 0 {
+                    status.error = format!("no record has text in `{}`", embedding.fields.join(", "));
+                }
             }
             total.index_progress = progress / f64::max(weights, 1.0);
             total.coverage = Some(coverage.finish()?);

@@ -79,6 +79,11 @@ async fn summarize_collections(
     };
     let contacts = router.monitor.report();
     let mut findings = visible.findings(&contacts);
+    for CollectionPlacement { spec, .. } in &visible.placements {
+        if spec.embeddings.values().any(|embedding| router.models.check_name(&embedding.model).is_err()) {
+            findings.without_model.add(scope.local_name(&spec.name), 0);
+        }
+    }
     findings.is_meta_silent = moves.is_none();
     let v1::MovesResponse { moves, paused, .. } = moves.unwrap_or_default();
     let moves = visible.moves(moves);
@@ -147,6 +152,9 @@ impl VisibleCollections<'_> {
             let name = self.scope.local_name(&health.name);
             for partition in &health.quarantined {
                 findings.quarantined.add(name, *partition);
+            }
+            if health.is_fill_stuck {
+                findings.stuck_fills.add(name, 0);
             }
             if health.is_recall_low {
                 findings.low_recall.add(name, 0);

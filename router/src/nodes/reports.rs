@@ -60,6 +60,7 @@ pub(crate) struct CollectionHealth {
     /// The partitions with a quarantined replica.
     pub quarantined: Vec<u64>,
     pub is_recall_low: bool,
+    pub is_fill_stuck: bool,
 }
 
 impl ReportCollector {
@@ -208,6 +209,7 @@ impl NodeReports {
             let lagging = replicas.iter().filter(|replica| replica.lag_entries > 0);
             health.lags.extend(lagging.map(|replica| (replica.node, replica.lag_entries)));
             health.is_recall_low |= replicas.iter().any(|replica| replica.is_recall_low);
+            health.is_fill_stuck |= replicas.iter().any(|replica| replica.is_fill_stuck);
             if replicas.iter().any(|replica| replica.state() == ReplicaState::Quarantined) {
                 health.quarantined.push(id);
             }

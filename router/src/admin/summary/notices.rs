@@ -24,6 +24,8 @@ pub(super) struct Findings {
     pub under_replicated: Affected,
     pub quarantined: Affected,
     pub low_recall: Affected,
+    pub without_model: Affected,
+    pub stuck_fills: Affected,
     pub indexing: Affected,
 }
 
@@ -163,7 +165,7 @@ fn memory_notice(node: u64, resources: &v1::NodeResources) -> Option<Notice> {
 const QUORUM_REMEDY: &str =
     "Start the nodes that do not answer. If they are lost, see `flotilla ctl recover --help`.";
 
-fn collection_notices(findings: &Findings) -> [Option<Notice>; 6] {
+fn collection_notices(findings: &Findings) -> [Option<Notice>; 8] {
     [
         findings.without_quorum.notice(Critical, "quorum_lost", "no quorum, so writes fail", QUORUM_REMEDY),
         findings.quarantined.notice(
@@ -172,6 +174,7 @@ fn collection_notices(findings: &Findings) -> [Option<Notice>; 6] {
             "a damaged replica",
             "Check the disk. The cluster rebuilds the replica from another one; without one, restore a backup.",
         ),
+        findings.without_model.notice(Critical, "model_missing", "a model that this router does not allow, so texts cannot be embedded", "Add the model to the setting `models`, or drop its vector."),
         findings.without_leader.notice(
             Warning,
             "no_leader",
@@ -189,6 +192,12 @@ fn collection_notices(findings: &Findings) -> [Option<Notice>; 6] {
             "recall_low",
             "a measured recall below the target",
             "Raise `--ef-search` with `flotilla collections update`, or lower `--target-recall`.",
+        ),
+        findings.stuck_fills.notice(
+            Warning,
+            "embedding_stuck",
+            "records that do not get their derived vector",
+            "The status of the collection contains the error. Check the model, or change the rejected texts.",
         ),
         findings.indexing.notice(
             Info,

@@ -1,0 +1,73 @@
+//! Connects the background fill of derived vectors to the node of this process. The fill uses a router of its own, which
+//! has no port.
+
+use std::sync::Arc;
+
+use flotilla_model::ids::{CollectionId, PartitionId};
+use flotilla_node::partition::Replica;
+use flotilla_node::server::Node;
+use flotilla_router::Router;
+use flotilla_router::nodes::node_channel::NodeChannel;
+use flotilla_router::records::fill::{self, FillHost, FillReplica, PendingTexts, RecordVersions};
+use prometheus::Registry;
+use tokio::task::JoinHandle;
+use tonic::Status;
+
+/// Starts the fill. Abort the task before the node stops. `router` contains the models and the credentials for the nodes.
+pub fn start(node: Arc<Node>, router: flotilla_router::Options) -> JoinHandle<()> {
+    let host = FillNode { node, router };
+    tokio::spawn(async move { fill::run(&host, host.node.maps(), host.router.fill_records_per_second).await })
+}
+
+struct FillNode {
+    node: Arc<Node>,
+    router: flotilla_router::Options,
+}
+
+impl FillHost for FillNode {
+    fn led_replicas(&self) -> Vec<Arc<dyn FillReplica>> {
+        let replicas = self.node.replicas_to_fill().into_iter();
+        replicas.map(|replica| Arc::new(LedReplica(replica)) as Arc<dyn FillReplica>).collect()
+    }
+
+    fn start_router(&self) -> Result<Arc<Router>, Status> {
+        let local = NodeChannel::local(self.node.guarded_routes(), self.node.shard(), self.node.maps());
+        Router::start(self.router.clone(), Some(local), Registry::new())
+            .map_err(|error| Status::internal(format!("cannot start a router: {error}")))
+    }
+}
+
+struct LedReplica(Arc<Replica>);
+
+#[tonic::async_trait]
+impl FillReplica for LedReplica {
+    fn collection(&self) -> CollectionId {
+        self.0.collection()
+    }
+
+    fn partition(&self) -> PartitionId {
+        self.0.id()
+    }
+
+    fn serial(&self) -> u64 {
+        self.0.view_serial()
+    }
+
+    async fn pending(
+        &self,
+        column: &str,
+        limit: usize,
+        skipped: RecordVersions,
+    ) -> Result<PendingTexts, Status> {
+        let found = self.0.pending_records(column, limit, skipped).await?;
+        // Without a quorum, another node may already lead and embed the same texts. The fill retries later.
+        if !self.0.group().is_active_leader() {
+            return Ok(PendingTexts { texts: Vec::new(), has_more: false, total: found.pending });
+        }
+        Ok(PendingTexts { texts: found.texts, has_more: found.has_more, total: found.pending })
+    }
+
+    fn set_error(&self, vector: &str, error: String) {
+        self.0.set_fill_error(vector, error);
+    }
+}

@@ -1,0 +1,215 @@
+//! A derived vector, and the calls of the fill to its model and to the cluster.
+
+use std::time::Duration;
+
+use flotilla_model::filter::Filter;
+use flotilla_model::ids::{CollectionId, LogIndex};
+use flotilla_model::placement::CollectionPlacement;
+use flotilla_model::record::Key;
+use flotilla_model::schema::{Embedding, text_hash};
+use flotilla_models::Priority;
+use flotilla_proto::api_error::ApiError;
+use flotilla_proto::convert::{filter_to_wire, key_to_wire, vector_to_wire};
+use flotilla_proto::{shard, v1};
+use tonic::Status;
+
+use super::isolation::embed_isolating;
+use crate::Router;
+use crate::admin::status::read_status;
+use crate::nodes::deadline::Deadline;
+use crate::nodes::fanout::ResendPolicy;
+use crate::nodes::node_client::rpc;
+use crate::nodes::placement::PinnedPlacement;
+use crate::nodes::read_options::ReadOptions;
+use crate::records::read;
+use crate::records::write::{WriteContext, patch_command};
+use crate::request::embedding;
+
+/// Timeout of a batch in the model, including its wait behind searches and writes.
+const MODEL_TIMEOUT: Duration = Duration::from_secs(120);
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// Maximum number of just changed records that may be pending when a fill ends.
+pub(super) const BACKLOG_MAX: u64 = 1_000;
+
+/// Identifies a derived vector. A later collection or vector with the same name has another id or column.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct FillTarget {
+    id: CollectionId,
+    pub column: String,
+    pub collection: String,
+    pub vector: String,
+    pub model: String,
+    /// Empty for a collection without a tenant.
+    pub tenant: String,
+    pub is_filling: bool,
+}
+
+pub(super) struct EmbeddedText {
+    version: LogIndex,
+    key: Key,
+    text_hash: u64,
+    vector: Vec<f32>,
+}
+
+pub(super) struct RejectedText {
+    pub version: LogIndex,
+    pub key: Key,
+    pub reason: String,
+}
+
+pub(super) struct EmbeddedBatch {
+    pub embedded: Vec<EmbeddedText>,
+    pub rejected: Vec<RejectedText>,
+    /// The failure of the model that has left the other texts without a result.
+    pub outage: Option<Status>,
+}
+
+impl FillTarget {
+    pub fn new(collection: &CollectionPlacement, vector: &str, embedding: &Embedding) -> FillTarget {
+        FillTarget {
+            id: collection.id,
+            column: collection.spec.column_name(vector).to_owned(),
+            collection: collection.spec.name.clone(),
+            vector: vector.to_owned(),
+            model: embedding.model.clone(),
+            tenant: collection.tenancy.as_ref().map(|tenancy| tenancy.tenant.clone()).unwrap_or_default(),
+            is_filling: embedding.is_filling,
+        }
+    }
+
+    /// Returns the newest placement, if it contains this vector.
+    async fn placement(&self, router: &Router) -> Result<PinnedPlacement, Status> {
+        let placement = router.placement.pinned(&self.collection, Deadline::after(CALL_TIMEOUT)).await?;
+        let spec = &placement.spec;
+        let has_vector =
+            spec.embeddings.contains_key(&self.vector) && spec.column_name(&self.vector) == self.column;
+        if placement.id == self.id && has_vector {
+            Ok(placement)
+        } else {
+            Err(ApiError::NotFound("vector", self.vector.clone()).into())
+        }
+    }
+
+    /// Embeds the texts of records, and logs truncations.
+    pub async fn embed(
+        &self,
+        router: &Router,
+        records: &[(LogIndex, Key, String)],
+    ) -> Result<EmbeddedBatch, Status> {
+        let placement = self.placement(router).await?;
+        let texts: Vec<String> = records.iter().map(|(_, _, text)| text.clone()).collect();
+        let outcome = embed_isolating(&texts, |texts| {
+            embedding::embed(
+                router,
+                &placement.spec,
+                &self.vector,
+                texts,
+                Priority::Background,
+                Deadline::after(MODEL_TIMEOUT),
+            )
+        })
+        .await;
+        let mut truncated = outcome.embedded.iter().filter(|(_, output)| output.is_truncated);
+        if let Some((first, _)) = truncated.next() {
+            let FillTarget { collection, vector, .. } = self;
+            let count = 1 + truncated.count();
+            let first_key = records[*first].1.to_string();
+            tracing::warn!(collection, vector, count, first_key, "the model has truncated texts");
+        }
+        let embedded = outcome.embedded.into_iter().map(|(position, output)| {
+            let (version, key, text) = &records[position];
+            EmbeddedText {
+                version: *version,
+                key: key.clone(),
+                text_hash: text_hash(text),
+                vector: output.value,
+            }
+        });
+        let rejected = outcome.rejected.into_iter().map(|(position, status)| {
+            let (version, key, _) = &records[position];
+            RejectedText { version: *version, key: key.clone(), reason: status.message().to_owned() }
+        });
+        Ok(EmbeddedBatch {
+            embedded: embedded.collect(),
+            rejected: rejected.collect(),
+            outage: outcome.outage,
+        })
+    }
+
+    /// Adds the vectors to the records that still have their texts. Returns the unchanged records that reject the patch.
+    pub async fn write(&self, router: &Router, texts: &[EmbeddedText]) -> Result<Vec<RejectedText>, Status> {
+        let placement = self.placement(router).await?;
+        let patches = texts.iter().map(|text| v1::Patch {
+            key: Some(key_to_wire(&text.key)),
+            vectors: [(self.vector.clone(), vector_to_wire(text.vector.clone().into()))].into(),
+            ..Default::default()
+        });
+        let hashes = texts
+            .iter()
+            .map(|text| shard::TextHashes { by_vector: [(self.vector.clone(), text.text_hash)].into() });
+        // A condition on the version would never hold for a record that changes more often than the model responds.
+        let patches = shard::Patches {
+            patches: patches.collect(),
+            indexes: (0..).take(texts.len()).collect(),
+            condition: Some(filter_to_wire(&self.lacks_vector())),
+            change: None,
+            text_hashes: (0..).zip(hashes).collect(),
+        };
+        let context = WriteContext::new(router, &placement, None, Deadline::after(CALL_TIMEOUT));
+        let conflicts = context.with_stored_keys().write(patch_command(patches)).await?.take_conflicts();
+        let rejected = conflicts.into_iter().filter_map(|conflict| {
+            let text = texts.get(conflict.index as usize).filter(|text| text.version == conflict.version)?;
+            Some(RejectedText { version: text.version, key: text.key.clone(), reason: conflict.reason })
+        });
+        Ok(rejected.collect())
+    }
+
+    fn lacks_vector(&self) -> Filter {
+        Filter::Not(Box::new(Filter::HasVector(self.vector.clone())))
+    }
+
+    /// Whether this vector replaces a complete one, and each record with that one also has this one.
+    async fn covers_predecessor(&self, router: &Router, deadline: Deadline) -> Result<bool, Status> {
+        let placement = self.placement(router).await?;
+        let embeddings = &placement.spec.embeddings;
+        let replaced = embeddings.get(&self.vector).and_then(|embedding| embedding.replaces.clone());
+        let Some(replaced) = replaced.filter(|name| embeddings.get(name).is_some_and(|old| !old.is_filling))
+        else {
+            return Ok(false);
+        };
+        let filter = filter_to_wire(&Filter::All(vec![Filter::HasVector(replaced), self.lacks_vector()]));
+        let request = v1::CountRequest {
+            collection: self.collection.clone(),
+            filter: Some(filter),
+            ..Default::default()
+        };
+        Ok(read::count(router, request, deadline).await?.count == 0)
+    }
+
+    /// Ends `filling` if the leaders of all partitions have finished it.
+    ///
+    /// Each leader that answers rejects older placements from then on. A write that it has admitted before can still lack
+    /// the vector; the fill finds that record like any other.
+    pub async fn complete_if_filled(&self, router: &Router) -> Result<(), Status> {
+        let deadline = Deadline::after(CALL_TIMEOUT);
+        let response = read_status(router, &self.collection, &ReadOptions::default(), deadline).await?;
+        let embeddings = response.status.unwrap_or_default().embeddings;
+        let is_filled = match embeddings.get(&self.vector) {
+            Some(status) if !status.error.is_empty() => false,
+            Some(status) if status.pending == 0 => true,
+            // Continuous patches by filter always leave some records pending. These lack the old vector too.
+            Some(status) if status.pending <= BACKLOG_MAX => {
+                self.covers_predecessor(router, deadline).await?
+            }
+            _ => false,
+        };
+        if is_filled {
+            let request = shard::CompleteFillRequest {
+                collection_id: self.id.to_string(),
+                column: self.column.clone(),
+            };
+            router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(complete_fill)).await?;
+        }
+        Ok(())
+    }
+}
