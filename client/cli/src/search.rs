@@ -199,6 +199,13 @@ impl SearchArgs {
         }
         if self.query.key.is_some() {
             target::bind_alias(&client, &mut self.collection).await;
+            // After a change of the model, the server accepts a vector only with its name.
+            if self.vector_name.is_empty()
+                && let Ok((collection, _)) = client.get_collection(&self.collection).await
+                && collection.spec.vectors.len() == collection.spec.embeddings.len()
+            {
+                self.vector_name = collection.spec.default_derived_vector().unwrap_or_default().to_owned();
+            }
         }
         let query = self.build_query(&client).await?;
         let request = self.request(query);

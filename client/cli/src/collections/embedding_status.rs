@@ -18,6 +18,10 @@ pub(super) fn rows(
         ("  model", format!("{}{limit}", embedding.model)),
         ("  derived from", embedding.fields.join(", ")),
     ];
+    if spec.embeddings.len() > 1 {
+        let is_default = spec.default_derived_vector() == Ok(name);
+        rows.push(("  searched", if is_default { "by default" } else { "only by its name" }.to_owned()));
+    }
     if let Some(progress) = status.embeddings.get(name) {
         let state = if embedding.is_filling { ", filling in the background" } else { "" };
         rows.push((

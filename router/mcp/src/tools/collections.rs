@@ -57,6 +57,9 @@ impl Tool for ListCollections {
             let aliases: Vec<&String> = aliases.map(|(alias, _)| alias).collect();
             collections.push(json!({"name": name, "records": size["records"], "aliases": aliases}));
         }
+        if response["total"] == 0 {
+            output.warn("the list omits collections that you may read only through an alias; ask the user for its name".to_owned());
+        }
         let end = self.offset + output.set_list("collections", collections);
         output.set_total(&response["total"], end);
         Ok(output)

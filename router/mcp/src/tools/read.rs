@@ -123,8 +123,9 @@ pub struct FindRecords {
 
 impl Tool for FindRecords {
     async fn run(self, api: &Api) -> Result<Output, Status> {
+        let order_by = if self.order_by == "key" { "" } else { &self.order_by };
         let stage = json!({
-            "source": {"scan": {"order_by": self.order_by, "descending": self.descending}},
+            "source": {"scan": {"order_by": order_by, "descending": self.descending}},
             "filter": self.filter.expression(), "limit": self.limit.checked()?,
         });
         let request = json!({
