@@ -14,4 +14,4 @@ pub(crate) mod slow_queries;
 pub(crate) mod steps;
 pub(crate) mod tenant;
 pub(crate) mod unknown_fields;
-pub mod zero_vectors;
+pub mod write_origin;

@@ -119,14 +119,28 @@ def test_every_kind_of_patch_changes_the_vector(tickets):
     assert tickets.vector(3) == vector_of("d\ne")
 
 
-def test_vector_of_a_caller_is_kept_unless_it_is_stale(tickets, endpoint):
+def test_vector_of_a_caller_counts_only_for_a_new_record(tickets, endpoint):
     own = {"key": 0, "payload": {"title": "a"}, "vectors": {"default": [1.0] * 16}}
     tickets.records("upsert", records=[own])
     assert (tickets.vector(0), embedded(endpoint)) == ([1.0] * 16, [])
-    tickets.records("upsert", records=[{**own, "payload": {"title": "b"}}])
-    assert tickets.vector(0) == vector_of("b")
-    tickets.patch({"key": 0, "set": {"title": "c"}, "vectors": tickets.get(0)["vectors"]})
-    assert tickets.vector(0) == vector_of("c")
+    for title in "bbc":
+        tickets.records("upsert", records=[{**own, "payload": {"title": title}}])
+        assert tickets.vector(0) == vector_of(title)
+    for title in "dde":
+        response = tickets.patch({"key": 0, "set": {"title": title}, "vectors": own["vectors"]})
+        assert tickets.vector(0) == vector_of(title) and "is ignored" in response["coverage"]["warnings"][0]
+    for title in "ffg":
+        point = {"id": 0, "vector": [1.0] * 16, "payload": {"title": title}}
+        tickets.http.put(f"/collections/{tickets.name}/points", json={"points": [point]}).raise_for_status()
+        assert tickets.vector(0) == vector_of(title)
+    assert embedded(endpoint) == list("bcdefg")
+
+
+def test_replacement_without_any_text_reports_an_error(tickets):
+    tickets.upsert(["a"])
+    misspelled = {"model": "m16", "fields": ["titel"], "replaces": "default"}
+    tickets.post("collections/update", name=tickets.name, add_vectors={"v2": {"embedding": misspelled}})
+    assert tickets.post("collections/get", name=tickets.name)["status"]["embeddings"]["v2"]["error"] == "no record has text in `titel`"
 
 
 def test_retry_is_recognized_although_its_vector_differs(tickets):
@@ -157,8 +171,8 @@ def during_call_of_model(endpoint, write, concurrent):
 
 def test_concurrent_patches_leave_the_vector_of_the_final_text(tickets, endpoint):
     tickets.upsert(["a"])
-    other = {"key": 0, "set": {"title": "c"}, "vectors": {"default": [1.0] * 16}}
-    during_call_of_model(endpoint, lambda: tickets.patch({"key": 0, "set": {"doc.body": "b"}}), lambda: tickets.patch(other))
+    other = {"filter": "key = 0", "set": {"title": "c"}}
+    during_call_of_model(endpoint, lambda: tickets.patch({"key": 0, "set": {"doc.body": "b"}}), lambda: tickets.records("patch", matching=other))
     wait_until(lambda: tickets.vector(0), "the fill embeds the record")
     assert tickets.vector(0) == vector_of("c\nb")
 
@@ -210,6 +224,7 @@ def test_definition_survives_a_restore_and_a_restart_without_the_key(endpoint, t
         subprocess.run([BINARY, "backup", "create", "--into", tmp_path / "backups"], env={"FLOTILLA_URL": server.url}, check=True)
     with running_server({}, tmp_path / "second") as server:
         subprocess.run([BINARY, "restore", "--from", tmp_path / "backups"], env={"FLOTILLA_URL": server.url}, check=True)
+        assert "model_missing" in httpx.post(f"{server.url}/v1/cluster/summary", json={}, timeout=60).text
     changed = endpoint.environment("m16", model="other16")
     with running_server(changed, tmp_path / "second") as server, httpx.Client(base_url=server.url, timeout=60) as http:
         tickets = Tickets(http, "tickets")

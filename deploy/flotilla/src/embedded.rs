@@ -78,6 +78,7 @@ impl Options {
         options.router.slow_query = config.log.slow_query();
         options.router.server_files = config.server_files.clone();
         options.router.models = crate::models::open(&config.models)?;
+        options.router.fill_records_per_second = config.models.fill_records_per_second;
         options.backup = config.backup.schedule();
         options.security = Some(Security::open(&config.security, None)?);
         options.telemetry = Some(Telemetry::open(&config.telemetry, "flotilla")?);
@@ -211,13 +212,15 @@ impl Embedded {
         if let Some(telemetry) = &options.telemetry {
             telemetry.register(page.registry())?;
         }
-        let router = flotilla_router::Options {
+        let private_router = flotilla_router::Options {
             server_files: options.router.server_files.clone(),
+            models: options.router.models.clone(),
+            fill_records_per_second: options.router.fill_records_per_second,
             ..Default::default()
         };
         let backups = options
             .backup
-            .map(|schedule| backup::schedule::start(schedule, node.clone(), router, &page))
+            .map(|schedule| backup::schedule::start(schedule, node.clone(), private_router.clone(), &page))
             .transpose()?;
         let node_channel = NodeChannel::local(node.guarded_routes(), node.shard(), node.maps());
         let router_options = flotilla_router::Options { memory_bytes, ..options.router };
@@ -236,10 +239,14 @@ impl Embedded {
             front::listen_unix(listener, router.clone(), options.server, stop_signal)
         });
         let ports = tokio::spawn(try_join_all(ports.chain(private_port).collect::<Vec<_>>()));
+        let fill = crate::fill::start(node.clone(), private_router);
         let running = tokio::spawn(async move {
             ports.await?.map_err(|error| anyhow::anyhow!("the server failed: {error}"))?;
             in_process.await?;
             backups.iter().for_each(JoinHandle::abort);
+            fill.abort();
+            // The task holds the node, and with it the lock of the data folder.
+            let _ = fill.await;
             node.stop().await;
             drop(options.security);
             if let Some(telemetry) = options.telemetry {

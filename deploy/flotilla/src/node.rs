@@ -342,8 +342,10 @@ async fn serve(
         trust: security.trust.clone(),
         server_files,
         models,
+        fill_records_per_second: config.models.fill_records_per_second,
         ..Default::default()
     };
+    let fill = crate::fill::start(node.clone(), router.clone());
     let backups = config
         .backup
         .schedule()
@@ -380,6 +382,7 @@ async fn serve(
     }
     tracing::info!("draining");
     config_watcher.abort();
+    fill.abort();
     policy_updater.iter().chain(&backups).for_each(tokio::task::JoinHandle::abort);
     port.set_readiness(Readiness::Draining).await;
     node.transfer_leaderships(LEADERSHIP_TRANSFER_TIMEOUT).await;

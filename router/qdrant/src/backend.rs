@@ -15,7 +15,7 @@ use flotilla_proto::v1::cluster_server::Cluster;
 use flotilla_proto::v1::collections_server::Collections;
 use flotilla_proto::{call_timeout, passed, v1};
 use flotilla_router::nodes::placement::PinnedPlacement;
-use flotilla_router::request::zero_vectors::ZeroVectors;
+use flotilla_router::request::write_origin::WriteOrigin;
 use flotilla_router::{DerivedRecords, EmbedRequest, PublicApi, RequestSteps};
 use percent_encoding::{CONTROLS, utf8_percent_encode};
 use tokio::time::Instant;
@@ -227,7 +227,7 @@ impl Backend {
             request.extensions_mut().insert(call);
         }
         request.extensions_mut().insert(self.steps.clone());
-        request.extensions_mut().insert(ZeroVectors::Stored);
+        request.extensions_mut().insert(WriteOrigin::QdrantApi);
         Ok(request)
     }
 }

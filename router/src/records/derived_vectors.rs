@@ -38,6 +38,9 @@ pub(crate) const TRUNCATION: &str = "the texts of these records are too long";
 /// The state of one write. It keeps the memory of the vectors reserved until it is dropped.
 pub(crate) struct Derivation {
     memory: Reservation,
+    /// Whether the vectors in the write are computed already. Otherwise only those of new records count: a caller that has read a
+    /// record can send the vector of any former text.
+    pub(crate) has_computed_vectors: bool,
     pub(crate) warnings: DerivationWarnings,
 }
 
@@ -73,7 +76,7 @@ struct NewText {
 impl Derivation {
     /// Continues the warnings of the earlier parts of a write.
     pub(crate) fn new(warnings: DerivationWarnings) -> Derivation {
-        Derivation { memory: Reservation::empty(), warnings }
+        Derivation { memory: Reservation::empty(), has_computed_vectors: false, warnings }
     }
 
     /// Requires the stored form of the keys.
@@ -119,14 +122,14 @@ impl Derivation {
             let mut new_texts = Vec::new();
             for (position, Record { key, payload, vectors, .. }) in records.iter_mut().enumerate() {
                 let text = embedding.text(payload);
-                if let Some(old) = stored.get(key)
-                    && let Some(old_vector) = old.vectors.get(name)
-                {
-                    if embedding.text(&old.payload) != text {
-                        // A caller that has read the record sends its former vector.
-                        vectors
-                            .retain(|other, vector| other != name || !has_same_direction(vector, old_vector));
-                    } else if text.is_some() {
+                if let Some(old) = stored.get(key) {
+                    let old_text = embedding.text(&old.payload);
+                    if !self.has_computed_vectors && (text.is_some() || old_text.is_some()) {
+                        self.warn_if_ignored(name, vectors.remove(name).as_ref(), old);
+                    }
+                    if let Some(old_vector) =
+                        old.vectors.get(name).filter(|_| text.is_some() && text == old_text)
+                    {
                         vectors.entry(name.clone()).or_insert_with(|| old_vector.clone());
                     }
                 }
@@ -175,16 +178,19 @@ impl Derivation {
             }
             for (name, embedding) in &spec.embeddings {
                 let text = embedding.text(&payload);
-                let has_new_vector = patch.vectors.get(name).is_some_and(|vector| {
-                    record.vectors.get(name).is_none_or(|old_vector| !has_same_direction(vector, old_vector))
-                });
-                if has_new_vector
+                let sent = &mut list.patches[position];
+                if !self.has_computed_vectors
+                    && (change.is_some() || is_affected(embedding, &sent.set, &sent.unset))
+                {
+                    self.warn_if_ignored(name, patch.vectors.get(name), record);
+                    sent.vectors.remove(name);
+                }
+                if sent.vectors.contains_key(name)
                     || patch.unset_vectors.contains(name)
                     || text == embedding.text(&record.payload)
                 {
                     continue;
                 }
-                list.patches[position].vectors.remove(name);
                 if let Some(text) = text {
                     self.memory.grow(COPIES * text.len())?;
                     new_texts.entry(name).or_default().push(NewText {
@@ -266,6 +272,14 @@ impl Derivation {
             self.warnings.add(format!("{TRUNCATION} for model `{model}`, and were truncated"), &new.key);
         }
         Ok(new_texts.iter().map(|new| Vector::Dense(outputs[&new.text].value.clone())).collect())
+    }
+
+    /// A caller that returns the stored vector needs no warning.
+    fn warn_if_ignored(&mut self, name: &str, sent: Option<&Vector>, stored: &Record) {
+        if sent.is_some_and(|sent| stored.vectors.get(name).is_none_or(|old| !has_same_direction(sent, old)))
+        {
+            self.warnings.add(format!("vector `{name}` is derived from the text, so its value is ignored for these existing records"), &stored.key);
+        }
     }
 
     fn warn_without_text(&mut self, name: &str, embedding: &Embedding, key: &Key) {

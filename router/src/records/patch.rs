@@ -19,13 +19,13 @@ use crate::nodes::placement::PinnedPlacement;
 use crate::records::write::{WriteContext, filter_warnings, patch_command};
 use crate::records::{derived_vectors, write_filter};
 use crate::request::datetime_warning;
-use crate::request::zero_vectors::ZeroVectors;
+use crate::request::write_origin::WriteOrigin;
 
 /// Patches the records that the request names, or all that match its filter.
 pub async fn patch(
     router: &Router,
     request: v1::PatchRequest,
-    zero_vectors: ZeroVectors,
+    origin: WriteOrigin,
     deadline: Deadline,
 ) -> Result<v1::PatchResponse, Status> {
     let placement = router.placement.pinned(&request.collection, deadline).await?;
@@ -33,7 +33,7 @@ pub async fn patch(
     let command = match request.target {
         None => return Err(invalid(Violation::new("target", "is missing: set patches or matching"))),
         Some(Target::Patches(list)) => {
-            patch_command(check_patches(&placement, list, zero_vectors).map_err(invalid)?)
+            patch_command(check_patches(&placement, list, origin).map_err(invalid)?)
         }
         Some(Target::Matching(matching)) => {
             let matching = check_matching(&placement, matching).map_err(invalid)?;
@@ -61,7 +61,7 @@ pub async fn patch(
 fn check_patches(
     placement: &PinnedPlacement,
     list: v1::PatchList,
-    zero_vectors: ZeroVectors,
+    origin: WriteOrigin,
 ) -> Result<shard::Patches, Violation> {
     let v1::PatchList { patches, condition, change } = list;
     check_max("patches", "patches", BATCH_MAX, patches.len())?;
@@ -75,7 +75,7 @@ fn check_patches(
         let path = format!("patches[{n}]");
         let patch = patch_from_wire(&path, patch)?;
         patch.check_with(&path, &placement.spec, &options)?;
-        zero_vectors.check(&path, &placement.spec, &patch.vectors)?;
+        origin.check_directions(&path, &placement.spec, &patch.vectors)?;
         Ok(patch_to_wire(patch))
     });
     let patches = checked.collect::<Result<_, Violation>>()?;

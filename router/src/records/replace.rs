@@ -52,7 +52,7 @@ use crate::records::write::filter_warnings;
 use crate::records::write_filter;
 use crate::request::datetime_warning;
 use crate::request::read_context::ReadContext;
-use crate::request::zero_vectors::ZeroVectors;
+use crate::request::write_origin::WriteOrigin;
 
 /// A part is sent when it has reached this size in bytes, even with fewer than [`BATCH_MAX`] records.
 const PART_BYTES: usize = 1 << 20;
@@ -324,8 +324,12 @@ impl Replacement {
             let record =
                 record_from_encoded(|| format!("records[{}]", count + n), encoded).map_err(invalid)?;
             self.placement.spec.check_record_at(count + n, &record).map_err(invalid)?;
-            ZeroVectors::Rejected
-                .check(format_args!("records[{}]", count + n), &self.placement.spec, &record.vectors)
+            WriteOrigin::OwnApi
+                .check_directions(
+                    format_args!("records[{}]", count + n),
+                    &self.placement.spec,
+                    &record.vectors,
+                )
                 .map_err(invalid)?;
             if received.warning.is_none() {
                 received.warning = datetime_warning::find_in_record(&self.placement.spec, &record);

@@ -43,7 +43,7 @@ use crate::records::write_filter;
 use crate::request::datetime_warning;
 use crate::request::read_context::ReadContext;
 use crate::request::unknown_fields::RequestFields;
-use crate::request::zero_vectors::ZeroVectors;
+use crate::request::write_origin::WriteOrigin;
 
 /// The part of a write for one partition.
 type PartitionCommand = (PartitionId, Command);
@@ -118,7 +118,7 @@ impl WriteResult {
 pub async fn upsert(
     router: &Router,
     request: passed::UpsertRequest,
-    zero_vectors: ZeroVectors,
+    origin: WriteOrigin,
     deadline: Deadline,
 ) -> Result<v1::UpsertResponse, Status> {
     let placement = router.placement.pinned(&request.collection, deadline).await?;
@@ -129,7 +129,7 @@ pub async fn upsert(
         write_filter::compile(condition, &placement.spec).map_err(invalid)?;
     }
     let BatchSummary { has_expiry, has_other_notations, warning, checked } =
-        check(&placement, &records, zero_vectors).map_err(invalid)?;
+        check(&placement, &records, origin).map_err(invalid)?;
     let has_stored_keys = !has_other_notations && condition.is_none();
     let command = if mode == v1::WriteMode::Upsert && !has_expiry && ttl_ms == 0 && condition.is_none() {
         Command::Upsert(shard::Records { records })
@@ -138,7 +138,7 @@ pub async fn upsert(
         upsert_command(shard::RecordsIf { records, mode: mode.into(), indexes, ttl_ms, condition })
     };
     let context = WriteContext::new(router, &placement, request.request, deadline);
-    let context = WriteContext { checked: checked.as_ref(), has_stored_keys, ..context };
+    let context = WriteContext { checked: checked.as_ref(), has_stored_keys, origin, ..context };
     let mut result = context.write(command).await?;
     let conflicts = result.take_conflicts();
     Ok(v1::UpsertResponse {
@@ -179,7 +179,7 @@ struct BatchSummary {
 fn check(
     placement: &PinnedPlacement,
     records: &[Bytes],
-    zero_vectors: ZeroVectors,
+    origin: WriteOrigin,
 ) -> Result<BatchSummary, Violation> {
     check_max("records", "records", BATCH_MAX, records.len())?;
     let key_rule = KeyRule::of(placement.id);
@@ -188,8 +188,11 @@ fn check(
     let mut position = 0;
     let mut add = |record: &Record| {
         if directions.is_ok() {
-            directions =
-                zero_vectors.check(format_args!("records[{position}]"), &placement.spec, &record.vectors);
+            directions = origin.check_directions(
+                format_args!("records[{position}]"),
+                &placement.spec,
+                &record.vectors,
+            );
         }
         position += 1;
         summary.has_expiry |= record.expires_at_ms.is_some();
@@ -224,7 +227,7 @@ where
         let started = Instant::now();
         let applied = match batch {
             Ok(batch) => {
-                router.run_part(|deadline| upsert(router, batch, ZeroVectors::Rejected, deadline)).await
+                router.run_part(|deadline| upsert(router, batch, WriteOrigin::OwnApi, deadline)).await
             }
             Err(status) => Err(status),
         };
@@ -336,6 +339,7 @@ pub(crate) struct WriteContext<'a> {
     checked: Option<&'a CheckedRecords>,
     /// Whether the keys are known to need no conversion.
     has_stored_keys: bool,
+    origin: WriteOrigin,
 }
 
 impl<'a> WriteContext<'a> {
@@ -353,6 +357,7 @@ impl<'a> WriteContext<'a> {
             content_hash: 0,
             checked: None,
             has_stored_keys: false,
+            origin: WriteOrigin::OwnApi,
         }
     }
 
@@ -378,7 +383,9 @@ impl<'a> WriteContext<'a> {
         let mut derivation =
             (!placement.spec.embeddings.is_empty()).then(|| Derivation::new(Default::default()));
         if let Some(derivation) = &mut derivation {
+            derivation.has_computed_vectors = self.origin == WriteOrigin::QdrantApi;
             Box::pin(derivation.add_to_command(read_context, &mut command)).await?;
+            derivation.has_computed_vectors = true;
         }
         let mut placements = router.placement.sequence_after(placement, deadline);
         let mut placement = placement.clone();

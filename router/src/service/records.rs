@@ -16,6 +16,7 @@ use crate::request::admission::Arrival;
 use crate::request::expressions;
 use crate::request::router::Operation;
 use crate::request::scope::{Scope, ScopedRequest};
+use crate::request::write_origin::WriteOrigin;
 use crate::service::pipeline;
 
 #[tonic::async_trait]
@@ -24,9 +25,10 @@ impl Records for PublicApi {
         &self,
         request: Request<passed::UpsertRequest>,
     ) -> Result<Response<v1::UpsertResponse>, Status> {
+        let origin = WriteOrigin::of(&request);
         self.0
             .run(Operation::write("upsert"), request, |message, deadline| {
-                write::upsert(&self.0, message, deadline)
+                write::upsert(&self.0, message, origin, deadline)
             })
             .await
     }
@@ -67,9 +69,10 @@ impl Records for PublicApi {
     }
 
     async fn patch(&self, request: Request<v1::PatchRequest>) -> Result<Response<v1::PatchResponse>, Status> {
+        let origin = WriteOrigin::of(&request);
         self.0
             .run(Operation::write("patch"), request, |message, deadline| {
-                patch::patch(&self.0, message, deadline)
+                patch::patch(&self.0, message, origin, deadline)
             })
             .await
     }

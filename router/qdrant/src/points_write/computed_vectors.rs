@@ -24,15 +24,16 @@ pub(super) async fn add(
     collection: &TargetCollection,
     writes: &mut [PointWrite],
 ) -> Result<(), Failure> {
-    embed_documents(call, collection, writes).await?;
-    // The router does the same for a single call.
-    if collection.embeddings.is_empty()
-        || matches!(writes, [PointWrite::Upsert { batches, .. }] if batches.len() == 1)
-    {
-        return Ok(());
-    }
-    for write in writes {
-        let PointWrite::Upsert { batches, .. } = write else { continue };
+    for write in writes.iter_mut().filter(|_| !collection.embeddings.is_empty()) {
+        let PointWrite::Upsert { batches, documents, .. } = write else { continue };
+        // A document replaces the text of the payload. The upsert itself then derives the other vectors.
+        if documents.iter().any(|PointDocument { using, document, .. }| {
+            collection
+                .document_vector(using, &document.model)
+                .is_ok_and(|field| collection.embeddings.contains_key(field.stored))
+        }) {
+            continue;
+        }
         for batch in batches {
             let warning = batch.warning.take();
             let records = std::mem::take(batch).into_records();
@@ -43,7 +44,7 @@ pub(super) async fn add(
             batch.warning = derived.warning.or(warning);
         }
     }
-    Ok(())
+    embed_documents(call, collection, writes).await
 }
 
 async fn embed_documents(

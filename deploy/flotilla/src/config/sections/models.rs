@@ -30,7 +30,7 @@ pub struct ModelsSection {
     /// Number of cores that local models use for records; 0 selects it by the available cores.
     #[schemars(range(max = 1_024))]
     pub threads: usize,
-    /// Maximum rate at which the cluster embeds existing records in the background.
+    /// Maximum rate at which each node embeds existing records in the background.
     #[default(500)]
     #[schemars(range(min = 1, max = 1_000_000), extend("unit" = "records per second"))]
     pub fill_records_per_second: u32,

@@ -1,5 +1,4 @@
-//! Zero vectors with the distance cosine, and empty sparse vectors. Nodes store them for the Qdrant API. Flotilla's own API rejects
-//! them, because they usually result from a failed embedding.
+//! The API that a write comes from. It determines which vectors of the caller the router accepts.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -9,28 +8,29 @@ use flotilla_model::record::Vector;
 use flotilla_model::schema::{CollectionSpec, VectorForm, VectorSpec};
 use tonic::Request;
 
-/// Whether a write can contain such vectors. An extension of requests within the process.
+/// An extension of requests within the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ZeroVectors {
+pub enum WriteOrigin {
     /// Applies without the extension.
-    Rejected,
-    /// They have the score 0 in searches.
-    Stored,
+    OwnApi,
+    /// Can store zero vectors, and has already computed its derived vectors.
+    QdrantApi,
 }
 
-impl ZeroVectors {
-    pub(crate) fn of<M>(request: &Request<M>) -> ZeroVectors {
-        request.extensions().get().copied().unwrap_or(ZeroVectors::Rejected)
+impl WriteOrigin {
+    pub(crate) fn of<M>(request: &Request<M>) -> WriteOrigin {
+        request.extensions().get().copied().unwrap_or(WriteOrigin::OwnApi)
     }
 
-    /// Checks vectors that fit the collection. `location` is the path of their record or patch in the request.
-    pub(crate) fn check(
+    /// In Flotilla's own API, rejects zero vectors with the distance cosine and empty sparse vectors, because they usually result
+    /// from a failed embedding. `location` is the path of their record or patch in the request.
+    pub(crate) fn check_directions(
         self,
         location: impl Display,
         spec: &CollectionSpec,
         vectors: &BTreeMap<String, Vector>,
     ) -> Result<(), Violation> {
-        if self == ZeroVectors::Stored {
+        if self == WriteOrigin::QdrantApi {
             return Ok(());
         }
         for (name, vector) in vectors {
