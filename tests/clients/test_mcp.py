@@ -9,6 +9,7 @@ import time
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
+from unittest.mock import ANY
 
 import httpx2
 import jwt
@@ -308,7 +309,7 @@ async def test_grants_and_tenants_apply(owner, transport):
         assert "right Read" in await agent.error("find_records", collection="long")
         assert "right Write" in await agent.error("delete_records", collection="notes", keys=[1])
     async with with_token(owner, "write", tenant="globex").connect(transport) as agent:
-        assert await agent.call("list_collections") == {"collections": [], "total": 0}
+        assert await agent.call("list_collections") == {"collections": [], "total": 0, "warnings": [ANY]}
         for name in ["notes", "acme/notes"]:
             await agent.error("find_records", collection=name)
 

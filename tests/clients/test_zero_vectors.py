@@ -61,7 +61,11 @@ def test_points_are_examples(engines, name):
     flotilla, _ = engines
     is_sparse = name == "words"
     assert scores(flotilla, {"nearest": 1}, name) == ({} if is_sparse else {2: 0, 4: 0})
-    assert scores(flotilla, {"recommend": {"positive": [1, 2]}}, name) == ({} if is_sparse else {4: 0})
+    if name == "bytes":
+        with pytest.raises(Exception, match="a zero vector has no direction"):
+            scores(flotilla, {"recommend": {"positive": [1, 2]}}, name)
+    else:
+        assert scores(flotilla, {"recommend": {"positive": [1, 2]}}, name) == ({} if is_sparse else {4: 0})
     assert scores(flotilla, {"recommend": {"positive": [1], "strategy": "best_score"}}, name) == {2: 0.5, 4: 0.5}
     assert list(flotilla.matrix({"using": name}, False).values()) == ([] if is_sparse else [0] * 6)
 

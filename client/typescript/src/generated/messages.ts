@@ -489,6 +489,15 @@ export type CollectionPlacement = {
   slots: number[];
   /** absent: the collection does not belong to a tenant */
   tenancy?: Tenancy;
+  /** oldest first; empty: no vector was added or dropped */
+  vector_slots: CollectionPlacementVectorSlot[];
+};
+
+/** A vector that the collection has or had. A later vector with the same name has another column. */
+export type CollectionPlacementVectorSlot = {
+  column: string;
+  is_dropped: boolean;
+  params?: VectorParams;
 };
 
 /** Everything about a collection except its records and nodes. */
