@@ -244,7 +244,11 @@ class RandomData(random.Random):
     def presence(self, key):
         kind = self.choice(["is_null", "values_count"] if key == "flag" else ["is_empty", "is_null", "values_count"])
         if kind == "values_count":
-            return {"key": key, kind: self.bounds(lambda: self.randint(0, 3))}
+            bounds = self.bounds(lambda: self.randint(0, 3))
+            # Difference: a count that includes 0 enters the lists without brackets after the first `[]`.
+            if "[].parts." in key and "gt" not in bounds and not bounds.get("gte"):
+                bounds["gte"] = 1
+            return {"key": key, kind: bounds}
         # Difference: the second form on a path with several values.
         return {kind: {"key": key}} if "[]" in key or self.chance(0.7) else {"key": key, kind: self.chance(0.5)}
 

@@ -79,6 +79,12 @@ def scores(engine, request):
     return {point["id"]: point["score"] for point in engine.query(request)}
 
 
+def test_count_that_includes_0_enters_inner_lists(create):
+    flotilla, qdrant = create(with_payloads({"offers": [{"parts": [{"shop": "a"}]}]}))
+    condition = {"key": "offers[].parts.shop", "values_count": {"lt": 1}}
+    assert (matching(flotilla, condition), matching(qdrant, condition)) == ([], [1])
+
+
 def test_ids_can_be_any_text(create):
     flotilla, qdrant = create(with_payloads({}))
     upsert = {"upsert": {"points": [{"id": "file-17/000003", "vector": [1.0, 0.0]}]}}
