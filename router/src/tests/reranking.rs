@@ -99,9 +99,16 @@ async fn search_succeeds_if_its_best_hit_changes_during_each_call_of_the_model()
     let (mut harness, model) = new_harness().await;
     let writes = async {
         tokio::time::sleep(MODEL_TIME / 2).await;
-        // With a new vector, the write needs no model.
+        // A new record with its own vector needs no model.
         for (text, height) in [("100", 2.0), ("101", 3.0), ("102", 4.0)] {
             tokio::time::sleep(MODEL_TIME).await;
+            let keys = vec![flotilla_proto::convert::key_to_wire(&49.into())];
+            let target = Some(v1::delete_request::Target::Keys(v1::KeyList { keys }));
+            harness
+                .records
+                .delete(v1::DeleteRequest { collection: "vms".into(), target, request: None })
+                .await
+                .unwrap();
             let changed = Record::new(49).field("body", text).vector("default", vec![49.0, height]);
             harness.records.upsert(upsert([changed].into_iter())).await.unwrap();
         }
