@@ -482,7 +482,7 @@ mod tests {
             (json!({"vectors": vectors, "strict_mode_config": {"max_timeout": 0}}), 422, "max_timeout"),
             (json!({"vectors": vectors, "metadata": [1]}), 400, "metadata"),
             (json!({"vectors": vectors, "quantization_config": {"lattice": {}}}), 400, "quantization"),
-            (json!({"vectors": {"a": vectors}, "sparse_vectors": {"a": {}}}), 400, "two vectors"),
+            (json!({"vectors": {"a": vectors}, "sparse_vectors": {"a": {}}}), 400, "must be unique"),
         ] {
             let failure = spec(json.clone()).unwrap_err();
             assert_eq!(failure.code.as_u16(), code, "{json}: {failure:?}");

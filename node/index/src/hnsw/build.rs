@@ -95,9 +95,11 @@ impl GraphBuilder<'_> {
     fn build_by<M: RowMetric>(&self, metric: &M) -> Result<Graph, Cancelled> {
         let m = self.params.links();
         let duplicates = Duplicates::new(self.duplicate_words);
-        let layer_rows = self.layer_rows(duplicates);
-        self.progress.advance((self.rows.len() - layer_rows[0].len()) as u64)?;
         let euclidean = metric.euclidean();
+        let compares_directions =
+            matches!(self.distance, Distance::Cosine | Distance::Dot) && euclidean.is_none();
+        let layer_rows = self.layer_rows(duplicates, compares_directions);
+        self.progress.advance((self.rows.len() - layer_rows[0].len()) as u64)?;
         let mut layers = Vec::new();
         let mut links = Vec::new();
         let mut rows_above: &[u32] = &[];
@@ -162,8 +164,8 @@ impl GraphBuilder<'_> {
     }
 
     /// Returns the rows of each layer in ascending order, bottom first. Layer 0 always exists. Only the first of several equal rows
-    /// is in a layer.
-    fn layer_rows(&self, duplicates: Duplicates<'_>) -> Vec<Vec<u32>> {
+    /// is in a layer. `compares_directions`: the Euclidean distance replaces a product of rows with equal norms.
+    fn layer_rows(&self, duplicates: Duplicates<'_>, compares_directions: bool) -> Vec<Vec<u32>> {
         let mut layers = vec![Vec::new()];
         for row in (0..self.rows.len() as u32).filter(|row| duplicates.is_first(*row)) {
             let top = top_layer(self.params.seed, row, self.params.links() as u64);
@@ -173,9 +175,7 @@ impl GraphBuilder<'_> {
         // By the Euclidean distance, a zero vector is nearer to a unit vector than most others are, so it would shadow their links.
         // It gets its only link in the repair. A graph with one layer keeps it, because the entry is then row 0.
         let has_direction = |row: &u32| self.rows.row(*row).iter().any(|value| *value != 0.0);
-        if self.distance == Distance::Cosine
-            && layers.get(1).is_some_and(|rows| rows.iter().any(has_direction))
-        {
+        if compares_directions && layers.get(1).is_some_and(|rows| rows.iter().any(has_direction)) {
             layers.iter_mut().for_each(|rows| rows.retain(has_direction));
             layers.retain(|rows| !rows.is_empty());
         }
