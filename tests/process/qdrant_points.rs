@@ -33,7 +33,7 @@ fn payload_paths_do_not_change_fields_with_a_dot_in_their_name() {
 }
 
 #[test]
-fn updates_with_an_empty_vector_remove_it() {
+fn updates_with_an_empty_vector_store_it() {
     let dir = crate::folder();
     let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
     let rest = Rest(server.address());
@@ -50,8 +50,8 @@ fn updates_with_an_empty_vector_remove_it() {
     ]});
     rest.write("PUT /collections/c/points/vectors", updates);
     let vectors = |id: u32| rest.get(&format!("/collections/c/points/{id}"))["vector"].take();
-    assert_eq!(vectors(1), json!([1.0]));
-    assert_eq!(vectors(2), json!({"s": sparse}));
+    assert_eq!(vectors(1), json!({"": [1.0], "s": empty}));
+    assert_eq!(vectors(2), json!({"": [0.0], "s": sparse}));
     assert_eq!(vectors(3), json!({"": [1.0], "s": sparse}));
     // This vector is not sparse.
     let wrong = json!({"points": [{"id": 1, "vector": {"": empty}}]}).to_string();

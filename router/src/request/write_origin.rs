@@ -5,7 +5,7 @@ use std::fmt::Display;
 
 use flotilla_model::Violation;
 use flotilla_model::record::Vector;
-use flotilla_model::schema::{CollectionSpec, VectorForm, VectorSpec};
+use flotilla_model::schema::CollectionSpec;
 use tonic::Request;
 
 /// An extension of requests within the process.
@@ -35,15 +35,7 @@ impl WriteOrigin {
         }
         for (name, vector) in vectors {
             let Some(declared) = spec.vectors.get(name) else { continue };
-            if let Vector::Multi(members) = vector
-                && let Some(n) = members.iter().position(|member| member.iter().all(|value| *value == 0.0))
-            {
-                let member = VectorSpec { form: VectorForm::Dense(declared.form.datatype()), ..*declared };
-                member
-                    .check_vector(&format!("{location}.vectors[{name}][{n}]"), &members[n].clone().into())?;
-            } else if declared.lacks_direction(vector) {
-                declared.check_vector(&format!("{location}.vectors[{name}]"), vector)?;
-            }
+            declared.check_direction(format_args!("{location}.vectors[{name}]"), vector)?;
         }
         Ok(())
     }

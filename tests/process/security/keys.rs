@@ -41,6 +41,7 @@ const ACCESS_TABLE: &[(&str, [bool; 3])] = &[
     ("flotilla.v1.Cluster/Verify", ADMIN),
     ("flotilla.v1.Cluster/Watch", ALL),
     ("flotilla.v1.Collections/Analyze", ALL),
+    ("flotilla.v1.Collections/ListModels", ALL),
     ("flotilla.v1.Collections/Compact", ADMIN),
     ("flotilla.v1.Collections/Create", ADMIN),
     ("flotilla.v1.Collections/Delete", ADMIN),
@@ -70,6 +71,7 @@ const ADMIN: [bool; 3] = [false, false, true];
 /// Methods that concern no single collection. Callers with access to any collection may call them, and the response contains
 /// only the data that they may access.
 const FILTERED_METHODS: &[&str] = &[
+    "flotilla.v1.Collections/ListModels",
     "flotilla.v1.Cluster/Describe",
     "flotilla.v1.Cluster/Identify",
     "flotilla.v1.Cluster/Moves",

@@ -283,8 +283,8 @@ impl ImportSink {
 /// Rejects zero vectors and empty vectors, which only the Qdrant API can write.
 fn check_directions(spec: &CollectionSpec, record: &Record) -> Result<(), flotilla_model::Violation> {
     for (name, vector) in &record.vectors {
-        if let Some(declared) = spec.vectors.get(name).filter(|declared| declared.lacks_direction(vector)) {
-            declared.check_vector(&format!(".vectors[{name}]"), vector)?;
+        if let Some(declared) = spec.vectors.get(name) {
+            declared.check_direction(format_args!(".vectors[{name}]"), vector)?;
         }
     }
     Ok(())

@@ -230,12 +230,22 @@ impl VectorSpec {
     /// As a query, it would rank all records equally.
     pub fn check_vector(&self, field: &str, vector: &Vector) -> Result<(), Violation> {
         self.check_stored_vector(field, vector)?;
+        self.check_direction(field, vector)
+    }
+
+    /// Rejects a vector that lacks a direction, and a multivector with such a member. Formats `field` only for the error.
+    pub fn check_direction(&self, field: impl std::fmt::Display, vector: &Vector) -> Result<(), Violation> {
         let reason = match self.form {
-            _ if !self.lacks_direction(vector) => return Ok(()),
             VectorForm::Sparse => "a sparse vector needs at least 1 index",
             _ => "a zero vector has no direction, and the distance is cosine",
         };
-        Err(Violation::new(field, reason))
+        if let Vector::Multi(members) = vector
+            && self.distance == Distance::Cosine
+            && let Some(index) = members.iter().position(|values| is_zero(values))
+        {
+            return Err(Violation::new(format!("{field}[{index}]"), reason));
+        }
+        if self.lacks_direction(vector) { Err(Violation::new(field.to_string(), reason)) } else { Ok(()) }
     }
 
     /// Rejects a vector of a record that has another kind or exceeds a limit.
@@ -395,10 +405,10 @@ mod tests {
         };
         let dot = multi(Distance::Dot);
         let cosine = multi(Distance::Cosine);
-        for spec in [dot, cosine] {
-            spec.check_vector("v", &Vector::Multi(vec![vec![1.0, 2.0], vec![0.0, 0.0]])).expect("admitted");
-        }
-        assert!(error_of(&cosine, Vector::Multi(vec![vec![0.0; 2]])).contains("a zero vector"));
+        let padded = Vector::Multi(vec![vec![1.0, 2.0], vec![0.0, 0.0]]);
+        dot.check_vector("v", &padded).expect("admitted");
+        cosine.check_stored_vector("v", &padded).expect("admitted");
+        assert!(error_of(&cosine, padded).contains("v[1]: a zero vector"));
         for empty in [Vector::Multi(vec![]), Vector::Dense(vec![])] {
             assert_eq!(error_of(&dot, empty), "v: a multivector needs at least 1 vector");
         }

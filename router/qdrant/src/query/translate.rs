@@ -306,6 +306,10 @@ impl<'a> VectorOptions<'a> {
             source.wire.filter = Some(has_vector(vector_name));
             return Ok(among(prefetches, source, count, FilterPlace::AfterInputs));
         }
+        // Flotilla also rejects a zero row, which adds 0 to each score.
+        if let Vector::Multi(rows) = &mut vector {
+            rows.retain(|row| !self.field.spec.lacks_direction(&row.clone().into()));
+        }
         let nearest = v1::Nearest {
             vector_name,
             vector: Some(vector_to_wire(vector)),
