@@ -111,7 +111,7 @@ async fn nearest_points(mut call: RestCall) -> Result<NearestPoints, Failure> {
     let mut nearest = Vec::with_capacity(sample.len());
     for vectors in vectors.chunks(PARTITION_SEARCHES_MAX) {
         let searches = vectors.iter().zip(&sample[nearest.len()..]).map(|(vector, key)| {
-            if !field.spec.lacks_direction(vector) {
+            if field.spec.check_direction("vector", vector).is_ok() {
                 return v1::SearchRequest { vector: Some(vector_to_wire(vector.clone())), ..search.clone() };
             }
             // Flotilla searches for such a vector only by the key of its record.
