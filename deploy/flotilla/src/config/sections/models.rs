@@ -27,7 +27,7 @@ pub struct ModelsSection {
     /// Folder for downloaded models. The default is the cache of Hugging Face's libraries.
     #[schemars(extend("format" = "path"))]
     pub cache_dir: Option<PathBuf>,
-    /// Number of cores that local models use for records; 0 selects it by the available cores.
+    /// Threads of local models for each of queries, reranking and records; 0 selects them by the cores.
     #[schemars(range(max = 1_024))]
     pub threads: usize,
     /// Maximum rate at which each node embeds existing records in the background.
