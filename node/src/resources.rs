@@ -71,6 +71,13 @@ pub struct DiskSpace {
     pub is_low: bool,
 }
 
+impl DiskSpace {
+    /// Returns the free bytes at which rejected writes are accepted again. Optional work leaves this much free.
+    pub fn reserve_with_margin(&self) -> u64 {
+        self.reserve.saturating_add(self.reserve / RESERVE_HYSTERESIS_DIVISOR)
+    }
+}
+
 /// A measurement of the disk, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DiskSample {
@@ -218,12 +225,11 @@ impl ResourceLimits {
             + reserve_file_target.saturating_sub(reserve_file);
         self.written_bytes.store(0, Ordering::Relaxed);
         let mut disk = self.disk.lock();
-        let free_min =
-            if disk.is_low { reserve.saturating_add(reserve / RESERVE_HYSTERESIS_DIVISOR) } else { reserve };
-        let is_low = free < free_min;
-        let has_changed = disk.is_low != is_low;
-        *disk = DiskSpace { free, reserve, is_low };
-        has_changed
+        let was_low = disk.is_low;
+        disk.free = free;
+        disk.reserve = reserve;
+        disk.is_low = free < if was_low { disk.reserve_with_margin() } else { reserve };
+        disk.is_low != was_low
     }
 
     /// Returns the used share of the memory limit, from 0 to 1.
@@ -413,6 +419,15 @@ mod tests {
         let none = ResourceLimits::new(Options { reserve_bytes: 0, ..Options::default() });
         none.apply_disk_sample(sample(0, 100 * MIB));
         assert!(none.check_write_capacity().is_ok());
+    }
+
+    #[test]
+    fn margin_for_optional_work_does_not_grow_with_a_large_disk() {
+        let limits = ResourceLimits::default();
+        for (total, margin) in [(1_600 * MIB, 100 * MIB), (4_000_000 * MIB, 1_280 * MIB)] {
+            limits.apply_disk_sample(sample(total / 2, total));
+            assert_eq!(limits.disk().reserve_with_margin(), margin);
+        }
     }
 
     #[test]

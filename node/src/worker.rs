@@ -37,7 +37,7 @@ use flotilla_index::{Device, Progress};
 use flotilla_model::ids::CollectionId;
 use flotilla_proto::api_error::ApiError;
 use flotilla_raft::Group;
-use flotilla_storage::store::{RestOutcome, Store, WorkConditions, Workload, WriteStall};
+use flotilla_storage::store::{RestBudget, RestOutcome, Store, WorkConditions, Workload, WriteStall};
 use flotilla_storage::{Fault, Quarantine};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
@@ -501,8 +501,11 @@ impl WorkerState {
             return Ok(true);
         }
         let pause = self.write_pause.elapsed(self.group.applied());
-        let memory_max = self.permits.resources.spare_memory(REST_MEMORY_DIVISOR);
-        let outcome = self.store.merge_at_rest(pause, memory_max, &self.merging)?;
+        let budget = RestBudget {
+            memory_max: self.permits.resources.spare_memory(REST_MEMORY_DIVISOR),
+            disk_free_min: self.permits.resources.disk().reserve_with_margin(),
+        };
+        let outcome = self.store.merge_at_rest(pause, budget, &self.merging)?;
         *self.rest.lock() = outcome;
         Ok(outcome == RestOutcome::Merged)
     }

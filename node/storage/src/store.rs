@@ -45,7 +45,7 @@ pub use self::apply::WriteCount;
 pub use self::indexing::{WorkConditions, Workload};
 pub use self::reclaim::{ReclaimGoal, ReclaimOutcome, SpaceUsage};
 pub use self::repair::SegmentCheck;
-pub use self::rest::RestOutcome;
+pub use self::rest::{RestBudget, RestOutcome};
 pub use self::segment_list::SegmentSummary;
 use super::growing::GrowingSegment;
 use super::io_context::{IoContext, remove_folder};

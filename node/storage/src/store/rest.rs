@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use flotilla_env::fs;
 use flotilla_index::Progress;
 
 use super::background::MergeKind;
@@ -10,8 +9,14 @@ use super::{Options, State, Store};
 use crate::Fault;
 use crate::plan::{self, PlanLimits};
 
-/// A merge at rest leaves 1/16 of the disk free. With less than 1/20, the node may reject writes.
-const FREE_DISK_DIVISOR: u64 = 16;
+/// The resources that a merge at rest may use.
+#[derive(Clone, Copy, Debug)]
+pub struct RestBudget {
+    /// Limit of the merge's memory, in bytes.
+    pub memory_max: u64,
+    /// Bytes of the disk that must stay free, so that the node continues to accept writes.
+    pub disk_free_min: u64,
+}
 
 /// Result of [`Store::merge_at_rest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,22 +32,21 @@ pub enum RestOutcome {
 }
 
 impl Store {
-    /// Merges all segments into one, or into few, if no write has arrived for `pause` and this is long enough. `memory_max`
-    /// limits the memory of the merge, in bytes. Runs at low priority. Later writes need not cancel it, because the merged segment
-    /// receives their deletions.
+    /// Merges all segments into one, or into few, if no write has arrived for `pause` and this is long enough.
+    /// Runs at low priority. Later writes need not cancel it, because the merged segment receives their deletions.
     ///
     /// # Errors
     /// Same as [`Store::compact`].
     pub fn merge_at_rest(
         &self,
         pause: Duration,
-        memory_max: u64,
+        budget: RestBudget,
         progress: &Progress,
     ) -> Result<RestOutcome, Fault> {
         if !self.state.lock().can_merge_at_rest(&self.options) {
             return Ok(RestOutcome::NotNeeded);
         }
-        let Ok(limits) = self.rest_limits(memory_max) else { return Ok(RestOutcome::LacksResources) };
+        let Ok(limits) = self.rest_limits(budget) else { return Ok(RestOutcome::LacksResources) };
         // `choose` runs under the lock of the state.
         let usual_limits = self.limits();
         let mut outcome = RestOutcome::NotNeeded;
@@ -63,15 +67,14 @@ impl Store {
         }
     }
 
-    /// Returns the limits of a merge at rest, which is optional: it must fit into the free disk space and into `memory_max` bytes.
-    fn rest_limits(&self, memory_max: u64) -> Result<PlanLimits, Fault> {
-        let mut limits = self.limits_within(memory_max);
+    /// Returns the limits of a merge at rest, which is optional: it must fit into the budget.
+    fn rest_limits(&self, budget: RestBudget) -> Result<PlanLimits, Fault> {
+        let mut limits = self.limits_within(budget.memory_max);
         if !self.state.lock().has_graphs() {
             // The memory for postings depends on the size of the rows, not on their number.
-            limits.bytes_max = limits.bytes_max.min(memory_max);
+            limits.bytes_max = limits.bytes_max.min(budget.memory_max);
         }
-        let disk_bytes = fs::total_bytes(&self.dir).map_err(|error| Fault::io(&self.dir, &error))?;
-        let free_bytes = self.free_bytes()?.saturating_sub(disk_bytes / FREE_DISK_DIVISOR);
+        let free_bytes = self.free_bytes()?.saturating_sub(budget.disk_free_min);
         // The plan compares the sizes of whole segments, but linked vectors need no space.
         let sealed = self.state.lock().sealed.clone();
         let free_bytes = if self.merge_bytes(&sealed) <= free_bytes { u64::MAX } else { free_bytes };

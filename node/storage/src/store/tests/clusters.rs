@@ -64,7 +64,7 @@ fn growing_collection_changes_from_graphs_to_clusters() {
     write(&store, 500..600);
     settle(&store);
     assert_eq!(kinds(&store), [false, true]);
-    store.merge_at_rest(Duration::MAX, u64::MAX, &Progress::new()).unwrap();
+    store.merge_at_rest(Duration::MAX, super::rest::UNLIMITED, &Progress::new()).unwrap();
     drop(store);
     let store = open_with(dir.path(), spec_with(default_vector()));
     assert_eq!((kinds(&store), store.status().clustered_bytes), (vec![true], 600 * DIMS as u64 * 4));

@@ -3,9 +3,12 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use flotilla_env::sim::Disk;
 use flotilla_model::schema::FieldType;
 
 use super::*;
+
+pub(super) const UNLIMITED: RestBudget = RestBudget { memory_max: u64::MAX, disk_free_min: 0 };
 
 /// Writes and seals records with these keys.
 fn write(store: &Store, index: LogIndex, keys: Range<u64>) {
@@ -52,7 +55,10 @@ fn one_graph_remains_at_rest() {
     let (store, _) = open(dir.path());
     let merge = |pause, memory_max| {
         let progress = Progress::new();
-        (store.merge_at_rest(pause, memory_max, &progress).unwrap(), progress.done())
+        (
+            store.merge_at_rest(pause, RestBudget { memory_max, ..UNLIMITED }, &progress).unwrap(),
+            progress.done(),
+        )
     };
     let nothing = (RestOutcome::NotNeeded, 0);
     assert_eq!(merge(PAUSE, u64::MAX), nothing, "the store is empty");
@@ -79,6 +85,26 @@ fn one_graph_remains_at_rest() {
 }
 
 #[test]
+fn merge_at_rest_needs_only_its_budget_of_a_nearly_full_disk() {
+    const FREE_BYTES: u64 = 1 << 20;
+    let disk = Disk::mount("/simulated/merge-at-rest", 1);
+    let (store, _) = open(&disk.root().join("store"));
+    write(&store, 1, 0..300);
+    build(&store);
+    write(&store, 2, 300..330);
+    build(&store);
+    // Other files use 95 % of the disk.
+    flotilla_env::fs::write_atomic(&disk.root().join("other"), &vec![1; 19 * FREE_BYTES as usize]).unwrap();
+    disk.set_free_bytes(Some(FREE_BYTES));
+    for (disk_free_min, outcome) in
+        [(FREE_BYTES, RestOutcome::LacksResources), (FREE_BYTES / 8, RestOutcome::Merged)]
+    {
+        let budget = RestBudget { disk_free_min, ..UNLIMITED };
+        assert_eq!(store.merge_at_rest(Duration::MAX, budget, &Progress::new()).unwrap(), outcome);
+    }
+}
+
+#[test]
 fn segments_without_vectors_are_merged_at_rest_only_for_text() {
     for (kind, segments) in [(FieldType::TEXT, 1), (FieldType::Keyword, 2)] {
         let dir = tempfile::tempdir().unwrap();
@@ -93,9 +119,11 @@ fn segments_without_vectors_are_merged_at_rest_only_for_text() {
             assert!(store.freeze(index, Vec::new()));
             store.seal().unwrap();
         }
-        store.merge_at_rest(Duration::MAX, 0, &Progress::new()).unwrap();
+        store
+            .merge_at_rest(Duration::MAX, RestBudget { memory_max: 0, ..UNLIMITED }, &Progress::new())
+            .unwrap();
         assert_eq!(store.status().segments, 2, "there is no memory");
-        store.merge_at_rest(Duration::MAX, u64::MAX, &Progress::new()).unwrap();
+        store.merge_at_rest(Duration::MAX, UNLIMITED, &Progress::new()).unwrap();
         assert_eq!(store.status().segments, segments);
     }
 }
