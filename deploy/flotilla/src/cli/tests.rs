@@ -236,6 +236,10 @@ fn documented_limits_are_correct() {
         QUERY_HITS_MAX as u64,
         INHERITED_FILTER_BYTES_MAX as u64,
         DIVERSIFIED_HITS_MAX as u64,
+        RERANKED_HITS_MAX as u64,
+        MODEL_QUERY_BYTES_MAX as u64,
+        EMBEDDED_FIELDS_MAX as u64,
+        EMBEDDING_SETTING_BYTES_MAX as u64,
         FORMULA_CONDITIONS_MAX as u64,
         FORMULA_BYTES_MAX as u64,
     ];
