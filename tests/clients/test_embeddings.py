@@ -198,6 +198,43 @@ def test_failure_of_the_provider_writes_nothing(tickets, endpoint, fault, expect
     assert (tickets.records("count")["count"], tickets.get(0)) == (1, before)
 
 
+def test_rejection_names_the_longest_text(tickets):
+    with pytest.raises(ValueError, match="status 400.*record `1`, with 10 bytes"):
+        tickets.upsert(["a", "unreadable", "b"])
+
+
+@pytest.mark.parametrize("fault", ["down", "slow", 429, "nan"])
+def test_qdrant_batch_is_not_applied_in_part(tickets, endpoint, fault):
+    def batch(*operations):
+        return tickets.http.post(f"/collections/{tickets.name}/points/batch?timeout=6", json={"operations": operations})
+
+    keys = range(1, 13)
+    tickets.upsert(["old"] * 13)
+    changes = [{"set_payload": {"points": [key], "payload": {"title": f"new{key}"}}} for key in keys]
+    deletion = {"delete": {"points": [0]}}
+    endpoint.fault = fault
+    failed = batch(*changes, deletion)
+    assert failed.is_error and "model `m16`" in failed.text
+    assert tickets.records("count", filter='title = "old"')["count"] == 13
+
+    applied = batch(deletion, *changes)
+    assert applied.is_success, applied.text
+    assert "model `m16`" in applied.headers["flotilla-warning"]
+    assert tickets.records("count", filter='title = "old"')["count"] == 0
+    assert not any(map(tickets.vector, keys))
+    endpoint.fault = None
+    wait_until(lambda: all(map(tickets.vector, keys)), "the fill embeds the records")
+    assert list(map(tickets.vector, keys)) == [vector_of(f"new{key}") for key in keys]
+
+
+def test_qdrant_batch_embeds_later_changes_before_its_response(tickets):
+    tickets.upsert(["a", "b"])
+    changes = [{"set_payload": {"points": [key], "payload": {"title": "c"}}} for key in range(2)]
+    response = tickets.http.post(f"/collections/{tickets.name}/points/batch", json={"operations": changes})
+    assert "flotilla-warning" not in response.headers
+    assert tickets.vector(1) == vector_of("c")
+
+
 @pytest.mark.parametrize("params, expected", [
     ({"dims": 8}, "has 16 dimensions, not 8"),
     ({"datatype": "i8"}, "requires a dense vector"),

@@ -1,7 +1,7 @@
 //! Calls of Flotilla's own services within the process. Each call has the identity and the deadline of the request that causes it, so access
 //! rights, tenants, limits and slow-query logs apply as to a gRPC call.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -31,6 +31,8 @@ const WARNING: &str = "flotilla-warning";
 /// Maximum number of retries of a write that continues a request, and the longest delay that is worth waiting for.
 const WRITE_RETRIES_MAX: usize = 10;
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
+/// After its first write, a request waits at most this long for models.
+const LATE_EMBEDDING_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The authenticated caller of a request.
 #[derive(Clone, Debug)]
@@ -49,8 +51,8 @@ pub(crate) struct Backend {
     deadline: Option<Instant>,
     coverage: Arc<LastCoverage>,
     steps: Arc<RequestSteps>,
-    /// Whether a write of the request has succeeded.
-    has_written: Arc<AtomicBool>,
+    /// The time at which the first write of the request has succeeded.
+    first_write: Arc<OnceLock<Instant>>,
 }
 
 /// The number of partitions that the last response needed, and the number of those that answered. Also the first warning of any
@@ -143,7 +145,7 @@ impl Backend {
         deadline: Option<Instant>,
         coverage: Arc<LastCoverage>,
     ) -> Backend {
-        Backend { api, identity, deadline, coverage, steps: Arc::default(), has_written: Arc::default() }
+        Backend { api, identity, deadline, coverage, steps: Arc::default(), first_write: Arc::default() }
     }
 
     /// Sends one of the writes of a request. After the first one, retries while the nodes are behind, because the request would
@@ -156,8 +158,8 @@ impl Backend {
     where
         F: Future<Output = Result<T, Failure>>,
     {
-        if !self.has_written.load(Ordering::Relaxed) {
-            return send(self, message).await.inspect(|_| self.has_written.store(true, Ordering::Relaxed));
+        if self.first_write.get().is_none() {
+            return send(self, message).await.inspect(|_| _ = self.first_write.set(Instant::now()));
         }
         let mut retries = 0;
         loop {
@@ -209,6 +211,14 @@ impl Backend {
         self.api.memory_percent(collection).await
     }
 
+    /// One limit applies to all later writes, so that a slow model leaves them half of the request's time.
+    fn embed_until(&self) -> Option<Instant> {
+        let start = *self.first_write.get()?;
+        let remaining =
+            self.deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(start));
+        Some(start + LATE_EMBEDDING_TIME_MAX.min(remaining / 2))
+    }
+
     fn request<M>(&self, method: &str, message: M) -> Result<Request<M>, Status> {
         let mut request = match self.deadline {
             None => Request::new(message),
@@ -227,7 +237,7 @@ impl Backend {
             request.extensions_mut().insert(call);
         }
         request.extensions_mut().insert(self.steps.clone());
-        request.extensions_mut().insert(WriteOrigin::QdrantApi);
+        request.extensions_mut().insert(WriteOrigin::QdrantApi { embed_until: self.embed_until() });
         Ok(request)
     }
 }

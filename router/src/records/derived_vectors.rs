@@ -20,7 +20,8 @@ use flotilla_proto::convert::{
 };
 use flotilla_proto::shard::write_request::Command;
 use flotilla_proto::{shard, v1};
-use tonic::Status;
+use tokio::time::Instant;
+use tonic::{Code, Status};
 
 use crate::nodes::fanout::CallError;
 use crate::records::read::get_once;
@@ -41,6 +42,9 @@ pub(crate) struct Derivation {
     /// Whether the vectors in the write are computed already. Otherwise only those of new records count: a caller that has read a
     /// record can send the vector of any former text.
     pub(crate) has_computed_vectors: bool,
+    /// Present if a part of the request may be applied already, so that a model must not fail the rest. Texts without a result at
+    /// this time are left to the background fill.
+    pub(crate) embed_until: Option<Instant>,
     pub(crate) warnings: DerivationWarnings,
 }
 
@@ -76,7 +80,7 @@ struct NewText {
 impl Derivation {
     /// Continues the warnings of the earlier parts of a write.
     pub(crate) fn new(warnings: DerivationWarnings) -> Derivation {
-        Derivation { memory: Reservation::empty(), has_computed_vectors: false, warnings }
+        Derivation { memory: Reservation::empty(), has_computed_vectors: false, embed_until: None, warnings }
     }
 
     /// Requires the stored form of the keys.
@@ -139,7 +143,7 @@ impl Derivation {
                     None => self.warn_without_text(name, embedding, key),
                 }
             }
-            for (new, vector) in new_texts.iter().zip(self.embed(context, name, &new_texts).await?) {
+            for (new, vector) in new_texts.iter().zip(self.embed_or_defer(context, name, &new_texts).await?) {
                 records[new.position].vectors.insert(name.clone(), vector);
             }
         }
@@ -205,7 +209,7 @@ impl Derivation {
             record.payload = payload;
         }
         for (name, new_texts) in new_texts {
-            for (new, vector) in new_texts.iter().zip(self.embed(context, name, &new_texts).await?) {
+            for (new, vector) in new_texts.iter().zip(self.embed_or_defer(context, name, &new_texts).await?) {
                 list.patches[new.position].vectors.insert(name.clone(), vector_to_wire(vector));
                 let hashes = list.text_hashes.entry(list.indexes[new.position]).or_default();
                 hashes.by_vector.insert(name.clone(), text_hash(&new.text));
@@ -253,6 +257,33 @@ impl Derivation {
         Ok(stored)
     }
 
+    /// Returns one vector for each text, or none if the texts are left to the background fill.
+    async fn embed_or_defer(
+        &mut self,
+        context: ReadContext<'_>,
+        name: &str,
+        new_texts: &[NewText],
+    ) -> Result<Vec<Vector>, Status> {
+        let Some(until) = self.embed_until else { return self.embed(context, name, new_texts).await };
+        // The other half of the time remains for the write.
+        let time = until.saturating_duration_since(Instant::now()).min(context.deadline.remaining() / 2);
+        let cause = if time.is_zero() {
+            "the request has no more time for models".to_owned()
+        } else {
+            let deadline = context.deadline.capped(time);
+            match self.embed(ReadContext { deadline, ..context }, name, new_texts).await {
+                Ok(vectors) => return Ok(vectors),
+                Err(status) => status.message().to_owned(),
+            }
+        };
+        let problem =
+            format!("{cause}; these records lack vector `{name}` until the cluster has embedded them");
+        for new in new_texts {
+            self.warnings.add(problem.clone(), &new.key);
+        }
+        Ok(Vec::new())
+    }
+
     /// Returns one vector for each text. The model reads equal texts once.
     async fn embed(
         &mut self,
@@ -264,8 +295,9 @@ impl Derivation {
         self.memory.grow(COPIES * new_texts.len() * spec.vectors[name].bytes_max())?;
         let distinct: BTreeSet<&String> = new_texts.iter().map(|new| &new.text).collect();
         let texts = distinct.iter().copied().cloned().collect();
-        let outputs =
-            embedding::embed(context.router, spec, name, texts, Priority::Write, context.deadline).await?;
+        let outputs = embedding::embed(context.router, spec, name, texts, Priority::Write, context.deadline)
+            .await
+            .map_err(|status| with_longest_text(status, new_texts))?;
         let outputs: BTreeMap<_, _> = distinct.into_iter().zip(outputs).collect();
         let model = &spec.embeddings[name].model;
         for new in new_texts.iter().filter(|new| outputs[&new.text].is_truncated) {
@@ -286,6 +318,20 @@ impl Derivation {
         let fields = embedding.fields.join(", ");
         self.warnings
             .add(format!("these records have no text in `{fields}`, and therefore no vector `{name}`"), key);
+    }
+}
+
+/// Providers reject a whole batch without naming a text, usually because of its length.
+fn with_longest_text(status: Status, new_texts: &[NewText]) -> Status {
+    match new_texts.iter().max_by_key(|new| new.text.len()) {
+        Some(NewText { key, text, .. }) if status.code() == Code::InvalidArgument => {
+            Status::invalid_argument(format!(
+                "{}; the longest text is that of record `{key}`, with {} bytes",
+                status.message(),
+                text.len()
+            ))
+        }
+        _ => status,
     }
 }
 

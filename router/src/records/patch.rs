@@ -44,7 +44,7 @@ pub async fn patch(
             Command::PatchMatching(matching)
         }
     };
-    let context = WriteContext::new(router, &placement, request.request, deadline);
+    let context = WriteContext::new(router, &placement, request.request, deadline).with_origin(origin);
     let mut result = context.write(command).await?;
     let mut conflicts = result.take_conflicts();
     let conflict_count = result.unlisted_conflicts() + conflicts.len() as u64;

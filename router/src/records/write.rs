@@ -366,6 +366,10 @@ impl<'a> WriteContext<'a> {
         WriteContext { has_stored_keys: true, ..self }
     }
 
+    pub(crate) fn with_origin(self, origin: WriteOrigin) -> WriteContext<'a> {
+        WriteContext { origin, ..self }
+    }
+
     /// Splits the command, sends the parts, and resends the parts that were rejected as stale.
     pub(crate) async fn write(self, mut command: Command) -> Result<WriteResult, Status> {
         let WriteContext { router, placement, deadline, .. } = self;
@@ -383,9 +387,14 @@ impl<'a> WriteContext<'a> {
         let mut derivation =
             (!placement.spec.embeddings.is_empty()).then(|| Derivation::new(Default::default()));
         if let Some(derivation) = &mut derivation {
-            derivation.has_computed_vectors = self.origin == WriteOrigin::QdrantApi;
+            if let WriteOrigin::QdrantApi { embed_until } = self.origin {
+                derivation.has_computed_vectors = true;
+                derivation.embed_until = embed_until;
+            }
             Box::pin(derivation.add_to_command(read_context, &mut command)).await?;
+            // For the parts that are sent again, after other partitions have applied theirs.
             derivation.has_computed_vectors = true;
+            derivation.embed_until.get_or_insert(deadline.at());
         }
         let mut placements = router.placement.sequence_after(placement, deadline);
         let mut placement = placement.clone();
@@ -413,8 +422,7 @@ impl<'a> WriteContext<'a> {
             if let Some(derivation) = &mut derivation
                 && !derived_vectors::dropped(&newer.spec, &placement.spec).is_empty()
             {
-                let deadline = deadline.capped(deadline.remaining() / 2);
-                let read_context = ReadContext { placement: &newer, deadline, ..read_context };
+                let read_context = ReadContext { placement: &newer, ..read_context };
                 for (_, command) in &mut parts {
                     // Other parts may be written, so a failure leaves the vector to the background fill.
                     if Box::pin(derivation.add_to_command(read_context, command)).await.is_err() {

@@ -6,6 +6,7 @@ use std::fmt::Display;
 use flotilla_model::Violation;
 use flotilla_model::record::Vector;
 use flotilla_model::schema::CollectionSpec;
+use tokio::time::Instant;
 use tonic::Request;
 
 /// An extension of requests within the process.
@@ -14,7 +15,11 @@ pub enum WriteOrigin {
     /// Applies without the extension.
     OwnApi,
     /// Can store zero vectors, and has already computed its derived vectors.
-    QdrantApi,
+    QdrantApi {
+        /// Present if earlier writes of the same request are applied. The write then leaves a text to the background fill if its
+        /// model has failed, or has no result at this time.
+        embed_until: Option<Instant>,
+    },
 }
 
 impl WriteOrigin {
@@ -30,7 +35,7 @@ impl WriteOrigin {
         spec: &CollectionSpec,
         vectors: &BTreeMap<String, Vector>,
     ) -> Result<(), Violation> {
-        if self == WriteOrigin::QdrantApi {
+        if self != WriteOrigin::OwnApi {
             return Ok(());
         }
         for (name, vector) in vectors {
