@@ -170,7 +170,7 @@ fn add_groups(summary: &mut Map<String, Value>, buckets: &Value, output: &mut Ou
     }
     if buckets["other_count"] != 0 {
         summary.insert("in_other_groups".to_owned(), buckets["other_count"].clone());
-        output.cut("there are further groups: raise `limit`, or narrow the filter");
+        output.cut("there are further groups: raise `limit`, or narrow the filter; texts over 1,024 bytes form no group");
     }
     if buckets["count_error_max"] != 0 {
         output.warn(format!("the count of a group can be too low by up to {}", buckets["count_error_max"]));
