@@ -37,7 +37,7 @@ pub use request::router::{Options, Router};
 pub use request::server_files::ServerFiles;
 pub use request::steps::RequestSteps;
 pub use request::tenant::TenantSettings;
-pub use service::documents::{DerivedRecords, EmbedRequest, EmbedResponse};
+pub use service::documents::{DeriveRequest, DerivedRecords, EmbedRequest, EmbedResponse};
 pub use service::{PublicApi, server};
 
 #[cfg(test)]

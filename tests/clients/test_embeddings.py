@@ -205,16 +205,15 @@ def test_rejection_names_the_longest_text(tickets):
 
 @pytest.mark.parametrize("fault", ["down", "slow", 429, "nan"])
 def test_qdrant_batch_is_not_applied_in_part(tickets, endpoint, fault):
-    def batch(*operations):
-        return tickets.http.post(f"/collections/{tickets.name}/points/batch?timeout=6", json={"operations": operations})
+    def batch(*operations, timeout=30):
+        return tickets.http.post(f"/collections/{tickets.name}/points/batch?timeout={timeout}", json={"operations": operations})
 
     keys = range(1, 13)
     tickets.upsert(["old"] * 13)
     changes = [{"set_payload": {"points": [key], "payload": {"title": f"new{key}"}}} for key in keys]
     deletion = {"delete": {"points": [0]}}
     endpoint.fault = fault
-    failed = batch(*changes, deletion)
-    assert failed.is_error and "model `m16`" in failed.text
+    assert batch(*changes, deletion, timeout=2).is_error
     assert tickets.records("count", filter='title = "old"')["count"] == 13
 
     applied = batch(deletion, *changes)
@@ -233,6 +232,31 @@ def test_qdrant_batch_embeds_later_changes_before_its_response(tickets):
     response = tickets.http.post(f"/collections/{tickets.name}/points/batch", json={"operations": changes})
     assert "flotilla-warning" not in response.headers
     assert tickets.vector(1) == vector_of("c")
+
+
+def test_document_replaces_the_text_of_only_its_point_and_vector(tickets, endpoint):
+    tickets.post("collections/update", name=tickets.name, add_vectors={"second": {"embedding": {**EMBEDDING, "replaces": ""}}})
+    tickets.upsert(["old", "old"])
+    old = tickets.vector(0)
+    document = {"text": "document", "model": "m16"}
+    # The last two points are in the second batch.
+    points = [{"id": key, "vector": {}} for key in range(2, 1002)] + [
+        {"id": 0, "payload": {"title": "a"}, "vector": {"": old, "second": old}},
+        {"id": 1, "payload": {"title": "b"}, "vector": {"": old, "second": document}},
+    ]
+    embedded(endpoint)
+    response = tickets.http.put(f"/collections/{tickets.name}/points", json={"points": points})
+    assert response.is_success, response.text
+    assert tickets.get(0)["vectors"] == {"default": vector_of("a"), "second": vector_of("a")}
+    assert tickets.get(1)["vectors"] == {"default": vector_of("b"), "second": vector_of("document")}
+    assert embedded(endpoint) == ["a", "a", "b", "document"]
+
+
+def test_earlier_warnings_of_a_qdrant_batch_hide_no_truncation(tickets):
+    operations = [{"upsert": {"points": [{"id": key, "payload": {"title": title}}]}} for key, title in enumerate(["", "", "long " * 30])]
+    response = tickets.http.post(f"/collections/{tickets.name}/points/batch", json={"operations": operations})
+    missing, truncated = response.headers["flotilla-warning"].split(" | ")
+    assert "`0`, and others" in missing and truncated.endswith("were truncated: `2`")
 
 
 @pytest.mark.parametrize("params, expected", [

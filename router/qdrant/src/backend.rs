@@ -2,7 +2,7 @@
 //! rights, tenants, limits and slow-query logs apply as to a gRPC call.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue};
@@ -16,23 +16,23 @@ use flotilla_proto::v1::collections_server::Collections;
 use flotilla_proto::{call_timeout, passed, v1};
 use flotilla_router::nodes::placement::PinnedPlacement;
 use flotilla_router::request::write_origin::WriteOrigin;
-use flotilla_router::{DerivedRecords, EmbedRequest, PublicApi, RequestSteps};
-use percent_encoding::{CONTROLS, utf8_percent_encode};
+use flotilla_router::{DeriveRequest, DerivedRecords, EmbedRequest, PublicApi, RequestSteps};
 use tokio::time::Instant;
 use tonic::{Request, Status};
 
 use crate::failure::Failure;
+use crate::warnings::Warnings;
 
 /// The header with the number of partitions that answered, and the number of those that the request needed.
 const COVERAGE: &str = "flotilla-coverage";
-/// The header with a warning about the request.
+/// The header with the warnings about the request.
 const WARNING: &str = "flotilla-warning";
 
 /// Maximum number of retries of a write that continues a request, and the longest delay that is worth waiting for.
 const WRITE_RETRIES_MAX: usize = 10;
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
-/// After its first write, a request waits at most this long for models.
-const LATE_EMBEDDING_TIME_MAX: Duration = Duration::from_secs(10);
+/// After its first write, a request waits at most this long for models. Qdrant's Python client cancels it after 5 s.
+const LATE_EMBEDDING_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// The authenticated caller of a request.
 #[derive(Clone, Debug)]
@@ -55,10 +55,10 @@ pub(crate) struct Backend {
     first_write: Arc<OnceLock<Instant>>,
 }
 
-/// The number of partitions that the last response needed, and the number of those that answered. Also the first warning of any
-/// response.
+/// The number of partitions that the last response needed, and the number of those that answered. Also the warnings of all
+/// responses.
 #[derive(Debug, Default)]
-pub(crate) struct LastCoverage(AtomicU64, OnceLock<String>);
+pub(crate) struct LastCoverage(AtomicU64, Mutex<Warnings>);
 
 impl LastCoverage {
     fn set(&self, coverage: Option<&v1::Coverage>) {
@@ -66,20 +66,20 @@ impl LastCoverage {
             let numbers =
                 (u64::from(coverage.partitions_answered) << 32) | u64::from(coverage.partitions_total);
             self.0.store(numbers, Ordering::Relaxed);
-            if let Some(warning) = coverage.warnings.first() {
-                self.1.get_or_init(|| warning.clone());
-            }
+            coverage.warnings.iter().for_each(|warning| self.warnings().add(warning));
         }
     }
 
-    /// Adds the coverage and the warning to a response. Qdrant's messages have no members for them.
+    fn warnings(&self) -> MutexGuard<'_, Warnings> {
+        self.1.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds the coverage and the warnings to a response. Qdrant's messages have no members for them.
     pub(crate) fn add_headers(&self, headers: &mut HeaderMap) {
         if let Some(value) = self.header().and_then(|value| HeaderValue::try_from(value).ok()) {
             headers.insert(COVERAGE, value);
         }
-        // gRPC metadata contains only printable ASCII.
-        let printable = self.1.get().map(|text| utf8_percent_encode(text, CONTROLS).to_string());
-        if let Some(value) = printable.and_then(|value| HeaderValue::try_from(value).ok()) {
+        if let Some(value) = self.warnings().header().and_then(|value| HeaderValue::try_from(value).ok()) {
             headers.insert(WARNING, value);
         }
     }
@@ -123,7 +123,7 @@ impl_calls! {
     describe_cluster = Cluster::describe, "flotilla.v1.Cluster/Describe", v1::DescribeRequest => v1::DescribeResponse;
     summary = Cluster::summary, "flotilla.v1.Cluster/Summary", v1::SummaryRequest => v1::SummaryResponse;
     partitions = Cluster::partitions, "flotilla.v1.Cluster/Partitions", v1::PartitionsRequest => v1::PartitionsResponse;
-    derive = PublicApi::derive, "flotilla.v1.Records/Upsert", passed::UpsertRequest => DerivedRecords;
+    derive = PublicApi::derive, "flotilla.v1.Records/Upsert", DeriveRequest => DerivedRecords;
     upsert = Records::upsert, "flotilla.v1.Records/Upsert", passed::UpsertRequest => v1::UpsertResponse, coverage;
     get = Records::get, "flotilla.v1.Records/Get", v1::GetRequest => passed::GetResponse, coverage;
     delete = Records::delete, "flotilla.v1.Records/Delete", v1::DeleteRequest => v1::DeleteResponse, coverage;
@@ -189,9 +189,9 @@ impl Backend {
         Ok(response.vectors)
     }
 
-    /// Adds a warning to the response, unless it already has one.
+    /// Adds a warning to the response.
     pub(crate) fn warn(&self, text: &str) {
-        self.coverage.1.get_or_init(|| text.to_owned());
+        self.coverage.warnings().add(text);
     }
 
     /// Returns the schema of a collection with this stored name. Calls no node.

@@ -86,6 +86,7 @@ mod text_or_object;
 mod usage;
 mod value_order;
 mod vectors;
+mod warnings;
 mod write;
 
 use std::sync::Arc;

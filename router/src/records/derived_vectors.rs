@@ -45,6 +45,8 @@ pub(crate) struct Derivation {
     /// Present if a part of the request may be applied already, so that a model must not fail the rest. Texts without a result at
     /// this time are left to the background fill.
     pub(crate) embed_until: Option<Instant>,
+    /// The positions of the records that receive a vector later, by the name of that vector.
+    pub(crate) skipped: BTreeMap<String, BTreeSet<usize>>,
     pub(crate) warnings: DerivationWarnings,
 }
 
@@ -80,7 +82,13 @@ struct NewText {
 impl Derivation {
     /// Continues the warnings of the earlier parts of a write.
     pub(crate) fn new(warnings: DerivationWarnings) -> Derivation {
-        Derivation { memory: Reservation::empty(), has_computed_vectors: false, embed_until: None, warnings }
+        Derivation {
+            memory: Reservation::empty(),
+            has_computed_vectors: false,
+            embed_until: None,
+            skipped: BTreeMap::new(),
+            warnings,
+        }
     }
 
     /// Requires the stored form of the keys.
@@ -125,6 +133,9 @@ impl Derivation {
         for (name, embedding) in &spec.embeddings {
             let mut new_texts = Vec::new();
             for (position, Record { key, payload, vectors, .. }) in records.iter_mut().enumerate() {
+                if self.skipped.get(name).is_some_and(|skipped| skipped.contains(&position)) {
+                    continue;
+                }
                 let text = embedding.text(payload);
                 if let Some(old) = stored.get(key) {
                     let old_text = embedding.text(&old.payload);

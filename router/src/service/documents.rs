@@ -1,5 +1,7 @@
 //! Embeds texts for other APIs, before their searches and writes. These are no methods of the public services.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use flotilla_model::Violation;
 use flotilla_model::record::Vector;
@@ -8,7 +10,6 @@ use flotilla_models::{Output, Priority};
 use flotilla_port::budget::RequestAccount;
 use flotilla_proto::api_error::invalid;
 use flotilla_proto::convert::check_model_query;
-use flotilla_proto::passed;
 use tonic::{Request, Response, Status};
 
 use super::PublicApi;
@@ -57,13 +58,34 @@ impl ScopedRequest for EmbedRequest {
 
 impl ScopedResponse for EmbedResponse {}
 
+/// The checked records of an upsert.
+#[derive(Debug)]
+pub struct DeriveRequest {
+    /// A name or an alias.
+    pub collection: String,
+    /// Encoded.
+    pub records: Vec<Bytes>,
+    /// The positions of the records for which the caller computes a vector itself, by the name of that vector.
+    pub skipped: BTreeMap<String, BTreeSet<usize>>,
+}
+
+impl ScopedRequest for DeriveRequest {
+    fn target(&self) -> RequestTarget<'_> {
+        RequestTarget::Collection(&self.collection)
+    }
+
+    fn collection_name_mut(&mut self) -> Option<&mut String> {
+        Some(&mut self.collection)
+    }
+}
+
 /// The result of [`PublicApi::derive`].
 #[derive(Debug)]
 pub struct DerivedRecords {
     /// Encoded, in the order of the request.
     pub records: Vec<Bytes>,
-    /// The first warning about a text.
-    pub warning: Option<String>,
+    /// About missing and truncated texts, and ignored vectors.
+    pub warnings: Vec<String>,
 }
 
 impl ScopedResponse for DerivedRecords {}
@@ -73,10 +95,7 @@ impl PublicApi {
     ///
     /// # Errors
     /// Those of the upsert.
-    pub async fn derive(
-        &self,
-        request: Request<passed::UpsertRequest>,
-    ) -> Result<Response<DerivedRecords>, Status> {
+    pub async fn derive(&self, request: Request<DeriveRequest>) -> Result<Response<DerivedRecords>, Status> {
         let router = &*self.0;
         let response = router.run(Operation::read("embed"), request, |message, deadline| async move {
             let placement = router.placement.pinned(&message.collection, deadline).await?;
@@ -84,9 +103,10 @@ impl PublicApi {
                 ReadContext { router, placement: &placement, options: &ReadOptions::default(), deadline };
             let mut records = message.records;
             let mut derivation = Derivation::new(Default::default());
+            derivation.skipped = message.skipped;
             derivation.add_to_records(context, &mut records).await?;
             RequestAccount::reserve_for_request(records.iter().map(Bytes::len).sum())?;
-            Ok(DerivedRecords { records, warning: derivation.warnings.sentences().next() })
+            Ok(DerivedRecords { records, warnings: derivation.warnings.sentences().collect() })
         });
         response.await
     }

@@ -1,8 +1,10 @@
 //! Computes the vectors of a request before its first write, so that a failure of a model leaves all points unchanged.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use flotilla_model::record::Vector;
 use flotilla_proto::convert::{record_from_encoded, record_to_encoded, vector_to_wire};
-use flotilla_proto::passed;
+use flotilla_router::DeriveRequest;
 
 use crate::bm25_model::TextRole;
 use crate::call::RestCall;
@@ -26,22 +28,26 @@ pub(super) async fn add(
 ) -> Result<(), Failure> {
     for write in writes.iter_mut().filter(|_| !collection.embeddings.is_empty()) {
         let PointWrite::Upsert { batches, documents, .. } = write else { continue };
-        // A document replaces the text of the payload. The upsert itself then derives the other vectors.
-        if documents.iter().any(|PointDocument { using, document, .. }| {
-            collection
-                .document_vector(using, &document.model)
-                .is_ok_and(|field| collection.embeddings.contains_key(field.stored))
-        }) {
-            continue;
-        }
+        let mut documents = documents.iter().peekable();
+        let mut start = 0;
         for batch in batches {
+            let end = start + batch.len();
+            // A document replaces the text of the payload, for one vector of one point.
+            let mut skipped: BTreeMap<String, BTreeSet<usize>> = BTreeMap::new();
+            while let Some(PointDocument { point, using, document }) =
+                documents.next_if(|next| next.point < end)
+            {
+                let field = collection.document_vector(using, &document.model)?;
+                skipped.entry(field.stored.to_owned()).or_default().insert(point - start);
+            }
+            start = end;
             let warning = batch.warning.take();
             let records = std::mem::take(batch).into_records();
-            let request =
-                passed::UpsertRequest { collection: collection.name.clone(), records, ..Default::default() };
+            let request = DeriveRequest { collection: collection.name.clone(), records, skipped };
             let derived = Box::pin(call.backend.derive(request)).await?;
             derived.records.iter().for_each(|record| batch.push(record));
-            batch.warning = derived.warning.or(warning);
+            derived.warnings.iter().for_each(|warning| call.backend.warn(warning));
+            batch.warning = warning;
         }
     }
     embed_documents(call, collection, writes).await
