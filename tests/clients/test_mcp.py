@@ -120,6 +120,8 @@ def owner(folder):
     (folder / "secret").write_text(SECRET)
     environment = {
         "FLOTILLA_HUB_ENABLED": "true",
+        # A fast machine runs these tests at more than the default rate.
+        "FLOTILLA_HUB_TENANT_LIMITS_DEFAULT_MAX_REQUESTS_PER_MINUTE": "1000000",
         "FLOTILLA_HUB_TENANT_LIMITS_ENTERPRISE_MAX_REQUESTS_PER_MINUTE": "1",
         "FLOTILLA_SECURITY_API_KEYS_FILE": str(folder / "keys.json"),
         "FLOTILLA_SECURITY_AUDIT_FILE": str(folder / "audit.jsonl"),
