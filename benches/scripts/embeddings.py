@@ -4,7 +4,7 @@
 
 FOLDER is one test collection of relevance.py: its queries are the short texts, and its documents the long ones. Flotilla's CPU time
 covers whole upserts. onnxruntime uses one thread, sorted texts and its best batch size. Each figure is the median of alternating
-rounds. Requires huggingface-hub, numpy, onnxruntime and tokenizers.
+rounds. Requires huggingface-hub, numpy, onnxruntime, and tokenizers 1.0 or later.
 """
 import argparse
 import concurrent.futures
