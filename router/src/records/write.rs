@@ -422,7 +422,9 @@ impl<'a> WriteContext<'a> {
             if let Some(derivation) = &mut derivation
                 && !derived_vectors::dropped(&newer.spec, &placement.spec).is_empty()
             {
-                let read_context = ReadContext { placement: &newer, ..read_context };
+                // One limit for all parts, so that half of the time remains to send them.
+                let deadline = deadline.capped(deadline.remaining() / 2);
+                let read_context = ReadContext { placement: &newer, deadline, ..read_context };
                 for (_, command) in &mut parts {
                     // Other parts may be written, so a failure leaves the vector to the background fill.
                     if Box::pin(derivation.add_to_command(read_context, command)).await.is_err() {
