@@ -209,6 +209,7 @@ macro_rules! impl_scoped_request {
         })*
     };
 }
+pub(crate) use impl_scoped_request;
 
 impl_scoped_request!(
     in v1:

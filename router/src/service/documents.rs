@@ -20,7 +20,7 @@ use crate::records::derived_vectors::Derivation;
 use crate::request::embedding::{self, call_model};
 use crate::request::read_context::ReadContext;
 use crate::request::router::Operation;
-use crate::request::scope::{RequestTarget, ScopedRequest, ScopedResponse};
+use crate::request::scope::{RequestTarget, ScopedRequest, ScopedResponse, impl_scoped_request};
 
 /// Texts for one vector of a collection.
 #[derive(Debug)]
@@ -46,16 +46,6 @@ pub struct EmbedResponse {
     pub warning: Option<String>,
 }
 
-impl ScopedRequest for EmbedRequest {
-    fn target(&self) -> RequestTarget<'_> {
-        RequestTarget::Collection(&self.collection)
-    }
-
-    fn collection_name_mut(&mut self) -> Option<&mut String> {
-        Some(&mut self.collection)
-    }
-}
-
 impl ScopedResponse for EmbedResponse {}
 
 /// The checked records of an upsert.
@@ -69,15 +59,7 @@ pub struct DeriveRequest {
     pub skipped: BTreeMap<String, BTreeSet<usize>>,
 }
 
-impl ScopedRequest for DeriveRequest {
-    fn target(&self) -> RequestTarget<'_> {
-        RequestTarget::Collection(&self.collection)
-    }
-
-    fn collection_name_mut(&mut self) -> Option<&mut String> {
-        Some(&mut self.collection)
-    }
-}
+impl_scoped_request!(in self: DeriveRequest.collection, EmbedRequest.collection);
 
 /// The result of [`PublicApi::derive`].
 #[derive(Debug)]
