@@ -32,12 +32,14 @@ class ModelEndpoint:
 
     `texts` contains a pair of model and text for each embedded text. `fault` is None, an HTTP status, "down", "slow" (no
     response until the fault changes), "dims" or "nan". A text with the word `unreadable` fails its request with status 400.
+    So does a request with more than `texts_max` texts or `chars_max` characters.
     """
 
     def __init__(self, key=None):
         self.key = key
         self.texts = []
         self.requests = 0
+        self.texts_max = self.chars_max = math.inf
         self.changed = threading.Condition()
         self.fault = None
         self.server = Listener(("127.0.0.1", 0), Handler)
@@ -86,10 +88,12 @@ class ModelEndpoint:
         texts = request.get("input") or request["documents"]
         if any(not text or "unreadable" in text for text in texts):
             return 400, {"error": {"message": "invalid input"}}
+        if len(texts) > self.texts_max or sum(map(len, texts)) > self.chars_max:
+            return 400, {"error": {"message": "the batch exceeds the limit"}}
         if path.endswith("/rerank"):
             scores = [math.nan if fault == "nan" else relevance(request["query"], text) for text in texts]
             results = [{"index": index, "relevance_score": score} for index, score in enumerate(scores)]
-            return 200, {"results": sorted(results, key=lambda result: -result["relevance_score"])}
+            return 200, {"results": sorted(results, key=lambda result: -result["relevance_score"])[: request["top_n"]]}
         self.texts.extend([(request["model"], text) for text in texts])
         vectors = [embed(request["model"], text) for text in texts]
         if fault == "dims":

@@ -194,13 +194,14 @@ def test_failure_of_the_provider_writes_nothing(tickets, endpoint, fault, expect
     endpoint.fault = fault
     with pytest.raises(ValueError, match=f"model `m16`.*{expected}") as error:
         tickets.records("upsert?timeout_ms=2000" if fault == "slow" else "upsert", records=titled(["a", *map(str, range(99))]))
-    assert KEY not in str(error.value)
+    assert KEY not in str(error.value) and "record `" not in str(error.value)
     assert (tickets.records("count")["count"], tickets.get(0)) == (1, before)
 
 
-def test_rejection_names_the_longest_text(tickets):
-    with pytest.raises(ValueError, match="status 400.*record `1`, with 10 bytes"):
-        tickets.upsert(["a", "unreadable", "b"])
+def test_rejection_names_the_record_that_is_the_cause(tickets):
+    with pytest.raises(ValueError, match="record `1`: model `m16`: status 400"):
+        tickets.upsert(["a", "unreadable", "the longest of these texts"])
+    assert tickets.records("count")["count"] == 0
 
 
 @pytest.mark.parametrize("fault", ["down", "slow", 429, "nan"])

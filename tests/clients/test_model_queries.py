@@ -108,6 +108,32 @@ def test_batch_calls_model_once(notes, endpoint):
     assert [n for n, response in enumerate(responses) if warnings(response)] == [0]
 
 
+def test_rejected_text_is_attributed_to_its_search_or_record(notes):
+    searches = [{"collection": notes.name, "near_text": text} for text in ["disk", "unreadable", "host"]]
+    with pytest.raises(ValueError, match=r"searches\[1\]: model `Org/M64`: status 400"):
+        notes.call("search/search_batch", searches=searches)
+    notes.upsert({9: {"body": "disk", "title": "unreadable"}})
+    with pytest.raises(ValueError, match="record `9`: model `ranker`: status 400"):
+        notes.search(near_text="disk", rerank={"model": "ranker", "fields": ["body", "title"]})
+
+
+@pytest.mark.parametrize("limit, value", [("texts_max", 10), ("chars_max", 100)])
+def test_limits_of_the_provider_fail_no_call(limit, value):
+    with ModelEndpoint() as endpoint, running_server(endpoint.environment("Org/M64", "ranker", dims=64)) as server:
+        setattr(endpoint, limit, value)
+        with httpx.Client(base_url=server.url, timeout=60) as http:
+            notes = Notes(http)
+            texts = {key: f"note {key}" for key in range(100)}
+            endpoint.texts.clear()
+            notes.upsert({key: {"body": text} for key, text in texts.items()})
+            assert sorted(text for _, text in endpoint.texts) == sorted(texts.values())
+            searches = [{"collection": notes.name, "near_text": text, "limit": 1} for text in texts.values()]
+            responses = notes.call("search/search_batch", searches=searches)["responses"]
+            assert [response["hits"][0]["score"] for response in responses] == pytest.approx([1] * 100, abs=1e-3)
+            hits = notes.search(near_text="note 42", limit=50, rerank={"model": "ranker"})["hits"]
+            assert [hit["score"] for hit in hits] == [1] + [0.5] * 49
+
+
 def test_invalid_search_calls_no_model(notes, endpoint):
     before = endpoint.requests
     for reason, request in [
@@ -249,7 +275,7 @@ def test_documents_in_queries_equal_their_vectors(client, plain, endpoint):
 
 def test_failed_document_writes_nothing(client, plain):
     for reason, invalid in [
-        ("model `Org/M64`", document("unreadable")),
+        ("begins with `unreadable`: model `Org/M64`", document("unreadable")),
         ("not allowed", document("a", "other")),
         ("384", document("a", "m384")),
         ("blank", document(" ")),

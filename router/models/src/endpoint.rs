@@ -9,7 +9,6 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
@@ -47,6 +46,8 @@ struct Operation {
     texts_field: &'static str,
     other_fields: Json,
     priority: Priority,
+    /// Whether results without indexes have the order of the texts. Rerankers sort by score instead.
+    keeps_order: bool,
 }
 
 #[derive(Deserialize)]
@@ -57,9 +58,8 @@ struct Response<T> {
 
 #[derive(Deserialize)]
 struct Entry<T> {
-    /// Endpoints that convert from Protocol Buffers omit the index 0.
-    #[serde(default)]
-    index: usize,
+    /// Endpoints that convert from Protocol Buffers omit the index 0, and others omit all indexes.
+    index: Option<usize>,
     #[serde(rename = "embedding", alias = "relevance_score")]
     value: T,
 }
@@ -99,7 +99,7 @@ impl Endpoint {
         if let Some(dims) = self.connection.config.dims {
             other_fields["dimensions"] = dims.into();
         }
-        Operation { path: "embeddings", texts_field: "input", other_fields, priority }
+        Operation { path: "embeddings", texts_field: "input", other_fields, priority, keeps_order: true }
     }
 
     async fn run<T>(&self, operation: Operation, mut texts: Vec<String>) -> Result<Vec<Output<T>>, Error>
@@ -108,32 +108,18 @@ impl Endpoint {
     {
         let config = &self.connection.config;
         let truncations: Vec<bool> = texts.iter_mut().map(|text| truncate(text, config.max_chars)).collect();
-        // Writes share their connections with background work, which leaves half of them free.
-        let concurrency = match operation.priority {
-            Priority::Background => config.concurrency.div_ceil(2),
-            Priority::Search | Priority::Write => config.concurrency,
-        };
-        let requests =
-            stream::iter(batches(texts, config.batch_size)).map(|batch| self.send(&operation, batch));
-        let values: Vec<T> = requests.buffered(concurrency as usize).try_concat().await?;
+        let count = texts.len();
+        let Operation { path, texts_field, other_fields: mut request, priority, keeps_order } = operation;
+        request[texts_field] = texts.into();
+        let body = self.connection.post(path, &request, priority).await?;
+        // Parsing a batch of vectors takes milliseconds, which would delay other requests.
+        let parsed = tokio::task::spawn_blocking(move || parse(&body, count, keeps_order)).await;
+        let values = parsed.map_err(|_| Error::Unavailable("the server is stopping".to_owned()))??;
         Ok(values
             .into_iter()
             .zip(truncations)
             .map(|(value, is_truncated)| Output { value, is_truncated })
             .collect())
-    }
-
-    async fn send<T>(&self, operation: &Operation, texts: Vec<String>) -> Result<Vec<T>, Error>
-    where
-        T: DeserializeOwned + Send + 'static,
-    {
-        let count = texts.len();
-        let mut request = operation.other_fields.clone();
-        request[operation.texts_field] = texts.into();
-        let body = self.connection.post(operation.path, &request, operation.priority).await?;
-        // Parsing a batch of vectors takes milliseconds, which would delay other requests.
-        let parsed = tokio::task::spawn_blocking(move || parse(&body, count)).await;
-        parsed.map_err(|_| Error::Unavailable("the server is stopping".to_owned()))?
     }
 }
 
@@ -152,6 +138,16 @@ impl Model for Endpoint {
                 ..ModelDescription::default()
             })
         })
+    }
+
+    fn batches(&self, texts: Vec<String>) -> Vec<Vec<String>> {
+        batches(texts, &self.connection.config)
+    }
+
+    fn concurrency(&self, priority: Priority) -> usize {
+        let concurrency = self.connection.config.concurrency as usize;
+        // Writes share their connections with background work, which leaves half of them free.
+        if priority == Priority::Background { concurrency.div_ceil(2) } else { concurrency }
     }
 
     fn embed(
@@ -173,12 +169,14 @@ impl Model for Endpoint {
     ) -> BoxFuture<'_, Result<Vec<Output<f32>>, Error>> {
         Box::pin(async move {
             let is_query_truncated = truncate(&mut query, self.connection.config.max_chars);
-            let other_fields = json!({"model": self.model, "query": query});
+            // Without `top_n`, some endpoints return only their best few results, and others reject the request.
+            let other_fields = json!({"model": self.model, "query": query, "top_n": texts.len()});
             let operation = Operation {
                 path: "rerank",
                 texts_field: "documents",
                 other_fields,
                 priority: Priority::Search,
+                keeps_order: false,
             };
             let mut outputs = self.run(operation, texts).await?;
             outputs.iter_mut().for_each(|output| output.is_truncated |= is_query_truncated);
@@ -187,22 +185,30 @@ impl Model for Endpoint {
     }
 }
 
-/// Returns whether the text was longer.
-fn truncate(text: &mut String, chars_max: u32) -> bool {
-    let Some((end, _)) = text.char_indices().nth(chars_max as usize) else { return false };
-    text.truncate(end);
-    true
+/// Returns the size of the first `chars_max` characters, in bytes.
+fn truncated_len(text: &str, chars_max: u32) -> usize {
+    text.char_indices().nth(chars_max as usize).map_or(text.len(), |(end, _)| end)
 }
 
-fn batches(texts: Vec<String>, size_max: u32) -> Vec<Vec<String>> {
+/// Returns whether the text was longer.
+fn truncate(text: &mut String, chars_max: u32) -> bool {
+    let former_len = text.len();
+    text.truncate(truncated_len(text, chars_max));
+    text.len() < former_len
+}
+
+fn batches(texts: Vec<String>, config: &EndpointConfig) -> Vec<Vec<String>> {
     let mut batches: Vec<Vec<String>> = Vec::new();
     let mut bytes = 0;
     for text in texts {
-        bytes += text.len();
+        let text_bytes = truncated_len(&text, config.max_chars);
+        bytes += text_bytes;
         match batches.last_mut() {
-            Some(batch) if batch.len() < size_max as usize && bytes <= BATCH_BYTES_MAX => batch.push(text),
+            Some(batch) if batch.len() < config.batch_size as usize && bytes <= BATCH_BYTES_MAX => {
+                batch.push(text)
+            }
             _ => {
-                bytes = text.len();
+                bytes = text_bytes;
                 batches.push(vec![text]);
             }
         }
@@ -211,7 +217,7 @@ fn batches(texts: Vec<String>, size_max: u32) -> Vec<Vec<String>> {
 }
 
 /// Returns the values in the order of the texts.
-fn parse<T: DeserializeOwned>(body: &[u8], count: usize) -> Result<Vec<T>, Error> {
+fn parse<T: DeserializeOwned>(body: &[u8], count: usize, keeps_order: bool) -> Result<Vec<T>, Error> {
     // The message of the parser can quote the response, and the response can contain the key.
     let Response { mut data } = serde_json::from_slice::<Response<T>>(body).map_err(|error| {
         Error::Faulty(format!(
@@ -221,8 +227,9 @@ fn parse<T: DeserializeOwned>(body: &[u8], count: usize) -> Result<Vec<T>, Error
         ))
     })?;
     check_count(count, data.len())?;
-    data.sort_by_key(|entry| entry.index);
-    if !data.iter().map(|entry| entry.index).eq(0..count) {
+    let has_indexes = !keeps_order || data.iter().any(|entry| entry.index.is_some_and(|index| index > 0));
+    data.sort_by_key(|entry| entry.index.unwrap_or(0));
+    if has_indexes && !data.iter().map(|entry| entry.index.unwrap_or(0)).eq(0..count) {
         return Err(Error::Faulty(format!(
             "status 200, but the results do not have the indexes 0 to {}",
             count - 1

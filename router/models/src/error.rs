@@ -12,6 +12,9 @@ pub enum Error {
     /// The provider is down, or has not answered before the deadline. Retry with backoff.
     #[error("{0}")]
     Unavailable(String),
+    /// The provider has failed while it processed the texts, which can be the cause. Retry with backoff.
+    #[error("{0}")]
+    Failed(String),
     /// The configuration or the output of the model is wrong. An operator must act.
     #[error("{0}")]
     Faulty(String),
@@ -23,6 +26,7 @@ impl Error {
         let (Error::Rejected(message)
         | Error::Overloaded(message)
         | Error::Unavailable(message)
+        | Error::Failed(message)
         | Error::Faulty(message)) = &mut self;
         *message = format!("model `{name}`: {message}");
         self

@@ -7,8 +7,9 @@ mod endpoint;
 mod error;
 mod model;
 mod models;
+mod splitting;
 
 pub use endpoint::{Endpoint, EndpointConfig, client_builder};
 pub use error::Error;
-pub use model::{Model, ModelDescription, Output, Priority};
+pub use model::{Model, ModelDescription, Outcome, Output, Priority};
 pub use models::Models;

@@ -16,6 +16,16 @@ pub trait Model: Debug + Send + Sync {
     /// Describes an embedding model. The first call may load the model; later calls are cheap.
     fn describe(&self) -> BoxFuture<'_, Result<ModelDescription, Error>>;
 
+    /// Divides the texts of a call into the batches for `embed` and `rerank`, in the same order.
+    fn batches(&self, texts: Vec<String>) -> Vec<Vec<String>> {
+        vec![texts]
+    }
+
+    /// Returns the number of batches of one call that may run at the same time.
+    fn concurrency(&self, _priority: Priority) -> usize {
+        1
+    }
+
     /// Returns one vector for each text, in the same order. The texts already contain their prefixes.
     fn embed(
         &self,
@@ -51,6 +61,33 @@ pub struct Output<T> {
     pub value: T,
     /// Whether the model has read only the beginning of the text.
     pub is_truncated: bool,
+}
+
+/// The results for the texts of a call.
+#[derive(Debug)]
+pub struct Outcome<T> {
+    /// In the order of the texts. An error is the message of the model for a text that is itself the cause. The list
+    /// ends early at an outage, and after the first error of a write or of a reranker.
+    pub results: Vec<Result<Output<T>, String>>,
+    /// The failure that has left the remaining texts without a result. No text is its cause.
+    pub outage: Option<Error>,
+}
+
+impl<T> Default for Outcome<T> {
+    fn default() -> Outcome<T> {
+        Outcome { results: Vec::new(), outage: None }
+    }
+}
+
+impl<T> Outcome<T> {
+    /// Returns one output for each text, or the first error. `source` names the origin of the text at a position.
+    pub fn into_outputs(self, source: impl Fn(usize) -> String) -> Result<Vec<Output<T>>, Error> {
+        let results = self.results.into_iter().enumerate().map(|(position, result)| {
+            result.map_err(|message| Error::Rejected(format!("{}: {message}", source(position))))
+        });
+        let outputs = results.collect::<Result<_, _>>()?;
+        self.outage.map_or(Ok(outputs), Err)
+    }
 }
 
 /// The order in which waiting work runs, most urgent first. Reranking has the priority of a search.

@@ -2,24 +2,36 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
+use futures::{StreamExt as _, stream};
 use prometheus::{IntCounterVec, Opts, Registry};
 use tokio::time::Instant;
 
 use crate::model::check_count;
-use crate::{Error, Model, ModelDescription, Output, Priority};
+use crate::splitting::{AfterRejection, BatchLimit, send_in_parts};
+use crate::{Error, Model, ModelDescription, Outcome, Output, Priority};
 
 /// The allowed models by name. Each error names its model. Clones share the models.
 #[derive(Clone, Debug, Default)]
 pub struct Models {
-    by_name: Arc<BTreeMap<String, Arc<dyn Model>>>,
+    by_name: Arc<BTreeMap<String, AllowedModel>>,
     texts: Arc<OnceLock<IntCounterVec>>,
+}
+
+#[derive(Debug)]
+struct AllowedModel {
+    model: Arc<dyn Model>,
+    limit: BatchLimit,
 }
 
 impl Models {
     /// Loads and contacts no model.
     pub fn new(by_name: BTreeMap<String, Arc<dyn Model>>) -> Models {
-        Models { by_name: Arc::new(by_name), texts: Arc::default() }
+        let by_name = by_name
+            .into_iter()
+            .map(|(name, model)| (name, AllowedModel { model, limit: BatchLimit::default() }));
+        Models { by_name: Arc::new(by_name.collect()), texts: Arc::default() }
     }
 
     /// Starts to count texts.
@@ -37,8 +49,9 @@ impl Models {
 
     /// Downloads and loads the local models, so that the first request does not wait for that. Logs each failure.
     pub async fn preload(self) {
-        for (name, model) in self.by_name.iter().filter(|(_, model)| model.provider() == "local") {
-            match model.describe().await {
+        for (name, allowed) in self.by_name.iter().filter(|(_, allowed)| allowed.model.provider() == "local")
+        {
+            match allowed.model.describe().await {
                 // A reranker is loaded, but has no description.
                 Ok(_) | Err(Error::Rejected(_)) => {}
                 Err(error) => tracing::warn!(model = name, %error, "cannot load a model"),
@@ -48,7 +61,7 @@ impl Models {
 
     /// Returns the name and the provider of each model, sorted by name.
     pub fn list(&self) -> impl Iterator<Item = (&str, &'static str)> {
-        self.by_name.iter().map(|(name, model)| (name.as_str(), model.provider()))
+        self.by_name.iter().map(|(name, allowed)| (name.as_str(), allowed.model.provider()))
     }
 
     /// Returns [`Error::Rejected`] if the operator has not allowed the model.
@@ -58,76 +71,111 @@ impl Models {
 
     /// Describes an embedding model. Only the first successful call is expensive.
     pub async fn describe(&self, name: &str, deadline: Instant) -> Result<ModelDescription, Error> {
-        run(name, deadline, self.find(name)?.describe()).await
+        TimeLimit::until(deadline).enforce(name, self.find(name)?.model.describe()).await
     }
 
-    /// Returns one vector for each text. All have the dimensions of the model, are finite, and are not zero.
+    /// Returns the vectors of the texts. All have the dimensions of the model, are finite, and are not zero.
+    ///
+    /// With [`Priority::Background`], each request to the provider has as much time as remains until `deadline` now.
     pub async fn embed(
         &self,
         name: &str,
         texts: Vec<String>,
         priority: Priority,
         deadline: Instant,
-    ) -> Result<Vec<Output<Vec<f32>>>, Error> {
-        let model = self.find(name)?;
-        let count = texts.len();
-        if count == 0 {
-            return Ok(Vec::new());
+    ) -> Result<Outcome<Vec<f32>>, Error> {
+        let model = &self.find(name)?.model;
+        let mut time_limit = TimeLimit::until(deadline);
+        if priority == Priority::Background {
+            time_limit.deadline = None;
         }
-        let result = run(name, deadline, async {
-            let dims = model.describe().await?.dims;
-            let outputs = model.embed(texts, priority).await?;
-            check_count(count, outputs.len())?;
-            outputs.iter().try_for_each(|output| check_vector(dims, &output.value))?;
-            Ok(outputs)
-        })
-        .await;
-        self.count(name, count, result.as_deref().unwrap_or_default());
-        result
+        let after_rejection =
+            if priority == Priority::Write { AfterRejection::Stop } else { AfterRejection::Continue };
+        let send = |texts: Vec<String>| {
+            time_limit.enforce(name, async move {
+                let dims = model.describe().await?.dims;
+                let count = texts.len();
+                let outputs = model.embed(texts, priority).await?;
+                check_count(count, outputs.len())?;
+                outputs.iter().try_for_each(|output| check_vector(dims, &output.value))?;
+                Ok(outputs)
+            })
+        };
+        self.run(name, texts, priority, after_rejection, send).await
     }
 
-    /// Returns one finite score for each text.
+    /// Returns the finite scores of the texts.
     pub async fn rerank(
         &self,
         name: &str,
-        query: String,
+        query: &str,
         texts: Vec<String>,
         deadline: Instant,
-    ) -> Result<Vec<Output<f32>>, Error> {
-        let model = self.find(name)?;
-        let count = texts.len();
-        if count == 0 {
-            return Ok(Vec::new());
-        }
-        let result = run(name, deadline, async {
-            let outputs = model.rerank(query, texts).await?;
-            check_count(count, outputs.len())?;
-            match outputs.iter().find(|output| !output.value.is_finite()) {
-                Some(output) => Err(Error::Faulty(format!("returned the score {}", output.value))),
-                None => Ok(outputs),
-            }
-        })
-        .await;
-        self.count(name, count, result.as_deref().unwrap_or_default());
-        result
+    ) -> Result<Outcome<f32>, Error> {
+        let model = &self.find(name)?.model;
+        let time_limit = TimeLimit::until(deadline);
+        let send = |texts: Vec<String>| {
+            time_limit.enforce(name, async move {
+                let count = texts.len();
+                let outputs = model.rerank(query.to_owned(), texts).await?;
+                check_count(count, outputs.len())?;
+                match outputs.iter().find(|output| !output.value.is_finite()) {
+                    Some(output) => Err(Error::Faulty(format!("returned the score {}", output.value))),
+                    None => Ok(outputs),
+                }
+            })
+        };
+        self.run(name, texts, Priority::Search, AfterRejection::Stop, send).await
     }
 
-    /// A failed call has no outputs.
-    fn count<T>(&self, name: &str, texts: usize, outputs: &[Output<T>]) {
+    /// All texts reach their providers through this function.
+    async fn run<T, F>(
+        &self,
+        name: &str,
+        texts: Vec<String>,
+        priority: Priority,
+        after_rejection: AfterRejection,
+        send: impl Fn(Vec<String>) -> F,
+    ) -> Result<Outcome<T>, Error>
+    where
+        F: Future<Output = Result<Vec<Output<T>>, Error>>,
+    {
+        let AllowedModel { model, limit } = self.find(name)?;
+        let mut outcome = Outcome::default();
+        let count = texts.len();
+        if count == 0 {
+            return Ok(outcome);
+        }
+        let mut batches = stream::iter(model.batches(texts))
+            .map(|batch| send_in_parts(batch, limit, after_rejection, &send))
+            .buffered(model.concurrency(priority));
+        while let Some(Outcome { results, outage }) = batches.next().await {
+            let has_rejection = results.iter().any(Result::is_err);
+            outcome.results.extend(results);
+            outcome.outage = outage;
+            if outcome.outage.is_some() || has_rejection && after_rejection == AfterRejection::Stop {
+                break;
+            }
+        }
+        self.count(name, count, &outcome.results);
+        Ok(outcome)
+    }
+
+    /// Texts without a result count as failed.
+    fn count<T>(&self, name: &str, texts: usize, results: &[Result<Output<T>, String>]) {
         let Some(counters) = self.texts.get() else { return };
-        let truncated = outputs.iter().filter(|output| output.is_truncated).count();
-        for (outcome, count) in [
-            ("complete", outputs.len() - truncated),
-            ("truncated", truncated),
-            ("failed", texts - outputs.len()),
-        ] {
+        let outputs = results.iter().flatten().count();
+        let truncated = results.iter().flatten().filter(|output| output.is_truncated).count();
+        for (outcome, count) in
+            [("complete", outputs - truncated), ("truncated", truncated), ("failed", texts - outputs)]
+        {
             counters.with_label_values(&[name, outcome]).inc_by(count as u64);
         }
     }
 
-    fn find(&self, name: &str) -> Result<&dyn Model, Error> {
-        if let Some(model) = self.by_name.get(name) {
-            return Ok(model.as_ref());
+    fn find(&self, name: &str) -> Result<&AllowedModel, Error> {
+        if let Some(allowed) = self.by_name.get(name) {
+            return Ok(allowed);
         }
         let names: Vec<&str> = self.by_name.keys().map(String::as_str).collect();
         let allowed = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
@@ -137,16 +185,32 @@ impl Models {
     }
 }
 
-async fn run<T>(
-    name: &str,
-    deadline: Instant,
-    work: impl Future<Output = Result<T, Error>>,
-) -> Result<T, Error> {
-    let timeout_ms = deadline.saturating_duration_since(Instant::now()).as_millis();
-    let result = tokio::time::timeout_at(deadline, work).await;
-    let result =
-        result.unwrap_or_else(|_| Err(Error::Unavailable(format!("no result within {timeout_ms} ms"))));
-    result.map_err(|error| error.of_model(name))
+#[derive(Clone, Copy)]
+struct TimeLimit {
+    timeout: Duration,
+    /// The end of the call. `None`: each request has the whole timeout.
+    deadline: Option<Instant>,
+}
+
+impl TimeLimit {
+    fn until(deadline: Instant) -> TimeLimit {
+        TimeLimit { timeout: deadline.saturating_duration_since(Instant::now()), deadline: Some(deadline) }
+    }
+
+    /// Runs one request, and adds the name of the model to its error.
+    async fn enforce<T>(
+        self,
+        name: &str,
+        request: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let deadline = self.deadline.unwrap_or_else(|| Instant::now() + self.timeout);
+        let result = tokio::time::timeout_at(deadline, request).await.unwrap_or_else(|_| {
+            let message = format!("no result within {} ms", self.timeout.as_millis());
+            // Fewer texts may succeed, but only if time remains for them.
+            Err(if self.deadline.is_some() { Error::Unavailable(message) } else { Error::Failed(message) })
+        });
+        result.map_err(|error| error.of_model(name))
+    }
 }
 
 fn check_vector(dims: u32, vector: &[f32]) -> Result<(), Error> {

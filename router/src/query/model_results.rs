@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::ids::CollectionId;
 use flotilla_model::query::rerank::Reranker;
+use flotilla_model::record::Key;
 use flotilla_models::{Output, Priority};
 use flotilla_port::budget::RequestAccount;
 use futures::FutureExt as _;
@@ -15,7 +16,8 @@ use crate::request::read_context::ReadContext;
 
 type OutputsByText<T> = BTreeMap<String, Output<T>>;
 /// Contains the error if the model has failed, so that each search of a batch need not wait for the same failure.
-type EmbeddedTexts = Result<OutputsByText<Vec<f32>>, Status>;
+/// An inner error is the reason for the rejection of one text, and fails only the searches with that text.
+type EmbeddedTexts = Result<BTreeMap<String, Result<Output<Vec<f32>>, String>>, Status>;
 
 /// The vectors of the texts of a query, or of the searches of a batch with the same collection and vector name.
 #[derive(Debug, Default)]
@@ -47,17 +49,21 @@ impl QueryVectors {
             let all: BTreeSet<&String> = self.batch_texts.iter().chain(texts.iter().copied()).collect();
             let all: Vec<String> = all.into_iter().cloned().collect();
             RequestAccount::reserve_for_response(2 * all.len() * placement.spec.vectors[name].bytes_max())?;
-            match embedding::embed(router, &placement.spec, name, all.clone(), Priority::Search, deadline)
-                .await
-            {
-                Ok(outputs) => vectors.extend(all.into_iter().zip(outputs)),
+            let outcome =
+                embedding::embed(router, &placement.spec, name, all.clone(), Priority::Search, deadline)
+                    .await;
+            let results = outcome.and_then(|outcome| {
+                outcome.outage.map_or(Ok(outcome.results), |error| Err(embedding::model_status(error)))
+            });
+            match results {
+                Ok(results) => vectors.extend(all.into_iter().zip(results)),
                 Err(status) => {
                     *entry = Err(status.clone());
                     return Err(status);
                 }
             }
         }
-        Ok(texts.iter().map(|text| vectors[*text].clone()).collect())
+        texts.iter().map(|text| vectors[*text].clone().map_err(Status::invalid_argument)).collect()
     }
 }
 
@@ -66,26 +72,30 @@ impl QueryVectors {
 pub(crate) struct RerankScores(tokio::sync::Mutex<BTreeMap<String, OutputsByText<f32>>>);
 
 impl RerankScores {
-    /// Returns the score of each text. The model reads equal texts once.
+    /// Returns the score of each text. The model reads equal texts once. `keys` contains the record of each text.
     pub(super) async fn score(
         &self,
         context: ReadContext<'_>,
         path: &str,
         reranker: &Reranker,
+        keys: &[&Key],
         texts: &[String],
     ) -> Result<Vec<Output<f32>>, Status> {
         let ReadContext { router, deadline, .. } = context;
         let mut stages = self.0.lock().await;
         let scores = stages.entry(path.to_owned()).or_default();
-        let missing: BTreeSet<&String> = texts.iter().filter(|text| !scores.contains_key(*text)).collect();
+        let missing: BTreeMap<&String, &&Key> =
+            texts.iter().zip(keys).filter(|(text, _)| !scores.contains_key(*text)).collect();
         // The caller, the model and this cache each have a copy.
-        RequestAccount::reserve_for_response(3 * missing.iter().map(|text| text.len()).sum::<usize>())?;
-        let copies = missing.iter().copied().cloned().collect();
-        let outputs = embedding::call_model(router, deadline, |deadline| {
-            router.models.rerank(&reranker.model, reranker.query.clone(), copies, deadline)
+        RequestAccount::reserve_for_response(3 * missing.keys().map(|text| text.len()).sum::<usize>())?;
+        let copies = missing.keys().copied().cloned().collect();
+        let outcome = embedding::call_model(router, deadline, |deadline| {
+            router.models.rerank(&reranker.model, &reranker.query, copies, deadline)
         });
-        let outputs = outputs.await?;
-        scores.extend(missing.into_iter().cloned().zip(outputs));
+        let missing_keys: Vec<_> = missing.values().copied().collect();
+        let outputs = outcome.await?.into_outputs(|position| format!("record `{}`", missing_keys[position]));
+        let outputs = outputs.map_err(embedding::model_status)?;
+        scores.extend(missing.into_keys().cloned().zip(outputs));
         Ok(texts.iter().map(|text| scores[text].clone()).collect())
     }
 }

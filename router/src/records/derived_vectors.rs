@@ -21,7 +21,7 @@ use flotilla_proto::convert::{
 use flotilla_proto::shard::write_request::Command;
 use flotilla_proto::{shard, v1};
 use tokio::time::Instant;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::nodes::fanout::CallError;
 use crate::records::read::get_once;
@@ -304,12 +304,15 @@ impl Derivation {
     ) -> Result<Vec<Vector>, Status> {
         let spec = &context.placement.spec;
         self.memory.grow(COPIES * new_texts.len() * spec.vectors[name].bytes_max())?;
-        let distinct: BTreeSet<&String> = new_texts.iter().map(|new| &new.text).collect();
-        let texts = distinct.iter().copied().cloned().collect();
+        let distinct: BTreeMap<&String, &Key> =
+            new_texts.iter().rev().map(|new| (&new.text, &new.key)).collect();
+        let texts = distinct.keys().copied().cloned().collect();
+        let keys: Vec<&Key> = distinct.values().copied().collect();
         let outputs = embedding::embed(context.router, spec, name, texts, Priority::Write, context.deadline)
-            .await
-            .map_err(|status| with_longest_text(status, new_texts))?;
-        let outputs: BTreeMap<_, _> = distinct.into_iter().zip(outputs).collect();
+            .await?
+            .into_outputs(|position| format!("record `{}`", keys[position]))
+            .map_err(embedding::model_status)?;
+        let outputs: BTreeMap<_, _> = distinct.into_keys().zip(outputs).collect();
         let model = &spec.embeddings[name].model;
         for new in new_texts.iter().filter(|new| outputs[&new.text].is_truncated) {
             self.warnings.add(format!("{TRUNCATION} for model `{model}`, and were truncated"), &new.key);
@@ -329,20 +332,6 @@ impl Derivation {
         let fields = embedding.fields.join(", ");
         self.warnings
             .add(format!("these records have no text in `{fields}`, and therefore no vector `{name}`"), key);
-    }
-}
-
-/// Providers reject a whole batch without naming a text, usually because of its length.
-fn with_longest_text(status: Status, new_texts: &[NewText]) -> Status {
-    match new_texts.iter().max_by_key(|new| new.text.len()) {
-        Some(NewText { key, text, .. }) if status.code() == Code::InvalidArgument => {
-            Status::invalid_argument(format!(
-                "{}; the longest text is that of record `{key}`, with {} bytes",
-                status.message(),
-                text.len()
-            ))
-        }
-        _ => status,
     }
 }
 

@@ -7,7 +7,6 @@
 //! Each derived vector has a [`VectorFill`], which sleeps until one of its partitions changes.
 
 mod host;
-mod isolation;
 mod target;
 mod throttle;
 mod vector_fill;

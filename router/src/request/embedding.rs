@@ -6,7 +6,7 @@ use std::time::Duration;
 use flotilla_model::Violation;
 use flotilla_model::limits::VECTORS_MAX;
 use flotilla_model::schema::{CollectionSpec, check_max};
-use flotilla_models::{Error, ModelDescription, Output, Priority};
+use flotilla_models::{Error, ModelDescription, Outcome, Priority};
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::v1;
 use tokio::time::Instant;
@@ -28,15 +28,19 @@ where
     F: Future<Output = Result<T, Error>>,
 {
     let _lent = router.admission.lend_permit()?;
-    call(Instant::now() + deadline.next_hop_timeout()).await.map_err(|error| match error {
-        Error::Rejected(message) => Status::invalid_argument(message),
-        Error::Overloaded(what) => ApiError::Exhausted { what, retry_after: RETRY_AFTER }.into(),
-        Error::Unavailable(message) => ApiError::Unavailable(message).into(),
-        Error::Faulty(message) => Status::failed_precondition(message),
-    })
+    call(Instant::now() + deadline.next_hop_timeout()).await.map_err(model_status)
 }
 
-/// Returns a valid vector for each text, by the model of the derived vector `name`. [`Priority::Search`] selects the query prefix.
+pub(crate) fn model_status(error: Error) -> Status {
+    match error {
+        Error::Rejected(message) => Status::invalid_argument(message),
+        Error::Overloaded(what) => ApiError::Exhausted { what, retry_after: RETRY_AFTER }.into(),
+        Error::Unavailable(message) | Error::Failed(message) => ApiError::Unavailable(message).into(),
+        Error::Faulty(message) => Status::failed_precondition(message),
+    }
+}
+
+/// Returns valid vectors for the texts, by the model of the derived vector `name`. [`Priority::Search`] selects the query prefix.
 pub(crate) async fn embed(
     router: &Router,
     spec: &CollectionSpec,
@@ -44,12 +48,12 @@ pub(crate) async fn embed(
     mut texts: Vec<String>,
     priority: Priority,
     deadline: Deadline,
-) -> Result<Vec<Output<Vec<f32>>>, Status> {
+) -> Result<Outcome<Vec<f32>>, Status> {
     let Some((embedding, vector)) = spec.embeddings.get(name).zip(spec.vectors.get(name)) else {
         return Err(ApiError::NotFound("derived vector", name.to_owned()).into());
     };
     if texts.is_empty() {
-        return Ok(Vec::new());
+        return Ok(Outcome::default());
     }
     let model = &embedding.model;
     // The collection has chosen the model, so the request is not at fault.
@@ -70,14 +74,14 @@ pub(crate) async fn embed(
     let prefix =
         if priority == Priority::Search { &embedding.query_prefix } else { &embedding.passage_prefix };
     texts.iter_mut().for_each(|text| text.insert_str(0, prefix.as_deref().unwrap_or_default()));
-    let outputs =
+    let outcome =
         call_model(router, deadline, |deadline| router.models.embed(model, texts, priority, deadline))
             .await?;
-    for output in &outputs {
+    for output in outcome.results.iter().flatten() {
         let checked = vector.check_vector("returned an invalid vector", &output.value.clone().into());
         checked.map_err(|error| Status::failed_precondition(format!("model `{model}`: {error}")))?;
     }
-    Ok(outputs)
+    Ok(outcome)
 }
 
 /// Completes the new derived vectors with the properties of their models. `location` is the name of the vectors in the request.

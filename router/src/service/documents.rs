@@ -17,10 +17,13 @@ use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::read_options::ReadOptions;
 use crate::records::derived_vectors::Derivation;
-use crate::request::embedding::{self, call_model};
+use crate::request::embedding::{self, call_model, model_status};
 use crate::request::read_context::ReadContext;
 use crate::request::router::Operation;
 use crate::request::scope::{RequestTarget, ScopedRequest, ScopedResponse, impl_scoped_request};
+
+/// Length of the part of a rejected text that the error contains.
+const QUOTED_CHARS_MAX: usize = 40;
 
 /// Texts for one vector of a collection.
 #[derive(Debug)]
@@ -139,6 +142,8 @@ async fn embed(
     // The caller encodes a copy of each vector.
     RequestAccount::reserve_for_request(2 * texts.len() * vector.dims as usize * size_of::<f32>())?;
     let priority = if is_query { Priority::Search } else { Priority::Write };
+    let beginnings: Vec<String> = texts.iter().map(|text| format!("{text:.QUOTED_CHARS_MAX$}")).collect();
+    let source = |position: usize| format!("the text that begins with `{}`", beginnings[position]);
     if let Some(derived) = placement.spec.embeddings.get(name) {
         if derived.model != model {
             return Err(wrong_model(format!(
@@ -146,7 +151,8 @@ async fn embed(
                 derived.model
             )));
         }
-        return embedding::embed(router, &placement.spec, name, texts, priority, deadline).await;
+        let outcome = embedding::embed(router, &placement.spec, name, texts, priority, deadline).await?;
+        return outcome.into_outputs(source).map_err(model_status);
     }
     let description =
         call_model(router, deadline, |deadline| router.models.describe(&model, deadline)).await?;
@@ -157,7 +163,10 @@ async fn embed(
     }
     let prefix = if is_query { description.query_prefix } else { description.passage_prefix };
     texts.iter_mut().for_each(|text| text.insert_str(0, &prefix));
-    call_model(router, deadline, |deadline| router.models.embed(&model, texts, priority, deadline)).await
+    let outcome =
+        call_model(router, deadline, |deadline| router.models.embed(&model, texts, priority, deadline))
+            .await?;
+    outcome.into_outputs(source).map_err(model_status)
 }
 
 fn wrong_model(reason: String) -> Status {

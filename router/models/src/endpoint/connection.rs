@@ -154,14 +154,14 @@ impl Connection {
     }
 
     fn network_failure(&self, error: &reqwest::Error) -> Failure {
-        let message = if error.is_timeout() {
-            format!("no response within {} ms", self.config.timeout_ms)
-        } else if error.is_connect() {
-            "cannot connect to the endpoint".to_owned()
+        let cause = if error.is_connect() {
+            Error::Unavailable("cannot connect to the endpoint".to_owned())
+        } else if error.is_timeout() {
+            Error::Failed(format!("no response within {} ms", self.config.timeout_ms))
         } else {
-            "the endpoint has closed the connection".to_owned()
+            Error::Failed("the endpoint has closed the connection".to_owned())
         };
-        Failure { details: root_cause(error), ..Error::Unavailable(message).into() }
+        Failure { details: root_cause(error), ..cause.into() }
     }
 }
 
@@ -169,10 +169,11 @@ fn status_error(status: StatusCode, details: &str) -> Error {
     let message = format!("status {status}");
     match status.as_u16() {
         400 | 413 | 422 => Error::Rejected(format!("{message}: {details}")),
-        // The response of llama.cpp to a text that is too long. A retry cannot succeed.
-        500 if details.contains("too large") => Error::Rejected(format!("{message}: {details}")),
+        // A retry cannot succeed: the text is too long for llama.cpp, or the batch exceeds a limit of tokens per minute.
+        429 | 500 if details.contains("too large") => Error::Rejected(format!("{message}: {details}")),
         429 => Error::Overloaded(message),
-        408 | 500 | 502.. => Error::Unavailable(message),
+        408 | 500 | 502 | 504 => Error::Failed(message),
+        503.. => Error::Unavailable(message),
         _ => Error::Faulty(message),
     }
 }

@@ -8,9 +8,15 @@ use crate::Models;
 /// The requests that a server has received, each with the further field `authorization`.
 type Requests = Arc<Mutex<Vec<Json>>>;
 
-/// Returns the model `m`. Its server sends the scripted responses first, and then the length of each text in reverse order. It never
-/// answers a request with the text `stall`.
+/// Returns the model `m`.
 async fn serve(config: EndpointConfig, script: &'static [(u16, &str)]) -> (Models, Requests) {
+    let (endpoint, requests) = serve_endpoint(config, script).await;
+    (Models::new([("m".to_owned(), Arc::new(endpoint) as _)].into()), requests)
+}
+
+/// The server sends the scripted responses first, and then the length of each text in reverse order. It never answers a
+/// request with the text `stall`.
+async fn serve_endpoint(config: EndpointConfig, script: &'static [(u16, &str)]) -> (Endpoint, Requests) {
     let requests = Requests::default();
     let received = requests.clone();
     let handler = move |headers: HeaderMap, body: String| async move {
@@ -32,8 +38,7 @@ async fn serve(config: EndpointConfig, script: &'static [(u16, &str)]) -> (Model
     let url = format!("http://{}/v1/", listener.local_addr().unwrap());
     let routes = axum::Router::new().route("/v1/{operation}", axum::routing::post(handler));
     tokio::spawn(axum::serve(listener, routes).into_future());
-    let endpoint = Endpoint::new("m", EndpointConfig { url, ..config }).unwrap();
-    (Models::new([("m".to_owned(), Arc::new(endpoint) as _)].into()), requests)
+    (Endpoint::new("m", EndpointConfig { url, ..config }).unwrap(), requests)
 }
 
 fn config() -> EndpointConfig {
@@ -44,10 +49,16 @@ fn deadline() -> Instant {
     Instant::now() + Duration::from_secs(60)
 }
 
+/// Returns the output for a single request, without the further requests of [`Models`].
+async fn send(endpoint: &Endpoint) -> Result<Vec<Output<Vec<f32>>>, Error> {
+    endpoint.embed(vec!["a".into()], Priority::Write).await
+}
+
 async fn embed(models: &Models, texts: &[&str]) -> Result<Vec<(f32, bool)>, Error> {
-    let outputs =
+    let outcome =
         models.embed("m", texts.iter().map(|text| (*text).to_owned()).collect(), Priority::Write, deadline());
-    Ok(outputs.await?.iter().map(|output| (output.value[0], output.is_truncated)).collect())
+    let outputs = outcome.await?.into_outputs(|position| format!("text {position}"))?;
+    Ok(outputs.iter().map(|output| (output.value[0], output.is_truncated)).collect())
 }
 
 #[tokio::test]
@@ -57,7 +68,10 @@ async fn batches_keep_the_order_and_report_truncation() {
     assert_eq!(outputs, [(1.0, false), (6.0, true), (3.0, false)]);
     assert_eq!(requests.lock().unwrap().len(), 2);
     assert_eq!(requests.lock().unwrap()[0]["dimensions"], 1);
-    let long = batches(vec!["x".repeat(BATCH_BYTES_MAX / 2); 5], 32);
+    let long = batches(
+        vec!["x".repeat(BATCH_BYTES_MAX / 2); 5],
+        &EndpointConfig { max_chars: 1_000_000, ..config() },
+    );
     assert_eq!(long.iter().map(Vec::len).collect::<Vec<_>>(), [2, 2, 1]);
 }
 
@@ -78,33 +92,41 @@ async fn only_a_probe_that_no_caller_accepts_expires() {
 #[tokio::test]
 async fn only_temporary_failures_are_retried() {
     let script = &[(429, ""), (503, ""), (500, "input is too large"), (401, ""), (307, ""), (500, "")];
-    let (models, _) = serve(EndpointConfig { retries: 1, ..config() }, script).await;
+    let (endpoint, _) = serve_endpoint(EndpointConfig { retries: 1, ..config() }, script).await;
     for expected in [
         Error::Unavailable("status 503 Service Unavailable".into()),
         Error::Rejected("status 500 Internal Server Error: input is too large".into()),
         Error::Faulty("status 401 Unauthorized".into()),
         Error::Faulty("status 307 Temporary Redirect".into()),
     ] {
-        assert_eq!(embed(&models, &["a"]).await, Err(expected.of_model("m")));
+        assert_eq!(send(&endpoint).await, Err(expected));
     }
-    embed(&models, &["a"]).await.unwrap();
+    send(&endpoint).await.unwrap();
 }
 
 #[tokio::test]
 async fn wrong_results_are_faults() {
-    let script = &[
-        (200, r#"{"data": []}"#),
-        (200, r#"{"data": [{"index": 1, "embedding": [1]}]}"#),
-        (200, r#"{"data": [{"embedding": [1, 2]}]}"#),
-        (200, r#"{"data": [{"embedding": [null]}]}"#),
-        (200, r#"{"data": [{"embedding": [0]}]}"#),
+    // The probe receives the same response as the text.
+    const SCRIPTS: [([(u16, &str); 2], &str); 5] = [
+        ([(200, r#"{"data": []}"#); 2], "0 results for 1 texts"),
+        ([(200, r#"{"data": [{"index": 1, "embedding": [1]}]}"#); 2], "indexes 0 to 0"),
+        ([(200, r#"{"data": [{"embedding": [1, 2]}]}"#); 2], "2 dimensions, expected 1"),
+        ([(200, r#"{"data": [{"embedding": [null]}]}"#); 2], "NaN"),
+        ([(200, r#"{"data": [{"embedding": [0]}]}"#); 2], "zero vector"),
     ];
-    let (models, _) = serve(config(), script).await;
-    for expected in
-        ["0 results for 1 texts", "indexes 0 to 0", "2 dimensions, expected 1", "NaN", "zero vector"]
-    {
+    for (script, expected) in &SCRIPTS {
+        let (models, _) = serve(config(), script).await;
         let error = embed(&models, &["a"]).await.unwrap_err();
         assert!(matches!(&error, Error::Faulty(message) if message.contains(expected)), "{error}");
+    }
+}
+
+#[test]
+fn only_embeddings_may_lack_indexes() {
+    for index in ["", r#""index": null,"#, r#""index": 0,"#] {
+        let body = format!(r#"{{"data": [{{{index} "embedding": 7}}, {{{index} "embedding": 3}}]}}"#);
+        assert_eq!(parse::<u8>(body.as_bytes(), 2, true), Ok(vec![7, 3]));
+        assert!(parse::<u8>(body.as_bytes(), 2, false).is_err());
     }
 }
 
@@ -112,13 +134,13 @@ async fn wrong_results_are_faults() {
 async fn key_is_read_again_and_never_repeated() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let script = &[(400, r#"{"error": {"message": "no input for 'first-k...ey' at http://10.0.0.1"}}"#)];
-    let (models, requests) =
-        serve(EndpointConfig { api_key_file: Some(file.path().into()), ..config() }, script).await;
+    let (endpoint, requests) =
+        serve_endpoint(EndpointConfig { api_key_file: Some(file.path().into()), ..config() }, script).await;
     std::fs::write(&file, "first-key\n").unwrap();
-    let error = embed(&models, &["a"]).await.unwrap_err();
-    assert_eq!(error.to_string(), "model `m`: status 400 Bad Request: no input for *** at ***");
+    let error = send(&endpoint).await.unwrap_err();
+    assert_eq!(error.to_string(), "status 400 Bad Request: no input for *** at ***");
     std::fs::write(&file, "second-key").unwrap();
-    embed(&models, &["a"]).await.unwrap();
+    send(&endpoint).await.unwrap();
     assert_eq!(requests.lock().unwrap()[1]["authorization"], "Bearer second-key");
 }
 
@@ -128,7 +150,9 @@ async fn search_does_not_wait_for_a_stalled_write() {
     tokio::select! {
         biased;
         _ = embed(&models, &["stall"]) => panic!("the write has ended first"),
-        result = models.embed("m", vec!["a".into()], Priority::Search, deadline()) => assert!(result.is_ok()),
+        result = models.embed("m", vec!["a".into()], Priority::Search, deadline()) => {
+            assert!(result.unwrap().results[0].is_ok());
+        }
     }
 }
 
@@ -137,7 +161,7 @@ async fn rate_limit_holds_back_requests_until_the_deadline() {
     let (models, requests) = serve(EndpointConfig { requests_per_minute: 1, ..config() }, &[]).await;
     embed(&models, &["a"]).await.unwrap();
     let soon = Instant::now() + Duration::from_millis(100);
-    let error = models.embed("m", vec!["a".into()], Priority::Write, soon).await.unwrap_err();
+    let error = models.embed("m", vec!["a".into()], Priority::Write, soon).await.unwrap().outage.unwrap();
     assert!(error.to_string().starts_with("model `m`: no result within"), "{error}");
     assert_eq!(requests.lock().unwrap().len(), 1);
 }
@@ -147,8 +171,10 @@ async fn scores_have_the_order_of_the_texts() {
     let script =
         &[(200, r#"{"results": [{"index": 1, "relevance_score": 9}, {"index": 0, "relevance_score": -2}]}"#)];
     let (models, requests) = serve(config(), script).await;
-    let scores = models.rerank("m", "q".into(), vec!["a".into(), "b".into()], deadline()).await.unwrap();
+    let outcome = models.rerank("m", "q", vec!["a".into(), "b".into()], deadline()).await.unwrap();
+    let scores = outcome.into_outputs(|_| String::new()).unwrap();
     assert_eq!([scores[0].value, scores[1].value], [-2.0, 9.0]);
-    let expected = json!({"model": "m", "query": "q", "documents": ["a", "b"], "authorization": null});
+    let expected =
+        json!({"model": "m", "query": "q", "documents": ["a", "b"], "top_n": 2, "authorization": null});
     assert_eq!(requests.lock().unwrap()[0], expected);
 }

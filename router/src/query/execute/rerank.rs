@@ -26,8 +26,11 @@ pub(super) async fn score(
     let mut keys = BTreeSet::new();
     let hits: Vec<&Candidate> = hits.iter().filter(|hit| keys.insert(&hit.key)).collect();
     let HitTexts { with_text, texts, mut without_text } = read_texts(execution, reranker, &hits).await?;
-    let outputs =
-        execution.rerank_scores.score(execution.views.context, &stage.path, reranker, &texts).await?;
+    let text_keys: Vec<_> = with_text.iter().map(|(hit, _)| &hit.key).collect();
+    let outputs = execution
+        .rerank_scores
+        .score(execution.views.context, &stage.path, reranker, &text_keys, &texts)
+        .await?;
     let mut scored = Vec::with_capacity(hits.len());
     let mut truncated = 0;
     for ((hit, is_cut), output) in with_text.into_iter().zip(outputs) {

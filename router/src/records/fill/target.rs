@@ -13,7 +13,6 @@ use flotilla_proto::convert::{filter_to_wire, key_to_wire, vector_to_wire};
 use flotilla_proto::{shard, v1};
 use tonic::Status;
 
-use super::isolation::embed_isolating;
 use crate::Router;
 use crate::admin::status::read_status;
 use crate::nodes::deadline::Deadline;
@@ -25,7 +24,7 @@ use crate::records::read;
 use crate::records::write::{WriteContext, patch_command};
 use crate::request::embedding;
 
-/// Timeout of a batch in the model, including its wait behind searches and writes.
+/// Timeout of one request to the model, including its wait behind searches and writes.
 const MODEL_TIMEOUT: Duration = Duration::from_secs(120);
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum number of just changed records that may be pending when a fill ends.
@@ -98,42 +97,36 @@ impl FillTarget {
     ) -> Result<EmbeddedBatch, Status> {
         let placement = self.placement(router).await?;
         let texts: Vec<String> = records.iter().map(|(_, _, text)| text.clone()).collect();
-        let outcome = embed_isolating(&texts, |texts| {
-            embedding::embed(
-                router,
-                &placement.spec,
-                &self.vector,
-                texts,
-                Priority::Background,
-                Deadline::after(MODEL_TIMEOUT),
-            )
-        })
-        .await;
-        let mut truncated = outcome.embedded.iter().filter(|(_, output)| output.is_truncated);
-        if let Some((first, _)) = truncated.next() {
+        let deadline = Deadline::after(MODEL_TIMEOUT);
+        let outcome =
+            embedding::embed(router, &placement.spec, &self.vector, texts, Priority::Background, deadline)
+                .await?;
+        let outage = outcome.outage.map(embedding::model_status);
+        let mut batch = EmbeddedBatch { embedded: Vec::new(), rejected: Vec::new(), outage };
+        let mut truncated = Vec::new();
+        for ((version, key, text), result) in records.iter().zip(outcome.results) {
+            match result {
+                Ok(output) => {
+                    truncated.extend(output.is_truncated.then_some(key));
+                    batch.embedded.push(EmbeddedText {
+                        version: *version,
+                        key: key.clone(),
+                        text_hash: text_hash(text),
+                        vector: output.value,
+                    });
+                }
+                Err(reason) => {
+                    batch.rejected.push(RejectedText { version: *version, key: key.clone(), reason })
+                }
+            }
+        }
+        if let Some(first) = truncated.first() {
             let FillTarget { collection, vector, .. } = self;
-            let count = 1 + truncated.count();
-            let first_key = records[*first].1.to_string();
+            let count = truncated.len();
+            let first_key = first.to_string();
             tracing::warn!(collection, vector, count, first_key, "the model has truncated texts");
         }
-        let embedded = outcome.embedded.into_iter().map(|(position, output)| {
-            let (version, key, text) = &records[position];
-            EmbeddedText {
-                version: *version,
-                key: key.clone(),
-                text_hash: text_hash(text),
-                vector: output.value,
-            }
-        });
-        let rejected = outcome.rejected.into_iter().map(|(position, status)| {
-            let (version, key, _) = &records[position];
-            RejectedText { version: *version, key: key.clone(), reason: status.message().to_owned() }
-        });
-        Ok(EmbeddedBatch {
-            embedded: embedded.collect(),
-            rejected: rejected.collect(),
-            outage: outcome.outage,
-        })
+        Ok(batch)
     }
 
     /// Adds the vectors to the records that still have their texts. Returns the unchanged records that reject the patch.
