@@ -88,7 +88,7 @@ pub use self::scan::{RecordPage, ScanQuery, ScanStart};
 pub use self::search::PartitionSearchResult;
 use self::usage::RunningRead;
 use self::views::ViewCache;
-pub use self::write::{WriteOperation, WriteResult};
+pub use self::write::{ComputedVectors, WriteOperation, WriteResult};
 use crate::machine::command::Operation;
 use crate::machine::moves::{MoveStep, PublishedState, StepRejection};
 use crate::machine::{DIGEST_VIEW_AGE_MAX, Digests, PartitionMachine, Rejection, Reply, WorkerSignals};

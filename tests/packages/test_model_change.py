@@ -157,6 +157,74 @@ def test_writes_during_a_batch_are_kept(endpoint):
         notes.assert_contains({1: "kept", 3: "after"})
 
 
+def replace(notes, texts, meanwhile):
+    """Replaces all records. Calls `meanwhile` after the server has embedded the new texts, and before it commits them."""
+
+    def lines():
+        yield {"collection": notes.name, "filter": "exists text"}
+        yield {"records": [{"key": key, "payload": {"text": text}} for key, text in texts.items()]}
+        meanwhile()
+
+    body = (json.dumps(line).encode() + b"\n" for line in lines())
+    headers = {"content-type": "application/x-ndjson"}
+    response = requests.post(f"{notes.server.url}/v1/records/replace", data=body, headers=headers, timeout=TIMEOUT_S)
+    assert response.ok, response.text
+    return response.json()
+
+
+@pytest.mark.parametrize("cause", ["second model", "patch by filter"])
+def test_fill_is_no_newer_write(endpoint, cause):
+    may_fill = threading.Event()
+    respond = endpoint.respond
+
+    def respond_later(path, authorization, request):
+        if any(text.startswith("old") for text in request["input"]):
+            may_fill.wait(TIMEOUT_S)
+        return respond(path, authorization, request)
+
+    with single_server(endpoint.environment(OLD, NEW)) as server:
+        vectors = {"v2": derived(NEW)} if cause == "patch by filter" else {"default": derived(OLD)}
+        notes = Collection(server).create(vectors, partitions=2)
+        notes.upsert({key: f"old {key}" for key in range(1_000)})
+        endpoint.respond = respond_later
+        if cause == "second model":
+            notes.call("collections/update", add_vectors={"v2": derived(NEW)})
+        else:
+            notes.call("records/patch", matching={"filter": "exists text", "set": {"text": "old again"}})
+        versions = {key: record["version"] for key, record in notes.records().items()}
+        texts = {key: f"new {key}" for key in range(750, 1_250)}
+
+        def fill():
+            wait_until(lambda: (NEW, "new 1249") in endpoint.texts, "the replacement has begun")
+            may_fill.set()
+            notes.wait_until_filled()
+            assert {key: record["version"] for key, record in notes.records().items()} == versions
+
+        result = replace(notes, texts, fill)
+        assert [result[name] for name in ("written", "removed", "kept")] == [500, 750, 0]
+        notes.assert_contains(texts)
+
+
+def test_replacement_reports_kept_records_and_skips_unchanged_ones(endpoint, notes):
+    texts = {key: f"note {key}" for key in range(50)}
+    notes.upsert(texts)
+    before = notes.records()
+    endpoint.texts.clear()
+
+    def write():
+        wait_until(lambda: endpoint.texts, "the replacement has begun")
+        notes.upsert({1: "newer", 99: "newer"})
+        notes.call("records/delete", keys=[2])
+
+    result = replace(notes, texts | {0: "changed"}, write)
+    assert [result[name] for name in ("written", "unchanged", "kept", "removed")] == [2, 47, 2, 0]
+    assert [warning[-7:] for warning in result["coverage"]["warnings"]] == ["kept: 2"]
+    assert {text for _, text in endpoint.texts} <= {"changed", "newer", "note 1", "note 2"}
+    after = notes.records()
+    assert {key: record["payload"]["text"] for key, record in after.items()} == texts | {0: "changed", 1: "newer", 99: "newer"}
+    assert all(after[key] == before[key] for key in range(3, 50))
+
+
 def write_until(stop, notes, texts, writer):
     """Changes only the keys of this writer, so that `texts` has their final state. Returns the number of writes."""
     generator = random.Random(writer)

@@ -83,10 +83,10 @@ impl TestRepository {
     }
 }
 
-/// Returns all records without their versions.
+/// Returns all records with their versions, which restores keep.
 pub(crate) async fn records(client: &Client, collection: &str) -> Vec<Record> {
     let scan = client.scan_all(collection, Scan::new().with(RecordParts::ALL)).await.unwrap();
-    scan.map_ok(|record| Record { version: 0, ..record }).try_collect().await.unwrap()
+    scan.try_collect().await.unwrap()
 }
 
 fn record(n: u64) -> Record {

@@ -266,6 +266,126 @@ async fn interrupted_replacement_has_no_effect() {
     server.terminate().unwrap();
 }
 
+/// Returns the number of segment folders of all partitions.
+fn segment_folders(data: &std::path::Path) -> usize {
+    let partitions = std::fs::read_dir(data.join("partitions")).unwrap().flatten();
+    let entries =
+        partitions.flat_map(|partition| std::fs::read_dir(partition.path()).into_iter().flatten().flatten());
+    entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("seg-")).count()
+}
+
+/// Returns records of 100 kB.
+fn large_records(keys: std::ops::Range<u64>, generation: i64) -> Vec<v1::Record> {
+    let record = |key| v1::Record {
+        key: Some(api::number_key(key)),
+        payload: [
+            ("of", api::int(17)),
+            ("gen", api::int(generation)),
+            ("text", api::text("x".repeat(100_000))),
+        ]
+        .map(|(field, value)| (field.to_owned(), value))
+        .into(),
+        ..Default::default()
+    };
+    keys.map(record).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_replacement_is_staged_on_disk() {
+    let dir = crate::folder();
+    let data = dir.path().join("data");
+    let start = || Server::start(crate::binary(), &data, &[]).unwrap();
+    let server = start();
+    let api = Api::connect(&server.url()).await.unwrap();
+    api.create(v1::CreateCollectionRequest { spec: Some(v1::CollectionSpec { partitions: 1, ..spec() }) })
+        .await
+        .unwrap();
+    replace(&api, messages(id(1), &large_records(0..3, 1))).await.unwrap();
+
+    // A change of the schema cancels a replacement that has staged a segment.
+    let (sender, receiver) = tokio::sync::oneshot::channel::<()>();
+    let end = stream::once(receiver).filter_map(async |_| None);
+    let mut records = v1::records_client::RecordsClient::new(api.channel());
+    let cancelled = records.replace(stream::iter(messages(id(2), &large_records(0..400, 2))).chain(end));
+    let cancel = async {
+        eventually("a segment is staged", TIMEOUT, async || (segment_folders(&data) > 0).then_some(()))
+            .await
+            .unwrap();
+        let add_fields = [("new".to_owned(), v1::FieldType::Integer.into())].into();
+        let update =
+            v1::UpdateCollectionRequest { name: COLLECTION.into(), add_fields, ..Default::default() };
+        api.update(update).await.unwrap();
+        drop(sender);
+    };
+    let (result, ()) = tokio::join!(cancelled, cancel);
+    let status = result.unwrap_err();
+    assert!(status.code() == Code::Aborted && status.message().contains("the schema"), "{status}");
+    assert_eq!(generation_counts(&api).await, [(1, 3)]);
+    eventually("only the old records remain", TIMEOUT, async || (segment_folders(&data) == 1).then_some(()))
+        .await
+        .unwrap();
+
+    let mut set = large_records(1..801, 3);
+    let first = replace(&api, messages(id(3), &set)).await.unwrap();
+    assert_eq!((first.written, first.inserted, first.removed, first.unchanged), (800, 798, 1, 0));
+    server.kill9();
+    let server = start();
+    let api = Api::connect(&server.url()).await.unwrap();
+    assert_eq!(generation_counts(&api).await, [(3, 800)]);
+    set.splice(..2, large_records(2..3, 4));
+    let second = replace(&api, messages(id(4), &set)).await.unwrap();
+    assert_eq!((second.written, second.removed, second.unchanged), (1, 1, 798));
+    assert_eq!(generation_counts(&api).await, [(3, 798), (4, 1)]);
+    server.terminate().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn growth_keeps_versions() {
+    let dir = crate::folder();
+    let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
+    let api = Api::connect(&server.url()).await.unwrap();
+    api.create(v1::CreateCollectionRequest { spec: Some(v1::CollectionSpec { partitions: 1, ..spec() }) })
+        .await
+        .unwrap();
+    let upsert = async |records: &[v1::Record], mode: v1::WriteMode| {
+        let records = records.to_vec();
+        let request = v1::UpsertRequest {
+            collection: COLLECTION.into(),
+            records,
+            mode: mode.into(),
+            ..Default::default()
+        };
+        api.upsert(request).await.unwrap().upserted
+    };
+    let scan = async || {
+        let request =
+            v1::ScanRequest { collection: COLLECTION.into(), with_payload: true, ..Default::default() };
+        api.scan(request).await.unwrap().records
+    };
+    // The log of the new partition stays shorter than this one.
+    for record in &records_of(1)[..60] {
+        upsert(std::slice::from_ref(record), v1::WriteMode::Upsert).await;
+    }
+    let before = scan().await;
+    grow(&api, 2).await;
+    assert_eq!(scan().await, before);
+    assert_eq!(upsert(&before, v1::WriteMode::IfVersion).await, 60);
+    assert!(scan().await.iter().zip(&before).all(|(new, old)| new.version > old.version));
+    assert_eq!(upsert(&before, v1::WriteMode::IfVersion).await, 0);
+    server.terminate().unwrap();
+}
+
+async fn grow(api: &Api, partitions: u32) {
+    let goal = v1::AddPartitions { collection: COLLECTION.into(), partitions };
+    let goal = Some(v1::plan_request::Goal::AddPartitions(goal));
+    api.apply(v1::ApplyRequest { plan: Some(v1::PlanRequest { goal }), epoch: 0 }).await.unwrap();
+    let moved = eventually("all slots have moved", TIMEOUT, async || {
+        let moves = api.moves(v1::MovesRequest {}).await.ok()?.moves;
+        moves.iter().all(|m| m.state() == v1::MoveState::Done).then_some(moves.len())
+    });
+    assert!(moved.await.unwrap() > 0);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn replacements_and_growth_do_not_block_each_other() {
@@ -287,14 +407,7 @@ async fn replacements_and_growth_do_not_block_each_other() {
             })
         })
         .collect();
-    let goal = v1::AddPartitions { collection: COLLECTION.into(), partitions: 8 };
-    let goal = Some(v1::plan_request::Goal::AddPartitions(goal));
-    api.apply(v1::ApplyRequest { plan: Some(v1::PlanRequest { goal }), epoch: 0 }).await.unwrap();
-    let moved = eventually("all slots have moved", TIMEOUT, async || {
-        let moves = api.moves(v1::MovesRequest {}).await.ok()?.moves;
-        moves.iter().all(|m| m.state() == v1::MoveState::Done).then_some(moves.len())
-    });
-    assert!(moved.await.unwrap() > 0);
+    grow(&api, 8).await;
     is_grown.store(true, Ordering::SeqCst);
     for writer in writers {
         writer.await.unwrap();

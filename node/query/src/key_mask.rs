@@ -128,6 +128,10 @@ impl SegmentView for MaskedSegment<'_> {
         self.segment.version(row)
     }
 
+    fn write_index(&self, row: u32) -> LogIndex {
+        self.segment.write_index(row)
+    }
+
     fn expires_at_ms(&self, row: u32) -> Result<Option<u64>, Fault> {
         self.segment.expires_at_ms(row)
     }

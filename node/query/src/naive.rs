@@ -68,6 +68,10 @@ impl SegmentView for NaiveSegment {
         Ok(self.rows[row as usize].key.clone())
     }
 
+    fn write_index(&self, row: u32) -> LogIndex {
+        self.version(row)
+    }
+
     fn version(&self, row: u32) -> LogIndex {
         self.rows[row as usize].version
     }
@@ -88,7 +92,7 @@ impl SegmentView for NaiveSegment {
         let NaiveRow { key, payload, .. } = &self.rows[row as usize];
         let payload =
             encode_payload(payload).map_err(|error| Fault::damaged("memory", 0, error.to_string()))?;
-        Ok(StoredRow { key: key.to_bytes(), vectors: Vec::new(), payload })
+        Ok(StoredRow { key: key.to_bytes(), vectors: Vec::new(), payload, version: 0 })
     }
 
     fn vector(&self, _: &str, row: u32) -> Result<Option<Vector>, Fault> {

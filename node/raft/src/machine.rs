@@ -133,8 +133,10 @@ pub enum ReplaceRejection {
     Unknown,
     /// The part does not follow the previous one.
     OutOfOrder,
-    /// The replacement would buffer more data than the limit allows.
+    /// The partition has the maximum number of open replacements.
     Full,
+    /// A record has changed since the leader found it unchanged.
+    Changed,
 }
 
 /// A record that a request did not change.

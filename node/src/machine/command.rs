@@ -25,6 +25,8 @@ use crate::machine::{Rejection, long_words};
 const VERSION: u8 = 4;
 /// The version of commands with a filter in which [`long_words`] count. The layout is the same.
 const VERSION_WITH_LONG_WORDS: u8 = 5;
+/// The version of commands from [`VERSIONS_COMMAND_SET`] on. Older programs would misread rows with versions.
+const VERSION_WITH_ROW_VERSIONS: u8 = 6;
 /// Maximum number of conditions that a write by keys tests on a worker thread of the runtime.
 const FAST_CONDITIONS_MAX: usize = 32;
 
@@ -34,7 +36,10 @@ const FAST_CONDITIONS_MAX: usize = 32;
 /// Set 6 adds annotations to the catalogue.
 /// In filters, set 6 adds slices and higher limits.
 /// Set 7 adds empty sparse vectors, derived vectors, and restores over a collection.
-pub const COMMAND_SET: u32 = 7;
+/// Set 8 adds writes that keep the versions of records, and replacements of any size.
+pub const COMMAND_SET: u32 = 8;
+/// See [`COMMAND_SET`].
+pub const VERSIONS_COMMAND_SET: u32 = 8;
 
 /// A command in a partition's log.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -148,6 +153,15 @@ pub enum Operation {
     },
     /// Applies a step of a patch by filter that is too large for [`Operation::PatchMatching`].
     PatchInSteps(FilterPatch, PatchStep),
+    /// Like [`Operation::Change`], for the server's own fill of derived vectors. The records keep their versions.
+    Fill {
+        /// The vectors of single records.
+        patches: Vec<PatchRow>,
+        /// Rules that the records must satisfy.
+        rules: PayloadRules,
+        /// The condition.
+        options: PatchOptions,
+    },
 }
 
 /// A patch by filter, with the same fields as [`Operation::PatchMatching`].
@@ -180,7 +194,10 @@ pub enum PatchStep {
 impl Operation {
     /// Returns the first [`COMMAND_SET`] with this operation. A replica with an older one would skip the command.
     pub fn command_set(&self) -> u32 {
-        if self.has_empty_vector() || self.derived_vectors().is_some() {
+        if self.keeps_versions() {
+            return VERSIONS_COMMAND_SET;
+        }
+        if self.has_empty_vector() || self.rules().is_some_and(|rules| !rules.derived.fields.is_empty()) {
             return 7;
         }
         if let Operation::PatchInSteps(patch, _) = self {
@@ -204,15 +221,24 @@ impl Operation {
         }
     }
 
-    /// Returns `None` unless the operation is a patch in a collection with derived vectors.
-    pub(super) fn derived_vectors(&self) -> Option<&DerivedVectors> {
+    fn keeps_versions(&self) -> bool {
+        match self {
+            Operation::Fill { .. } | Operation::Move(MoveStep::RaiseVersions { .. }) => true,
+            Operation::Move(MoveStep::Import(ImportBatch { rows, .. }))
+            | Operation::Replace(ReplacementStep::Stage { rows, .. }) => {
+                rows.iter().any(|row| row.version != 0)
+            }
+            _ => false,
+        }
+    }
+
+    pub(super) fn rules(&self) -> Option<&PayloadRules> {
         match self {
             Operation::Patch { rules, .. }
             | Operation::Change { rules, .. }
+            | Operation::Fill { rules, .. }
             | Operation::PatchMatching { rules, .. }
-            | Operation::PatchInSteps(FilterPatch { rules, .. }, _) => {
-                Some(&rules.derived).filter(|derived| !derived.fields.is_empty())
-            }
+            | Operation::PatchInSteps(FilterPatch { rules, .. }, _) => Some(rules),
             _ => None,
         }
     }
@@ -221,6 +247,7 @@ impl Operation {
     pub fn rules_mut(&mut self) -> Option<&mut PayloadRules> {
         match self {
             Operation::Patch { rules, .. }
+            | Operation::Fill { rules, .. }
             | Operation::Change { rules, .. }
             | Operation::PatchMatching { rules, .. }
             | Operation::PatchInSteps(FilterPatch { rules, .. }, _) => Some(rules),
@@ -383,10 +410,16 @@ impl Command {
         // A buffer that grows would copy the records of a large command again.
         let size: usize = postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default())?;
         let mut bytes = Vec::with_capacity(1 + size);
-        bytes.push(if self.body.has_long_words() { VERSION_WITH_LONG_WORDS } else { VERSION });
+        bytes.push(if self.body.keeps_versions() {
+            VERSION_WITH_ROW_VERSIONS
+        } else if self.body.has_long_words() {
+            VERSION_WITH_LONG_WORDS
+        } else {
+            VERSION
+        });
         bytes = postcard::to_extend(self, bytes)?;
-        if let Some(derived) = self.body.derived_vectors() {
-            bytes = postcard::to_extend(derived, bytes)?;
+        if let Some(rules) = self.body.rules().filter(|rules| rules.derived != DerivedVectors::default()) {
+            bytes = postcard::to_extend(&rules.derived, bytes)?;
         }
         Ok(bytes.into())
     }
@@ -394,14 +427,12 @@ impl Command {
     /// Decodes a command. All replicas reject a command that they cannot decode.
     pub fn decode(bytes: &[u8]) -> Result<Command, Rejection> {
         match bytes.split_first() {
-            Some((&version @ (VERSION | VERSION_WITH_LONG_WORDS), body)) => {
+            Some((&version @ VERSION..=VERSION_WITH_ROW_VERSIONS, body)) => {
                 let (mut command, rest) = postcard::take_from_bytes::<Command>(body)
                     .map_err(|e| Rejection::Unreadable(e.to_string()))?;
                 if let Some(rules) = command.body.rules_mut().filter(|_| !rest.is_empty()) {
-                    let derived: DerivedVectors =
-                        postcard::from_bytes(rest).map_err(|e| Rejection::Unreadable(e.to_string()))?;
                     rules.derived =
-                        Some(derived).filter(|derived| !derived.fields.is_empty()).unwrap_or_default();
+                        postcard::from_bytes(rest).map_err(|e| Rejection::Unreadable(e.to_string()))?;
                 }
                 if let Some(filter) = command.body.filter_mut().filter(|_| version == VERSION) {
                     long_words::remove_from(filter);
@@ -439,7 +470,7 @@ mod tests {
     fn empty_vectors_wait_for_upgraded_replicas() {
         for (values, expected) in [(vec![0.0; 2], 0), (Vec::new(), 7)] {
             let vectors = vec![StoredVector { ordinal: 0, norm: 1.0, values }];
-            let row = StoredRow { key: vec![1], vectors, payload: Bytes::new() };
+            let row = StoredRow { vectors, ..StoredRow::of_key(vec![1], 0) };
             assert_eq!(Operation::Upsert(vec![row]).command_set(), expected);
         }
     }

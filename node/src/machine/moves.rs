@@ -110,6 +110,13 @@ pub enum MoveStep {
         /// Whether these are the last rows of the area.
         is_last: bool,
     },
+    /// B: gives later writes to the area higher versions than all that A has assigned, also to records that are deleted by now.
+    RaiseVersions {
+        /// The ID of the move.
+        id: u64,
+        /// An upper bound of the versions in A.
+        version_max: u64,
+    },
 }
 
 /// A batch of changes that B receives from A.
@@ -165,6 +172,9 @@ pub struct SlotMoves {
     pub moved_away: KeySet,
     /// Increases whenever the right to write some key changes.
     pub layout: u64,
+    /// The amount by which the version of a write to the `received` keys exceeds its log index.
+    #[serde(skip)]
+    pub version_offset: u64,
 }
 
 /// A move of an area to another partition.
@@ -237,6 +247,23 @@ impl SlotMoves {
             ownership_version: self.layout,
             generation: 0,
         }
+    }
+
+    /// Returns the amount by which the version of a write to this key exceeds its log index.
+    pub fn version_offset_of(&self, key: &[u8]) -> u64 {
+        if self.version_offset != 0 && self.received.contains(key) { self.version_offset } else { 0 }
+    }
+
+    /// Applies [`MoveStep::RaiseVersions`].
+    pub(super) fn raise_versions(
+        &mut self,
+        index: LogIndex,
+        id: u64,
+        version_max: u64,
+    ) -> Result<(), StepRejection> {
+        self.incoming.as_ref().filter(|incoming| incoming.id == id).ok_or(StepRejection::Ended)?;
+        self.version_offset = self.version_offset.max(version_max.saturating_sub(index));
+        Ok(())
     }
 
     /// Whether no move is in progress and no rows must be deleted.

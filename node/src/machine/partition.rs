@@ -31,6 +31,7 @@ use flotilla_storage::store::{RestoredState, Store};
 use flotilla_storage::{Fault, OwnershipDiff, Quarantine, StoredRow, WriteCount};
 use tokio::sync::Notify;
 
+use self::apply::Author;
 use super::command::{Command, Operation, RequestId};
 use super::dedup::Dedup;
 use super::digests::Digests;
@@ -140,11 +141,7 @@ impl PartitionMachine {
             self.store.declare_vectors(&command.vectors);
         }
         // A leader with a stale placement may not know a derived vector whose text it changes. The router retries the patch.
-        if command
-            .body
-            .derived_vectors()
-            .is_some_and(|derived| derived.slots < self.store.vector_slots().len())
-        {
+        if command.body.rules().is_some_and(|rules| rules.derived.slots < self.store.vector_slots().len()) {
             return Ok(Reply::Rejected(Rejection::Moved));
         }
         let request = command.request;
@@ -163,10 +160,13 @@ impl PartitionMachine {
             Operation::Move(step) => self.apply_move_step(index, step),
             Operation::UpsertIf(rows) => self.upsert_if(index, request, rows, None),
             Operation::Patch { patches, rules } => {
-                self.patch(index, request, patches, rules, PatchOptions::default())
+                self.patch(index, request, patches, rules, PatchOptions::default(), Author::User)
             }
             Operation::Change { patches, rules, options } => {
-                self.patch(index, request, patches, rules, options)
+                self.patch(index, request, patches, rules, options, Author::User)
+            }
+            Operation::Fill { patches, rules, options } => {
+                self.patch(index, request, patches, rules, options, Author::Server)
             }
             Operation::UpsertMatching { rows, filter, fields, records_max } => {
                 let condition = match self.record_condition(&filter, fields) {

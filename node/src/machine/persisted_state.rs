@@ -3,7 +3,7 @@
 
 use flotilla_model::ids::{LogIndex, NodeId};
 use flotilla_storage::{Digest, Fault};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::machine::dedup::Dedup;
 use crate::machine::moves::{SlotMoves, TouchedKeys};
@@ -22,6 +22,14 @@ pub struct PersistedState {
     pub replaces: PartitionReplacements,
 }
 
+/// The values that version 0.1.0 lacks. They follow the state, so that its layout stays the same.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+struct Additions {
+    version_offset: u64,
+    /// The numbers of unchanged and of kept records of each applied replacement.
+    counts: Vec<(u64, u64)>,
+}
+
 /// Encodes the fields of [`PersistedState`] in their order.
 pub fn encode(
     mark: &[u8],
@@ -31,7 +39,10 @@ pub fn encode(
     touched: &TouchedKeys,
     replaces: &PartitionReplacements,
 ) -> Result<Vec<u8>, postcard::Error> {
-    postcard::to_stdvec(&(mark, dedup, digest, moves, touched, replaces))
+    let counts = replaces.applied.iter().map(|applied| (applied.unchanged, applied.kept)).collect();
+    let additions = Additions { version_offset: moves.version_offset, counts };
+    let bytes = postcard::to_stdvec(&(mark, dedup, digest, moves, touched, replaces))?;
+    if additions == Additions::default() { Ok(bytes) } else { postcard::to_extend(&additions, bytes) }
 }
 
 /// Encodes the state of a restored partition at `index`, with `node` as its only voter.
@@ -44,7 +55,16 @@ pub fn restored_state(node: NodeId, index: LogIndex, digest: Digest) -> Result<V
 
 impl PersistedState {
     pub fn decode(bytes: &[u8]) -> Result<PersistedState, postcard::Error> {
-        postcard::from_bytes(bytes)
+        let (mut state, rest) = postcard::take_from_bytes::<PersistedState>(bytes)?;
+        if !rest.is_empty() {
+            let Additions { version_offset, counts } = postcard::from_bytes(rest)?;
+            state.moves.version_offset = version_offset;
+            for (applied, (unchanged, kept)) in state.replaces.applied.iter_mut().zip(counts) {
+                applied.unchanged = unchanged;
+                applied.kept = kept;
+            }
+        }
+        Ok(state)
     }
 }
 
@@ -72,6 +92,11 @@ mod tests {
         assert_eq!(decoded.dedup.find_rejected_records(None, id), Some(&rejected));
         assert_eq!((decoded.mark, decoded.dedup, decoded.digest), (b"mark".to_vec(), dedup, digest));
         assert_eq!((decoded.moves, decoded.touched, decoded.replaces), (moves, touched, replaces));
+        let raised = SlotMoves { version_offset: 3, ..SlotMoves::default() };
+        let longer =
+            encode(b"mark", &Dedup::default(), digest, &raised, &TouchedKeys::new(), &Default::default())
+                .unwrap();
+        assert_eq!(PersistedState::decode(&longer).unwrap().moves, raised);
         assert!((0..bytes.len()).all(|len| PersistedState::decode(&bytes[..len]).is_err()));
     }
 }

@@ -5,12 +5,14 @@
 //!                          -> (or cancels)             -> Forget
 //! ```
 //!
-//! * **Staged** records are not visible to reads, digests or counts. They are part of the machine's state, so manifests and
-//!   Raft snapshots contain them. Their total size is limited.
+//! * **Staged** records are not visible to reads, digests or counts. The newest ones are buffered in the machine's state, and the
+//!   store writes full buffers as [staged segments](flotilla_storage::Store::stage). Manifests and Raft snapshots contain both.
+//! * **Unchanged** records are staged as their keys. Such a key stands for the stored record, so the machine stages a copy of that
+//!   record before another write or delete removes it.
 //! * **The placement map decides.** Only the map shows whether a replacement was committed. `Settle` transfers this result to
 //!   the partition. The partition applies committed replacements in order, with one log entry each, so that reads never see
 //!   an intermediate state. Its generation is the one that the last applied replacement began.
-//! * **Newer records stay.** A replacement neither overwrites nor deletes records that clients wrote after its `Begin`,
+//! * **Newer records stay.** A replacement neither overwrites nor deletes records that users wrote after its `Begin`,
 //!   because those writes are already acknowledged. It does replace records that another replacement wrote in the meantime.
 //! * **No slot moves** begin while records are staged, and no replacement begins while slots move. This fixes the keys that
 //!   belong to the partition from `Begin` on. If the placement map moves slots nevertheless, it cancels the replacement.
@@ -22,12 +24,15 @@ use std::sync::Arc;
 
 use flotilla_model::filter::Filter;
 use flotilla_model::ids::{Epoch, LogIndex};
-use flotilla_model::limits::{REPLACE_BYTES_MAX, REPLACES_KEPT_MAX, REPLACES_OPEN_MAX};
+use flotilla_model::limits::{REPLACES_KEPT_MAX, REPLACES_OPEN_MAX};
 use flotilla_model::placement::ReplacementId;
 use flotilla_model::schema::FieldType;
 pub use flotilla_raft::machine::ReplaceRejection;
 use flotilla_storage::row::StoredRow;
 use serde::{Deserialize, Serialize};
+
+/// The version of a staged row that stands for the stored record of its key.
+pub(super) const UNCHANGED: u64 = u64::MAX;
 
 /// A step of a replacement; see the module documentation.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -49,7 +54,7 @@ pub enum ReplacementStep {
         id: ReplacementId,
         /// Sequence number of the parts for this partition, from 1.
         sequence: u64,
-        /// The records.
+        /// The records. A row with a version contains only a key, and stands for the stored record with that version.
         rows: Vec<StoredRow>,
     },
     /// Applies a committed replacement, which begins this generation. Replacements are applied one at a time, in order.
@@ -73,7 +78,7 @@ pub struct StagedReplacement {
     pub id: ReplacementId,
     /// The first epoch with a placement map that contains the replacement.
     pub epoch: Epoch,
-    /// Log index of `Begin`. Records written after it are newer than the staged ones.
+    /// Log index of `Begin`. Records written after it are newer than the staged ones. It also identifies the staged segments.
     pub begun: LogIndex,
     /// Selects the records to replace.
     pub filter: Filter,
@@ -81,12 +86,13 @@ pub struct StagedReplacement {
     pub fields: BTreeMap<String, FieldType>,
     /// Sequence number of the last part.
     pub sequence: u64,
-    /// The staged records.
-    pub rows: Vec<StoredRow>,
+    /// The staged records that no segment contains, by key.
+    #[serde(with = "as_list")]
+    pub buffer: BTreeMap<Vec<u8>, StoredRow>,
 }
 
 /// The result of a replacement.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppliedReplacement {
     /// Identifies the committed attempt of the client's request.
     pub id: ReplacementId,
@@ -96,8 +102,14 @@ pub struct AppliedReplacement {
     pub inserted: u64,
     /// Number of records removed.
     pub removed: u64,
-    /// Log index of the replacement, which is also the version of its records.
+    /// Log index of the replacement.
     pub index: LogIndex,
+    /// Number of records that equal the stored ones.
+    #[serde(skip)]
+    pub unchanged: u64,
+    /// Number of records that users wrote after `Begin`, and that the replacement would otherwise have written or removed.
+    #[serde(skip)]
+    pub kept: u64,
 }
 
 /// The staged and the applied replacements of a partition.
@@ -109,7 +121,7 @@ pub struct PartitionReplacements {
     pub staged: Vec<StagedReplacement>,
     /// The last applied replacements, oldest first.
     pub applied: Vec<AppliedReplacement>,
-    /// Total size of the staged records in bytes.
+    /// Total size of the buffers in bytes.
     pub(super) bytes: u64,
 }
 
@@ -122,13 +134,16 @@ pub struct ReplacementSummary {
     pub staged: Vec<(ReplacementId, Epoch, u64)>,
     /// See [`PartitionReplacements::applied`].
     pub done: Arc<[AppliedReplacement]>,
+    /// Total size of the staged records in memory, in bytes.
+    pub buffered_bytes: u64,
 }
 
 impl PartitionReplacements {
     /// Returns the state that other components see.
     pub fn summary(&self) -> ReplacementSummary {
         let staged = self.staged.iter().map(|staged| (staged.id, staged.epoch, staged.sequence)).collect();
-        ReplacementSummary { generation: self.generation, staged, done: self.applied.as_slice().into() }
+        let done = self.applied.as_slice().into();
+        ReplacementSummary { generation: self.generation, staged, done, buffered_bytes: self.bytes }
     }
 
     /// Whether a replacement is open.
@@ -148,37 +163,44 @@ impl PartitionReplacements {
         Ok(())
     }
 
-    /// Applies [`ReplacementStep::Stage`]. Returns the number of new records, which is 0 for a repeated part.
-    pub(super) fn stage(
-        &mut self,
+    /// Returns the position of the replacement in `staged` if this is its next part, or `None` for a repeated part.
+    pub(super) fn find_part(
+        &self,
         id: ReplacementId,
         sequence: u64,
-        rows: Vec<StoredRow>,
-    ) -> Result<u64, ReplaceRejection> {
-        let staged = self.staged.iter_mut().find(|staged| staged.id == id);
-        let staged = staged.ok_or(ReplaceRejection::Unknown)?;
-        if sequence <= staged.sequence {
-            return Ok(0);
+    ) -> Result<Option<usize>, ReplaceRejection> {
+        let position =
+            self.staged.iter().position(|staged| staged.id == id).ok_or(ReplaceRejection::Unknown)?;
+        match sequence.saturating_sub(self.staged[position].sequence) {
+            0 => Ok(None),
+            1 => Ok(Some(position)),
+            _ => Err(ReplaceRejection::OutOfOrder),
         }
-        if sequence != staged.sequence + 1 {
-            return Err(ReplaceRejection::OutOfOrder);
-        }
-        let bytes = size(&rows);
-        if self.bytes + bytes > REPLACE_BYTES_MAX {
-            return Err(ReplaceRejection::Full);
-        }
-        self.bytes += bytes;
-        staged.sequence = sequence;
-        let count = rows.len() as u64;
-        staged.rows.extend(rows);
-        Ok(count)
+    }
+
+    /// Adds a row to the buffer of the replacement at this position.
+    pub(super) fn buffer(&mut self, position: usize, row: StoredRow) {
+        self.bytes += row.size() as u64;
+        let replaced = self.staged[position].buffer.insert(row.key.clone(), row);
+        self.bytes = self.bytes.saturating_sub(size(replaced.iter()));
+    }
+
+    /// Returns the position of the replacement with the largest buffer.
+    pub(super) fn largest_buffer(&self) -> Option<usize> {
+        (0..self.staged.len()).max_by_key(|position| size(self.staged[*position].buffer.values()))
+    }
+
+    pub(super) fn clear_buffer(&mut self, position: usize) {
+        let buffer = std::mem::take(&mut self.staged[position].buffer);
+        self.bytes = self.bytes.saturating_sub(size(buffer.values()));
     }
 
     /// Removes and returns the staged records of a replacement.
     pub(super) fn remove_staged(&mut self, id: ReplacementId) -> Option<StagedReplacement> {
         let index = self.staged.iter().position(|staged| staged.id == id)?;
         let staged = self.staged.remove(index);
-        self.bytes = self.bytes.saturating_sub(size(&staged.rows));
+        // The sum of an older version also counts the overwritten rows.
+        self.bytes = size(self.staged.iter().flat_map(|staged| staged.buffer.values()));
         Some(staged)
     }
 
@@ -190,9 +212,9 @@ impl PartitionReplacements {
         self.applied.push(applied);
     }
 
-    /// Whether a replacement with its `Begin` at log index `begun` replaces a record of this version.
-    pub(super) fn is_replaceable(&self, version: LogIndex, begun: LogIndex) -> bool {
-        version <= begun || self.applied.iter().any(|applied| applied.index == version)
+    /// Whether a replacement with its `Begin` at log index `begun` replaces a record that a user wrote at `index`.
+    pub(super) fn is_replaceable(&self, index: LogIndex, begun: LogIndex) -> bool {
+        index <= begun || self.applied.iter().any(|applied| applied.index == index)
     }
 
     fn is_applied(&self, id: ReplacementId) -> bool {
@@ -201,6 +223,27 @@ impl PartitionReplacements {
 }
 
 /// Returns the approximate size of the rows in bytes.
-fn size(rows: &[StoredRow]) -> u64 {
-    rows.iter().map(|row| row.size() as u64).sum()
+fn size<'a>(rows: impl Iterator<Item = &'a StoredRow>) -> u64 {
+    rows.map(|row| row.size() as u64).sum()
+}
+
+/// Stores a buffer as the list of its rows. In a list of version 0.1.0, the last row of each key counts.
+mod as_list {
+    use serde::{Deserializer, Serializer};
+
+    use super::{BTreeMap, Deserialize as _, StoredRow};
+
+    type Buffer = BTreeMap<Vec<u8>, StoredRow>;
+
+    pub fn serialize<S: Serializer>(buffer: &Buffer, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(buffer.values())
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Buffer, D::Error> {
+        let mut buffer = Buffer::new();
+        buffer.extend(
+            Vec::<StoredRow>::deserialize(deserializer)?.into_iter().map(|row| (row.key.clone(), row)),
+        );
+        Ok(buffer)
+    }
 }

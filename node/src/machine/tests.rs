@@ -2,6 +2,7 @@
 
 mod derived_vectors;
 mod repeated_requests;
+mod replacement_model;
 mod replacements;
 mod write_model;
 
@@ -30,8 +31,15 @@ struct TestMachine {
 }
 
 fn open(dir: &Path) -> TestMachine {
-    let spec = Arc::new(CollectionSpec { name: "c".into(), partitions: 1, ..Default::default() });
-    let (store, restored) = Store::open(dir, spec, Options::default()).unwrap();
+    open_with(
+        dir,
+        CollectionSpec { name: "c".into(), partitions: 1, ..Default::default() },
+        Options::default(),
+    )
+}
+
+fn open_with(dir: &Path, spec: CollectionSpec, options: Options) -> TestMachine {
+    let (store, restored) = Store::open(dir, Arc::new(spec), options).unwrap();
     let store = Arc::new(store);
     let signals = WorkerSignals::default();
     let machine = PartitionMachine::new(COLLECTION, store.clone(), restored, signals.clone()).unwrap();

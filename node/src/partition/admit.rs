@@ -10,7 +10,7 @@ use flotilla_model::schema::{CollectionSpec, check_key, check_max};
 use flotilla_proto::api_error::ApiError;
 use flotilla_storage::row::stored_vectors;
 
-use super::{Ownership, WriteOperation};
+use super::{ComputedVectors, Ownership, WriteOperation};
 use crate::machine::command::{LimitedRows, Operation, PatchRow, PayloadRules};
 use crate::machine::moves::{ImportCursor, MoveStep, SlotMoves};
 
@@ -39,7 +39,7 @@ pub(super) fn admit(
             let rows = conditions.into_iter().zip(batch.rows(spec, ownership)?).collect();
             Operation::UpsertMatching { rows, filter, fields: spec.fields.clone(), records_max: None }
         }
-        WriteOperation::Patch(patches, options, text_hashes) => {
+        WriteOperation::Patch(patches, options, ComputedVectors { text_hashes, is_fill }) => {
             check_max("patches", "patches", BATCH_MAX, patches.len())?;
             options.check(spec, patches.len())?;
             let patches = (0..).zip(&patches).map(|(n, patch)| patch_row(spec, n, patch, &options));
@@ -50,7 +50,9 @@ pub(super) fn admit(
             });
             let mut rules = rules(spec);
             rules.derived.text_hashes = text_hashes.collect();
-            if options == PatchOptions::default() {
+            if is_fill {
+                Operation::Fill { patches, rules, options }
+            } else if options == PatchOptions::default() {
                 Operation::Patch { patches, rules }
             } else {
                 Operation::Change { patches, rules, options }
@@ -89,6 +91,7 @@ pub(super) fn apply_tenant_limits(body: Operation, ownership: &Ownership) -> Res
             | Operation::UpsertMatching { .. }
             | Operation::Patch { .. }
             | Operation::Change { .. }
+            | Operation::Fill { .. }
             | Operation::PatchMatching { .. }
             | Operation::PatchInSteps(..)
     );
@@ -122,7 +125,9 @@ pub(super) fn added_bytes(body: &Operation) -> u64 {
         | Operation::WithRecordLimit { rows: LimitedRows::Conditional(rows), .. } => {
             rows.iter().map(|(_, row)| row.size() as u64).sum()
         }
-        Operation::Patch { patches, .. } => patches.iter().map(patch_size).sum(),
+        Operation::Patch { patches, .. } | Operation::Fill { patches, .. } => {
+            patches.iter().map(patch_size).sum()
+        }
         Operation::Change { patches, options, .. } => {
             let change_bytes = options.change.as_ref().and_then(|change| change.bytes().ok()).unwrap_or(0);
             patches.iter().map(|patch| patch_size(patch) + change_bytes as u64).sum()

@@ -47,7 +47,9 @@ impl Replica {
         let command = Command::decode(command)
             .map_err(|reason| Violation::new("command", format!("cannot be decoded: {reason:?}")))?;
         let step = match command.body {
-            Operation::Move(step @ (MoveStep::BeginImport { .. } | MoveStep::Import(_))) => step,
+            Operation::Move(
+                step @ (MoveStep::BeginImport { .. } | MoveStep::Import(_) | MoveStep::RaiseVersions { .. }),
+            ) => step,
             _ => return Err(Violation::new("command", "must be an import step of a slot move").into()),
         };
         if command.collection != self.collection {
@@ -168,7 +170,7 @@ fn error_and_leader(status: &Status) -> (ApiError, Option<u64>) {
 }
 
 impl MoveTarget for MoveTargetClient {
-    async fn begin(&self, step: MoveStep) -> StepResult<ImportCursor> {
+    async fn step(&self, step: MoveStep) -> StepResult<ImportCursor> {
         self.send(step).await
     }
 

@@ -498,7 +498,9 @@ impl Registry {
         let mut stored: BTreeMap<String, u64> = BTreeMap::new();
         for replica in self.serving() {
             if let Some(tenancy) = &replica.ownership().tenancy {
-                *stored.entry(tenancy.tenant.clone()).or_default() += replica.status().stored_bytes;
+                let status = replica.status();
+                *stored.entry(tenancy.tenant.clone()).or_default() +=
+                    status.stored_bytes + status.staged_bytes;
             }
         }
         stored

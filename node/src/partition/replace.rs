@@ -3,19 +3,23 @@
 
 use std::time::Duration;
 
+use flotilla_env::task;
 use flotilla_model::filter::{CompiledFilter, Filter};
 use flotilla_model::ids::{Epoch, LogIndex};
-use flotilla_model::limits::REPLACE_BYTES_MAX;
+use flotilla_model::limits::REPLACES_OPEN_MAX;
 use flotilla_model::placement::ReplacementId;
 use flotilla_proto::api_error::ApiError;
+use flotilla_storage::{Fault, StoredRow};
 
 use super::{Ownership, RecordBatch, Replica};
-use crate::machine::command::Operation;
+use crate::machine::command::{Operation, VERSIONS_COMMAND_SET};
 use crate::machine::replacements::{AppliedReplacement, ReplaceRejection, ReplacementStep};
 use crate::machine::{Rejection, Reply};
 
-/// Retry delay for replacements that exceed a limit.
+/// Retry delay while the partition has too many open replacements.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// Size of the staged records up to which replicas with older versions take part, in bytes. They reject more than twice as much.
+const OLDER_REPLICA_BYTES_MAX: u64 = 32 << 20;
 
 impl Replica {
     /// Begins to stage records for a replacement; returns the partition's generation and the log index.
@@ -44,8 +48,51 @@ impl Replica {
         let rows = records.rows(&self.store.spec(), ownership)?;
         self.check_tenant_limits()?;
         self.wait_for_capacity().await?;
-        let _reserved = self.reserve_quota(|| rows.iter().map(|row| row.size() as u64).sum()).await?;
-        self.replace_step(ReplacementStep::Stage { id, sequence, rows }).await
+        let rows = match self.check_command_set(VERSIONS_COMMAND_SET) {
+            Ok(()) => self.reduce_unchanged(rows).await?,
+            Err(error) => {
+                let buffered_bytes = self.published_state.replaces.borrow().buffered_bytes;
+                if buffered_bytes + size(&rows) >= OLDER_REPLICA_BYTES_MAX {
+                    return Err(error);
+                }
+                rows
+            }
+        };
+        let mut reply = self.propose_part(id, sequence, rows).await?;
+        if reply == Reply::Rejected(Rejection::Replace(ReplaceRejection::Changed)) {
+            // Complete rows do not depend on other writes.
+            reply = self.propose_part(id, sequence, records.rows(&self.store.spec(), ownership)?).await?;
+        }
+        self.step_result(reply)
+    }
+
+    /// Reduces the rows that equal their stored records to key and version.
+    async fn reduce_unchanged(&self, mut rows: Vec<StoredRow>) -> Result<Vec<StoredRow>, ApiError> {
+        let view = self.store.view();
+        let slots = self.store.vector_slots();
+        let reduced = task::spawn_cpu(move || {
+            for row in &mut rows {
+                if let Some(stored) =
+                    view.copy_of(&row.key)?.filter(|stored| row.has_content_of(stored, &slots))
+                {
+                    *row = StoredRow::of_key(stored.key, stored.version);
+                }
+            }
+            Ok::<_, Fault>(rows)
+        });
+        let reduced = reduced.await.map_err(|error| ApiError::Internal(error.to_string()))?;
+        reduced.map_err(|fault| self.read_failed(&fault))
+    }
+
+    async fn propose_part(
+        &self,
+        id: ReplacementId,
+        sequence: u64,
+        rows: Vec<StoredRow>,
+    ) -> Result<Reply, ApiError> {
+        self.check_serving()?;
+        let _reserved = self.reserve_quota(|| size(&rows)).await?;
+        self.propose(None, Operation::Replace(ReplacementStep::Stage { id, sequence, rows })).await
     }
 
     /// Returns the result of a replacement that the caller's map contains as committed, if it is still stored.
@@ -64,8 +111,9 @@ impl Replica {
         self.replace_step(ReplacementStep::Forget { ids }).await.map(drop)
     }
 
-    /// Rejects records of a tenant that exceeds its record or storage limit. Staged records do not count, because they may
-    /// replace as many others. One replacement can therefore exceed the limit, but the next write is rejected.
+    /// Rejects records of a tenant that exceeds its record or storage limit. Staged records count only as storage, and
+    /// only on disk, because they may replace as many others. One replacement can therefore exceed the limit, but the next write
+    /// is rejected.
     fn check_tenant_limits(&self) -> Result<(), ApiError> {
         let ownership = self.ownership();
         match &ownership.tenancy {
@@ -79,7 +127,11 @@ impl Replica {
 
     pub(super) async fn replace_step(&self, step: ReplacementStep) -> Result<(u64, LogIndex), ApiError> {
         self.check_serving()?;
-        match self.propose(None, Operation::Replace(step)).await? {
+        self.step_result(self.propose(None, Operation::Replace(step)).await?)
+    }
+
+    fn step_result(&self, reply: Reply) -> Result<(u64, LogIndex), ApiError> {
+        match reply {
             Reply::Written { affected, log_index, .. } => Ok((affected, log_index)),
             Reply::Rejected(Rejection::Replace(rejection)) => Err(self.replacement_error(rejection)),
             Reply::Rejected(rejection) => Err(self.rejection_to_error(rejection)),
@@ -95,18 +147,21 @@ impl Replica {
             ReplaceRejection::Moving => {
                 ApiError::Unavailable(format!("slots of partition {} are moving; retry later", self.id))
             }
-            ReplaceRejection::Unknown | ReplaceRejection::OutOfOrder => ApiError::Aborted(format!(
-                "partition {} has no staged records for this replacement; begin the replacement again",
+            ReplaceRejection::Unknown => {
+                ApiError::Aborted(format!("the replacement has ended in partition {}", self.id))
+            }
+            ReplaceRejection::OutOfOrder | ReplaceRejection::Changed => ApiError::Internal(format!(
+                "partition {} rejected a part of the replacement: {rejection:?}",
                 self.id
             )),
             ReplaceRejection::Full => ApiError::Exhausted {
-                what: format!(
-                    "partition {} has too many open replacements, or more than {} MiB of staged records",
-                    self.id,
-                    REPLACE_BYTES_MAX >> 20
-                ),
+                what: format!("partition {} already has {REPLACES_OPEN_MAX} open replacements", self.id),
                 retry_after: RETRY_AFTER,
             },
         }
     }
+}
+
+fn size(rows: &[StoredRow]) -> u64 {
+    rows.iter().map(|row| row.size() as u64).sum()
 }

@@ -203,7 +203,10 @@ impl Staging {
             }
             StagingStep::Finish => {
                 if let Some(folder) = staged.folder.take() {
-                    folder.finish(|index, digest| restored_state(self.node, index, digest))?;
+                    // No partition applies more than one command per microsecond. So new versions also differ from those that
+                    // clients have read between the backup and the restore.
+                    let index_min = clock::unix_millis().saturating_mul(1_000);
+                    folder.finish(index_min, |index, digest| restored_state(self.node, index, digest))?;
                     let renamed = fs::rename(&dir, &ready).and_then(|()| fs::sync_dir(&self.dir));
                     renamed.map_err(|error| Fault::io(&ready, &error))?;
                 }

@@ -16,7 +16,9 @@ use tracing::Instrument as _;
 
 use super::quota::QuotaReservation;
 use super::{Ownership, RecordBatch, Replica, admit};
-use crate::machine::command::{Command, FilterPatch, Operation, RequestId, WriteCondition};
+use crate::machine::command::{
+    Command, FilterPatch, Operation, RequestId, VERSIONS_COMMAND_SET, WriteCondition,
+};
 use crate::machine::{RejectedRecord, Rejection, Reply};
 
 /// Maximum time that a delete waits until the log has disk space again.
@@ -32,14 +34,23 @@ pub enum WriteOperation {
     UpsertIf(Vec<WriteCondition>, RecordBatch),
     /// Like `UpsertIf`, but replaces an existing record only if it matches the filter.
     UpsertMatching(Filter, Vec<WriteCondition>, RecordBatch),
-    /// Changes records. The map contains the text hashes of computed vectors, by the position of the patch and the vector's name.
-    Patch(Vec<Patch>, PatchOptions, BTreeMap<(usize, String), u64>),
+    /// Changes records.
+    Patch(Vec<Patch>, PatchOptions, ComputedVectors),
     /// Changes all records that match a filter.
     PatchMatching(Filter, PayloadEdit),
     /// Deletes records by key.
     Delete(Vec<Key>),
     /// Deletes all records that match a filter.
     DeleteFilter(Filter),
+}
+
+/// Describes the vectors of patches that a router has computed.
+#[derive(Debug, Default)]
+pub struct ComputedVectors {
+    /// The hashes of their texts, by the position of the patch and the vector's name.
+    pub text_hashes: BTreeMap<(usize, String), u64>,
+    /// Whether the patches come from the background fill instead of a user.
+    pub is_fill: bool,
 }
 
 /// Numbers of changed and rejected records, and the log index of the change.
@@ -49,7 +60,7 @@ pub struct WriteResult {
     pub affected: u64,
     /// Number of written records whose key did not exist before.
     pub inserted: u64,
-    /// Log index of the write, which is also the version of the written records.
+    /// Log index of the write.
     pub log_index: LogIndex,
     /// Rejected records, each with its position in the request.
     pub refused: Vec<(u32, RejectedRecord)>,
@@ -153,7 +164,10 @@ impl Replica {
     ) -> Result<Reply, ApiError> {
         let spec = self.store.spec();
         // A derived vector can have been added since the write was admitted.
-        if let Some(rules) = body.rules_mut() {
+        // A replica with an older version checks the number of vectors only if one of them is derived.
+        if let Some(rules) = body.rules_mut()
+            && (!spec.embeddings.is_empty() || self.check_command_set(VERSIONS_COMMAND_SET).is_ok())
+        {
             rules.derived.update(&spec);
         }
         self.check_command_set(body.command_set())?;
@@ -183,7 +197,7 @@ impl Replica {
     }
 
     /// Rejects a command while a replica runs a version that would skip it.
-    fn check_command_set(&self, command_set: u32) -> Result<(), ApiError> {
+    pub(super) fn check_command_set(&self, command_set: u32) -> Result<(), ApiError> {
         if command_set == 0 {
             return Ok(());
         }

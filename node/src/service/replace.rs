@@ -44,6 +44,8 @@ pub(super) async fn step(
                     affected: applied.written,
                     inserted: applied.inserted,
                     removed: applied.removed,
+                    unchanged: applied.unchanged,
+                    kept: applied.kept,
                     log_index: applied.index,
                     generation,
                     ..Default::default()

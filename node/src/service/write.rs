@@ -17,7 +17,7 @@ use flotilla_proto::v1::{self, WriteMode};
 use super::read_request::keys_from_wire;
 use crate::machine::RejectedRecord;
 use crate::machine::command::WriteCondition;
-use crate::partition::{RecordBatch, WriteOperation, WriteResult};
+use crate::partition::{ComputedVectors, RecordBatch, WriteOperation, WriteResult};
 
 /// A write, and the positions of its items in the original request.
 pub(super) struct ConvertedWrite {
@@ -67,7 +67,7 @@ fn upsert_if(
 }
 
 fn patch(command: shard::Patches) -> Result<ConvertedWrite, Violation> {
-    let shard::Patches { patches, indexes: positions, condition, change, mut text_hashes } = command;
+    let shard::Patches { patches, indexes: positions, condition, change, mut text_hashes, is_fill } = command;
     let options = patch_options_from_wire(condition, change)?;
     check_max("patches", "patches", BATCH_MAX, patches.len())?;
     check_positions(&positions, patches.len())?;
@@ -77,8 +77,9 @@ fn patch(command: shard::Patches) -> Result<ConvertedWrite, Violation> {
         let hashes = text_hashes.remove(position).unwrap_or_default().by_vector;
         hashes.into_iter().map(move |(name, hash)| ((n, name), hash))
     });
+    let computed = ComputedVectors { text_hashes: hashes.collect(), is_fill };
     Ok(ConvertedWrite {
-        write: WriteOperation::Patch(patches.collect::<Result<_, _>>()?, options, hashes.collect()),
+        write: WriteOperation::Patch(patches.collect::<Result<_, _>>()?, options, computed),
         positions,
     })
 }

@@ -74,8 +74,8 @@ pub trait MoveSource: Send + Sync + 'static {
 
 /// The target partition of a move, on any node.
 pub trait MoveTarget: Send + Sync {
-    /// Proposes [`MoveStep::BeginImport`] and returns the target's cursor.
-    fn begin(&self, step: MoveStep) -> impl Future<Output = StepResult<ImportCursor>> + Send;
+    /// Proposes [`MoveStep::BeginImport`] or [`MoveStep::RaiseVersions`], and returns the target's cursor.
+    fn step(&self, step: MoveStep) -> impl Future<Output = StepResult<ImportCursor>> + Send;
     /// Proposes [`MoveStep::Import`].
     fn import(&self, import: ImportBatch) -> impl Future<Output = StepResult<()>> + Send;
 }

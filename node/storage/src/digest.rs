@@ -3,9 +3,9 @@
 //! A digest is the wrapping 128-bit sum of one *mark* per live row. It depends neither on the order of the rows nor on their
 //! segments, and a row is added or removed in one step. There are two kinds:
 //!
-//! * **rolling**: the mark covers key and version. The store updates this digest with every write, without reading rows. If it
+//! * **rolling**: the mark covers key and write index. The store updates this digest with every write, without reading rows. If it
 //!   differs between replicas, they did not apply the same commands with the same effect.
-//! * **deep** ([`DeepDigestScan`]): the mark covers all stored data: key, version, payload, and the bits of each vector with its original
+//! * **deep** ([`DeepDigestScan`]): the mark covers all stored data: key, write index, payload, and the bits of each vector with its original
 //!   length. Computing this digest reads every live row of a view, in steps.
 //!
 //! **Invariant.** The rolling digest of a view equals the digest computed from its rows ([`recount`]). The definition of marks
@@ -44,18 +44,18 @@ impl std::fmt::Display for Digest {
 }
 
 /// Returns the mark of a row for the rolling digest.
-pub(super) fn row_mark(key: &[u8], version: LogIndex) -> u128 {
+pub(super) fn row_mark(key: &[u8], write_index: LogIndex) -> u128 {
     let mut input = [0; 24];
     input[..16].copy_from_slice(&xxh3_128(key).to_le_bytes());
-    input[16..].copy_from_slice(&version.to_le_bytes());
+    input[16..].copy_from_slice(&write_index.to_le_bytes());
     xxh3_128_with_seed(&input, 1)
 }
 
 /// Returns the mark of a row for the deep digest. Each part is preceded by its length, so that different rows have different
 /// input.
-pub(super) fn deep_row_mark(row: &StoredRow, version: LogIndex) -> u128 {
+pub(super) fn deep_row_mark(row: &StoredRow, write_index: LogIndex) -> u128 {
     let mut hasher = Xxh3::with_seed(2);
-    hash_part(&mut hasher, &version.to_le_bytes());
+    hash_part(&mut hasher, &write_index.to_le_bytes());
     hash_part(&mut hasher, &row.key);
     hash_part(&mut hasher, &row.payload);
     for vector in &row.vectors {
@@ -72,7 +72,7 @@ fn hash_part(hasher: &mut Xxh3, bytes: &[u8]) {
     hasher.update(bytes);
 }
 
-/// Computes the rolling digest of a view from the keys and versions of its rows.
+/// Computes the rolling digest of a view from the keys and write indexes of its rows.
 pub fn recount(view: &View, is_cancelled: &dyn Fn() -> bool) -> Result<Digest, Fault> {
     let mut digest = Digest::default();
     for segment in view.segments() {
@@ -81,7 +81,7 @@ pub fn recount(view: &View, is_cancelled: &dyn Fn() -> bool) -> Result<Digest, F
                 return Err(Fault::Cancelled);
             }
             if segment.is_live(row) {
-                digest.add(row_mark(&segment.key(row)?.to_bytes(), segment.version(row)));
+                digest.add(row_mark(&segment.key(row)?.to_bytes(), segment.write_index(row)));
             }
         }
     }
@@ -133,11 +133,11 @@ impl DeepDigestScan {
                 }
                 if segment.is_live(self.row) {
                     let row = self.view.stored(segment, self.row)?;
-                    let version = segment.version(self.row);
+                    let write_index = segment.write_index(self.row);
                     bytes_read += row.size();
                     self.rows_read += 1;
-                    self.rolling.add(row_mark(&row.key, version));
-                    self.digest.add(deep_row_mark(&row, version));
+                    self.rolling.add(row_mark(&row.key, write_index));
+                    self.digest.add(deep_row_mark(&row, write_index));
                 }
                 self.row += 1;
             }
@@ -177,6 +177,7 @@ mod tests {
         let rolling = digest.to_string();
         let vector = StoredVector { ordinal: 1, norm: 2.0, values: vec![0.6, 0.8] };
         let row = StoredRow {
+            version: 0,
             key: b"key".to_vec(),
             vectors: vec![vector],
             payload: Bytes::from_static(b"payload"),
@@ -192,6 +193,7 @@ mod tests {
     fn deep_mark_covers_every_part() {
         let vector = |ordinal, norm, values: &[f32]| StoredVector { ordinal, norm, values: values.to_vec() };
         let row = |key: &[u8], payload: &'static [u8], vectors| StoredRow {
+            version: 0,
             key: key.to_vec(),
             payload: Bytes::from_static(payload),
             vectors,

@@ -67,7 +67,7 @@ pub(super) fn fits(row: &StoredRow, shapes: &[VectorShape]) -> bool {
 
 impl GrowingSegment {
     /// Appends the rows of one command. Their keys must be distinct.
-    pub fn append(&mut self, version: LogIndex, rows: &[StoredRow], shapes: &[VectorShape]) {
+    pub fn append(&mut self, index: LogIndex, rows: &[StoredRow], shapes: &[VectorShape]) {
         if rows.is_empty() {
             return;
         }
@@ -80,7 +80,7 @@ impl GrowingSegment {
             self.vector_bytes += row.vector_size();
             self.expiring.extend(row.expires_at_ms().map(|expires_at| (expires_at, position)));
         }
-        let mut last = Chunk::of(self.rows, version, rows, shapes);
+        let mut last = Chunk::of(self.rows, index, rows, shapes);
         self.rows = self.rows.saturating_add(last.len());
         let has_few_chunks = self.chunks.len() < LARGE_CHUNKS_MAX;
         while let Some(previous) = self
@@ -92,12 +92,11 @@ impl GrowingSegment {
         self.chunks.push(Arc::new(last));
     }
 
-    /// Returns the newest row of a key, with its version if the row is live.
-    pub fn newest(&self, key: &[u8]) -> Option<(u32, Option<LogIndex>)> {
-        let row = *self.newest.get(key)?;
-        let (chunk, local) = locate(&self.chunks, row)?;
+    /// Returns the live row of a key, with its chunk and its position there.
+    pub fn live_row(&self, key: &[u8]) -> Option<(&Chunk, u32)> {
+        let (chunk, local) = locate(&self.chunks, *self.newest.get(key)?)?;
         let mark = chunk.deleted_at().get(local as usize)?.load(Ordering::Relaxed);
-        Some((row, (mark == 0).then(|| chunk.version(local))))
+        (mark == 0).then_some((chunk, local))
     }
 
     /// Marks a live row as deleted at the log index `at`.
@@ -247,8 +246,12 @@ impl SegmentView for GrowingView {
         found.ok_or_else(|| invalid_row(row))
     }
 
-    fn version(&self, row: u32) -> LogIndex {
+    fn version(&self, row: u32) -> u64 {
         self.chunks.place(row).map_or(0, |(chunk, local)| chunk.version(local))
+    }
+
+    fn write_index(&self, row: u32) -> LogIndex {
+        self.chunks.place(row).map_or(0, |(chunk, local)| chunk.write_index(local))
     }
 
     fn expires_at_ms(&self, row: u32) -> Result<Option<u64>, Fault> {
@@ -303,6 +306,7 @@ impl SegmentView for GrowingView {
             key: chunk.key(local).to_vec(),
             vectors: stored_vectors(columns, local),
             payload: Bytes::copy_from_slice(chunk.payload(local)),
+            version: 0,
         })
     }
 

@@ -163,8 +163,11 @@ pub trait SegmentView: Send + Sync {
     fn is_live(&self, row: u32) -> bool;
     /// Returns the row's key.
     fn key(&self, row: u32) -> Result<Key, Fault>;
-    /// Returns the row's version.
-    fn version(&self, row: u32) -> LogIndex;
+    /// Returns the version of the row's record, which only the writes of users change.
+    fn version(&self, row: u32) -> u64;
+    /// Returns the log index of the command that added the row, also for the server's own writes. Together with the key, it
+    /// identifies the content of the row.
+    fn write_index(&self, row: u32) -> LogIndex;
     /// Returns when the row's record expires, in milliseconds since 1970; `None` if it never does.
     fn expires_at_ms(&self, row: u32) -> Result<Option<u64>, Fault>;
     /// Returns the live row of `key`.
@@ -187,7 +190,7 @@ pub trait SegmentView: Send + Sync {
     fn payload_fault(&self, row: u32) -> Fault {
         Fault::damaged("rows in memory", u64::from(row), "the payload of the row does not decode")
     }
-    /// Returns the row in its stored form, which is bit-identical in every kind of segment.
+    /// Returns the row in its stored form, without its version. It is bit-identical in every kind of segment.
     fn stored(&self, row: u32) -> Result<StoredRow, Fault>;
     /// Returns the row's vector of this name as the user wrote it (up to rounding if it was normalized); `None` if the row has
     /// none.

@@ -19,6 +19,8 @@ pub(super) const MANIFEST: &str = "MANIFEST";
 
 /// The format version also applies to the state machine's state in the file.
 pub(super) const FORMAT: FileFormat = FileFormat { magic: *b"FLOTMANI", version: 3 };
+/// The format of a manifest with staged or committed segments. The body ends with the [`SegmentOrigin`] of each segment.
+const FORMAT_WITH_ORIGINS: FileFormat = FileFormat { version: 4, ..FORMAT };
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Manifest {
@@ -28,7 +30,7 @@ pub(super) struct Manifest {
     pub machine: Vec<u8>,
     /// Segment numbers from this one on are unused.
     pub next_number: u64,
-    /// The sealed segments.
+    /// The sealed segments, including the staged ones.
     pub segments: Vec<SegmentEntry>,
     /// The vectors at `applied`; empty in the first manifest.
     pub shapes: Vec<crate::shape::VectorShape>,
@@ -43,6 +45,20 @@ pub(super) struct SegmentEntry {
     pub graphs: Vec<GraphEntry>,
     /// The deleted rows, as a serialized roaring bitmap.
     tombstones: Vec<u8>,
+    #[serde(skip)]
+    pub origin: SegmentOrigin,
+}
+
+/// The work that has created a segment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) enum SegmentOrigin {
+    /// A seal or a merge.
+    #[default]
+    Background,
+    /// It belongs to this staged set, and its rows are not visible.
+    Staged(u64),
+    /// It was staged, and its rows are visible since this log index.
+    Committed(LogIndex),
 }
 
 impl Manifest {
@@ -59,16 +75,29 @@ impl Manifest {
 
     /// Returns the content of the file.
     pub fn encode(&self) -> Result<Vec<u8>, Fault> {
-        let body =
-            postcard::to_allocvec(self).map_err(|error| Fault::damaged(MANIFEST, 0, error.to_string()))?;
-        FORMAT.encode(Path::new(MANIFEST), &body)
+        let origins: Vec<SegmentOrigin> = self.segments.iter().map(|segment| segment.origin).collect();
+        let (format, body) = if origins.iter().all(|origin| *origin == SegmentOrigin::Background) {
+            (FORMAT, postcard::to_allocvec(self))
+        } else {
+            (FORMAT_WITH_ORIGINS, postcard::to_allocvec(&(self, origins)))
+        };
+        let body = body.map_err(|error| Fault::damaged(MANIFEST, 0, error.to_string()))?;
+        format.encode(Path::new(MANIFEST), &body)
+    }
+
+    fn decode(body: &[u8]) -> Result<Manifest, postcard::Error> {
+        let (mut manifest, rest) = postcard::take_from_bytes::<Manifest>(body)?;
+        if !rest.is_empty() {
+            let origins: Vec<SegmentOrigin> = postcard::from_bytes(rest)?;
+            manifest.segments.iter_mut().zip(origins).for_each(|(segment, origin)| segment.origin = origin);
+        }
+        Ok(manifest)
     }
 
     /// Reads the file in `dir` and checks its consistency.
     pub fn read(dir: &Path) -> Result<Manifest, Fault> {
-        let path = dir.join(MANIFEST);
-        let manifest: Manifest =
-            postcard::from_bytes(&FORMAT.read(&path)?).map_err(|error| damaged(dir, error.to_string()))?;
+        let body = FORMAT_WITH_ORIGINS.read_since(&dir.join(MANIFEST), FORMAT.version)?;
+        let manifest = Manifest::decode(&body).map_err(|error| damaged(dir, error.to_string()))?;
         manifest.check().map_err(|reason| damaged(dir, reason))?;
         Ok(manifest)
     }
@@ -92,8 +121,15 @@ impl Manifest {
 
 impl SegmentEntry {
     /// Returns the entry of a segment in the state at `applied`.
-    pub fn of(segment: &SealedSegment, applied: LogIndex) -> Result<SegmentEntry, Fault> {
-        SegmentEntry::with_deleted(segment, &segment.deleted_rows_at(applied).collect())
+    pub fn of(
+        segment: &SealedSegment,
+        origin: SegmentOrigin,
+        applied: LogIndex,
+    ) -> Result<SegmentEntry, Fault> {
+        Ok(SegmentEntry {
+            origin,
+            ..SegmentEntry::with_deleted(segment, &segment.deleted_rows_at(applied).collect())?
+        })
     }
 
     /// Returns the entry of a segment without these rows.
@@ -105,6 +141,10 @@ impl SegmentEntry {
             rows: segment.rows(),
             graphs: segment.graphs(),
             tombstones,
+            origin: match segment.versions().committed_at() {
+                0 => SegmentOrigin::Background,
+                index => SegmentOrigin::Committed(index),
+            },
         })
     }
 
@@ -138,7 +178,7 @@ mod tests {
     fn entry(number: u64) -> SegmentEntry {
         let mut tombstones = Vec::new();
         RoaringBitmap::new().serialize_into(&mut tombstones).unwrap();
-        SegmentEntry { number, rows: 1, graphs: Vec::new(), tombstones }
+        SegmentEntry { number, rows: 1, graphs: Vec::new(), tombstones, origin: SegmentOrigin::Background }
     }
 
     #[test]

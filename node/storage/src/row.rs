@@ -7,6 +7,7 @@
 //! This module does not check a record against its limits; [`CollectionSpec::check_record`] does so before the command is
 //! proposed.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -23,16 +24,51 @@ use super::vectors;
 const _: () = assert!(cfg!(target_endian = "little"), "segments contain little-endian numbers");
 
 /// A record as stored in segments and log entries.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(from = "EncodedRow")]
 pub struct StoredRow {
     /// The key, encoded by [`Key::to_bytes`].
-    #[serde(with = "as_bytes")]
     pub key: Vec<u8>,
     /// The vectors, by ascending ordinal.
     pub vectors: Vec<StoredVector>,
     /// The expiry time, if the record expires, and the payload; encoded by [`encode_expiring`].
-    #[serde(with = "as_shared")]
     pub payload: Bytes,
+    /// The version that the record keeps when the server writes it. 0: the write assigns a new version.
+    pub version: u64,
+}
+
+/// Marks an encoded key that is preceded by the version of its row. No key starts with this byte.
+const VERSION_PREFIX: u8 = 0xff;
+
+/// The layout of a row in logs and backups. A row without a version has the layout of version 0.1.0.
+#[derive(Deserialize)]
+struct EncodedRow {
+    #[serde(deserialize_with = "read_bytes")]
+    key: Vec<u8>,
+    vectors: Vec<StoredVector>,
+    #[serde(deserialize_with = "read_bytes")]
+    payload: Vec<u8>,
+}
+
+impl From<EncodedRow> for StoredRow {
+    fn from(EncodedRow { key, vectors, payload }: EncodedRow) -> StoredRow {
+        let prefixed = key.strip_prefix(&[VERSION_PREFIX]).and_then(<[u8]>::split_first_chunk);
+        let (version, key) = match prefixed {
+            Some((version, key)) if *version != [0; 8] => (u64::from_le_bytes(*version), key.to_vec()),
+            _ => (0, key),
+        };
+        StoredRow { key, vectors, payload: payload.into(), version }
+    }
+}
+
+impl Serialize for StoredRow {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let key = match self.version {
+            0 => Cow::Borrowed(self.key.as_slice()),
+            version => Cow::Owned([&[VERSION_PREFIX][..], &version.to_le_bytes(), &self.key].concat()),
+        };
+        (ByteString(&key), &self.vectors, ByteString(&self.payload)).serialize(serializer)
+    }
 }
 
 /// One vector of a row.
@@ -53,7 +89,27 @@ impl StoredRow {
         let vectors = stored_vectors(&record.vectors, spec)?;
         let payload = encode_expiring(&record.payload, record.expires_at_ms)
             .map_err(|error| Violation::new("record.payload", error.to_string()))?;
-        Ok(StoredRow { key: record.key.to_bytes(), vectors, payload })
+        Ok(StoredRow { key: record.key.to_bytes(), vectors, payload, version: 0 })
+    }
+
+    /// Creates a row without vectors and fields.
+    pub fn of_key(key: Vec<u8>, version: u64) -> StoredRow {
+        StoredRow { key, vectors: Vec::new(), payload: Bytes::from_static(&[0]), version }
+    }
+
+    /// Whether writing this row would store the same record as `stored`. A vector that was read from `stored` counts as equal,
+    /// although a second normalization can change its last bits.
+    pub fn has_content_of(&self, stored: &StoredRow, slots: &[VectorSlot]) -> bool {
+        self.payload == stored.payload
+            && self.vectors.len() == stored.vectors.len()
+            && self.vectors.iter().zip(&stored.vectors).all(|(new, old)| {
+                new == old
+                    || slots.get(usize::from(old.ordinal)).is_some_and(|VectorSlot { spec, .. }| {
+                        let (values, norm) =
+                            vectors::pack(spec, &vectors::unpack(spec, &old.values, old.norm));
+                        *new == StoredVector { ordinal: old.ordinal, norm, values }
+                    })
+            })
     }
 
     /// Converts the row back to a record; `None` if it does not fit the collection.
@@ -200,28 +256,16 @@ impl serde::de::Visitor<'_> for ByteStringVisitor {
     }
 }
 
-mod as_bytes {
-    use serde::{Deserializer, Serializer};
-
-    pub fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(bytes)
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
-        deserializer.deserialize_bytes(super::ByteStringVisitor)
-    }
+fn read_bytes<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+    deserializer.deserialize_bytes(ByteStringVisitor)
 }
 
-mod as_shared {
-    use bytes::Bytes;
-    use serde::{Deserializer, Serializer};
+/// Writes a byte string at once.
+struct ByteString<'a>(&'a [u8]);
 
-    pub fn serialize<S: Serializer>(bytes: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(bytes)
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
-        deserializer.deserialize_bytes(super::ByteStringVisitor).map(Bytes::from)
+impl Serialize for ByteString<'_> {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(self.0)
     }
 }
 
@@ -278,8 +322,29 @@ mod tests {
         let bytes = postcard::to_allocvec(&row).unwrap();
         let decoded: StoredRow = postcard::from_bytes(&bytes).unwrap();
         assert_eq!(decoded, row);
+        let kept = StoredRow { version: 1 << 50, ..row };
+        assert_eq!(postcard::from_bytes(&postcard::to_allocvec(&kept).unwrap()), Ok(kept));
         let restored = decoded.to_domain(&spec, 9).unwrap();
         assert_eq!(restored, Record { version: 9, ..record });
+    }
+
+    #[test]
+    fn record_that_was_read_has_the_stored_content() {
+        let spec = test_data::spec(4);
+        let slots = spec.stored_vectors();
+        let mut drifted = 0;
+        for n in 1..200 {
+            let record = Record::new(1).vector("a", vec![0.1, 0.7, 1.0 / n as f32, 0.3 * n as f32]);
+            let stored = StoredRow::from_domain(&record, &spec).unwrap();
+            let read = StoredRow::from_domain(&stored.to_domain(&spec, 1).unwrap(), &spec).unwrap();
+            drifted += usize::from(read != stored);
+            assert!(read.has_content_of(&stored, &slots));
+            let other_vector = record.clone().vector("a", vec![0.1, 0.7001, 1.0 / n as f32, 0.3 * n as f32]);
+            for other in [other_vector, record.clone().field("f", 1), record.expires_at(5), Record::new(1)] {
+                assert!(!StoredRow::from_domain(&other, &spec).unwrap().has_content_of(&stored, &slots));
+            }
+        }
+        assert!(drifted > 0);
     }
 
     #[test]
@@ -306,7 +371,7 @@ mod tests {
         let record = Record::new(1).vector("zz", vec![1.0]);
         assert!(StoredRow::from_domain(&record, &spec).unwrap_err().to_string().contains("zz"));
         assert!(postcard::from_bytes::<StoredRow>(&[0xff; 40]).is_err());
-        let row = StoredRow { key: vec![9], vectors: Vec::new(), payload: Bytes::from_static(&[0]) };
+        let row = StoredRow::of_key(vec![9], 0);
         assert_eq!(row.to_domain(&spec, 1), None);
         assert!(decode_payload(&[0, 0]).is_err(), "trailing bytes");
     }

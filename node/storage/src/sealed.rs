@@ -4,7 +4,8 @@
 //! seg-<number>/
 //!   SEGMENT               header: schema, and length and CRC-32 of each file below (written last)
 //!   keys  bloom           keys by row and in key order; Bloom filter of the keys
-//!   versions              version of each row, u64
+//!   versions              write index of each row, u64
+//!   record_versions       version of each row, u64; only if any differs from the write index
 //!   expiries              expiry time of each row, u64, milliseconds since 1970 or 0; only if any row expires
 //!   vectors.<o>.<type>    values of the vector with ordinal <o>, slot by slot; <type> is f32, f16, i8 or bit
 //!   vectors.<o>.<type>.<n>  further parts of these values, from 1 on; merges share parts through hard links
@@ -42,6 +43,7 @@ mod index_pages;
 mod index_size;
 mod keys;
 mod parts;
+mod versions;
 mod view;
 
 use std::collections::BTreeMap;
@@ -61,8 +63,7 @@ pub(super) use draft_options::DraftOptions;
 use expiry_times::{EXPIRIES, ExpiryTimes};
 pub(super) use file::FileEntry;
 use flotilla_env::fs;
-use flotilla_env::mmap::{Advice, Mmap};
-use flotilla_index::distance::prefetch::prefetch;
+use flotilla_env::mmap::Advice;
 use flotilla_index::{AnyIndex, InvertedIndex, VectorIndex};
 use flotilla_model::ids::LogIndex;
 use flotilla_model::schema::FieldType;
@@ -75,6 +76,7 @@ pub use index_size::IndexSize;
 use keys::Keys;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use versions::RowVersions;
 use view::SealedView;
 
 use super::backup::ContentDigest;
@@ -113,7 +115,7 @@ struct Files {
     dir: PathBuf,
     header: SegmentHeader,
     keys: Keys,
-    versions: Mmap,
+    versions: RowVersions,
     expiring: Option<ExpiryTimes>,
     columns: Vec<MappedColumn>,
     payloads: PayloadIndex,
@@ -164,11 +166,7 @@ impl SealedSegment {
         header.files.iter().try_for_each(|entry| entry.check_len(dir))?;
         let bloom = header.file(dir, keys::BLOOM)?;
         let keys = Keys::open(dir, header.rows, header.file(dir, keys::KEYS)?, bloom)?;
-        let versions = header.file(dir, header::VERSIONS)?.map_checked(dir)?;
-        if versions.len() != header.rows as usize * 8 {
-            let reason = format!("{} bytes long, but {} rows need 8 bytes each", versions.len(), header.rows);
-            return Err(Fault::damaged(dir.join(header::VERSIONS), 0, reason));
-        }
+        let versions = RowVersions::open(dir, &header)?;
         // The file is optional: the error only means that the header does not list it.
         let expiring = match header.file(dir, EXPIRIES) {
             Ok(entry) => Some(ExpiryTimes::open(dir, entry.map_checked(dir)?, header.rows)?),
@@ -402,17 +400,15 @@ impl SealedSegment {
             PrefetchPart::KeyOffset => keys.prefetch(row, false),
             PrefetchPart::Key => keys.prefetch(row, true),
             PrefetchPart::PartOffsets => {
-                prefetch(versions.get(row as usize * 8..).unwrap_or_default(), 1);
+                versions.prefetch(row);
                 payloads.prefetch(row, false);
             }
             PrefetchPart::Parts => payloads.prefetch(row, true),
         }
     }
 
-    /// Returns the row's version; 0 after the last row.
-    pub fn version(&self, row: u32) -> LogIndex {
-        let words = self.files.versions.as_chunks::<8>().0;
-        words.get(row as usize).map_or(0, |word| u64::from_le_bytes(*word))
+    pub fn versions(&self) -> &RowVersions {
+        &self.files.versions
     }
 
     /// Returns when the row expires; `None` if it never does.
@@ -436,7 +432,7 @@ impl SealedSegment {
     }
 
     /// Whether the row exists and is live after all commands so far.
-    fn is_unmarked(&self, row: u32) -> bool {
+    pub fn is_unmarked(&self, row: u32) -> bool {
         self.deleted_at.get(row as usize).is_some_and(|mark| mark.load(Ordering::Relaxed) == 0)
     }
 

@@ -41,12 +41,7 @@ impl FileFormat {
         Ok(bytes)
     }
 
-    /// Returns the body of the file at `path`.
-    pub fn read(&self, path: &Path) -> Result<Vec<u8>, Fault> {
-        self.read_since(path, self.version)
-    }
-
-    /// Like [`FileFormat::read`], but also accepts the versions from `version_min` on.
+    /// Returns the body of the file at `path`. Accepts the versions from `version_min` on.
     pub fn read_since(&self, path: &Path, version_min: u32) -> Result<Vec<u8>, Fault> {
         let file = fs::open(path).map_err(|error| Fault::io(path, &error))?;
         let len = file.len().map_err(|error| Fault::io(path, &error))?;
@@ -98,15 +93,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("F");
         FORMAT.write(&path, b"some body").unwrap();
-        assert_eq!(FORMAT.read(&path).unwrap(), b"some body");
+        assert_eq!(FORMAT.read_since(&path, FORMAT.version).unwrap(), b"some body");
         let intact = std::fs::read(&path).unwrap();
         for offset in 0..intact.len() {
             let mut bytes = intact.clone();
             bytes[offset] ^= 0x10;
             std::fs::write(&path, &bytes).unwrap();
-            assert!(FORMAT.read(&path).is_err(), "flipped byte {offset}");
+            assert!(FORMAT.read_since(&path, FORMAT.version).is_err(), "flipped byte {offset}");
             std::fs::write(&path, &intact[..offset]).unwrap();
-            assert!(FORMAT.read(&path).is_err(), "truncated to {offset} bytes");
+            assert!(FORMAT.read_since(&path, FORMAT.version).is_err(), "truncated to {offset} bytes");
         }
     }
 
@@ -116,7 +111,7 @@ mod tests {
         let path = dir.path().join("F");
         for (version, description) in [(4, "a newer version"), (2, "a development version before 0.1.0")] {
             FileFormat { version, ..FORMAT }.write(&path, b"x").unwrap();
-            let fault = FORMAT.read(&path).unwrap_err();
+            let fault = FORMAT.read_since(&path, FORMAT.version).unwrap_err();
             assert!(
                 matches!(fault, Fault::OtherFormat { .. }) && fault.to_string().contains(description),
                 "{fault}"

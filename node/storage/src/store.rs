@@ -3,13 +3,13 @@
 //! Three kinds of callers share a [`Store`]:
 //!
 //! * the **writer** (one task; [`Store::upsert`], [`Store::delete`], [`Store::publish`], [`Store::freeze`]) works in memory and
-//!   marks rows of sealed segments as deleted;
+//!   marks rows of sealed segments as deleted. It writes files only for [`Store::stage`];
 //! * **readers** take a [`View`], which costs one atomic load;
 //! * the **background** ([`Store::seal`], [`Store::build_graph`], [`Store::compact`], [`Store::merge_at_rest`],
 //!   [`Store::reclaim`]; each may run on its own thread) writes folders, then commits a manifest, then swaps segments.
 //!
 //! **Lock order.** `sealing` (one seal at a time), then `commit` (one manifest at a time; held while it is written), then `state`
-//! (held briefly, never while a file is written). The set of segments changes only under `commit`.
+//! (held briefly, never while a file is written). The segments of the manifest change only under `commit`.
 //!
 //! **Swaps keep deletions.** Rows may be deleted while a new segment copies them. After the manifest is committed, the swap
 //! copies the deletion marks again, under `state`, which prevents new marks.
@@ -25,6 +25,7 @@ mod repair;
 mod rest;
 mod restore;
 mod segment_list;
+mod staged;
 mod usage;
 
 #[cfg(test)]
@@ -47,6 +48,7 @@ pub use self::reclaim::{ReclaimGoal, ReclaimOutcome, SpaceUsage};
 pub use self::repair::SegmentCheck;
 pub use self::rest::{RestBudget, RestOutcome};
 pub use self::segment_list::SegmentSummary;
+use self::staged::StagedSegment;
 use super::growing::GrowingSegment;
 use super::io_context::{IoContext, remove_folder};
 use super::manifest::MANIFEST;
@@ -148,6 +150,8 @@ pub struct StoreStatus {
     pub waiting_vectors: u64,
     /// Size of the sealed segments' files, in bytes.
     pub disk_bytes: u64,
+    /// The part of it that [`Store::stage`] has written, and that is not visible.
+    pub staged_bytes: u64,
     /// The part of it that consists of full vectors with clusters. Searches read few of them, and merges do not copy them.
     pub clustered_bytes: u64,
     /// Size of the sealed vectors, codes and indexes that searches read from memory, in bytes.
@@ -199,6 +203,9 @@ struct State {
     /// The vectors at the durable index.
     durable_shapes: Shapes,
     sealed: Vec<Arc<SealedSegment>>,
+    staged: Vec<StagedSegment>,
+    /// Whether `staged` has changed since the last freeze.
+    has_staged_changes: bool,
     /// Oldest first.
     frozen: VecDeque<FrozenState>,
     growing: GrowingSegment,
@@ -347,6 +354,8 @@ impl Store {
             status.stored_bytes += rows.live_bytes() as u64;
             status.memory_bytes += rows.bytes() as u64;
         }
+        status.staged_bytes = state.staged_bytes();
+        status.disk_bytes = status.staged_bytes;
         status.waiting_vectors = state.graph_backlog(rows_min);
         let scale = state.index_scale(&self.options);
         for sealed in &state.sealed {
@@ -393,9 +402,12 @@ impl Store {
     fn try_link_into(&self, target: &Path) -> Result<(LogIndex, Arc<Vec<u8>>), Fault> {
         let commit = self.commit.lock();
         fs::create_dir_all(target).at_path(target)?;
-        // The set of segments changes only under `commit`, so it is the manifest's.
-        let sealed = self.state.lock().sealed.clone();
-        sealed.iter().try_for_each(|segment| segment.link_into(&segment_dir(target, segment.number())))?;
+        let state = self.state.lock();
+        let listed = state.segments_at(state.sealed.clone(), commit.applied);
+        drop(state);
+        for (segment, _) in listed {
+            segment.link_into(&segment_dir(target, segment.number()))?;
+        }
         fs::hard_link(&self.dir.join(MANIFEST), &target.join(MANIFEST)).at_path(target)?;
         fs::sync_dir(target).at_path(target)?;
         Ok((commit.applied, Arc::clone(&commit.machine)))
@@ -432,11 +444,11 @@ impl State {
         } else {
             options.graph_rows_min().min(IDLE_SEAL_ROWS_MIN)
         };
-        self.growing.rows() >= rows_min
+        self.growing.rows() >= rows_min || self.has_staged_changes
     }
 
     fn needs_seal(&self, options: &Options) -> bool {
-        self.has_reached(options.seal_rows, options)
+        self.has_reached(options.seal_rows, options) || self.has_staged_changes
     }
 
     /// Whether the growing segment is so large that writers must wait until it can be frozen. Without vectors, the limit is

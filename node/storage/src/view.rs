@@ -115,6 +115,17 @@ impl View {
         Ok(row)
     }
 
+    /// Like [`View::stored`], but the row keeps its version when it is written again, here or in another partition.
+    pub fn copy(&self, segment: &dyn SegmentView, row: u32) -> Result<StoredRow, Fault> {
+        Ok(StoredRow { version: segment.version(row), ..self.stored(segment, row)? })
+    }
+
+    /// Returns a [copy](View::copy) of the record with this encoded key; `None` if it does not exist.
+    pub fn copy_of(&self, key: &[u8]) -> Result<Option<StoredRow>, Fault> {
+        let found = Key::from_bytes(key).map(|key| self.find(&key)).transpose()?.flatten();
+        found.and_then(|(ordinal, row)| Some(self.copy(self.segment(ordinal)?, row))).transpose()
+    }
+
     /// Returns a segment by its position, or `None` if `ordinal` is not less than [`View::len`].
     pub fn segment(&self, ordinal: usize) -> Option<&dyn SegmentView> {
         self.published.segments.get(ordinal).map(|part| &*part.segment)

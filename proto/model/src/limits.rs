@@ -34,8 +34,6 @@ pub const REMOVED_PATHS_MAX: usize = 10_000;
 pub const PATCH_MATCHES_MAX: usize = 10_000;
 /// Maximum total size of the records that a patch changes at once in one partition, after the change, in bytes.
 pub const PATCH_BYTES_MAX: usize = 64 << 20;
-/// Maximum size of the records that a partition buffers for uncommitted replacements, in bytes.
-pub const REPLACE_BYTES_MAX: u64 = 64 << 20;
 /// Maximum number of concurrent replacements per collection.
 pub const REPLACES_OPEN_MAX: usize = 16;
 /// Number of committed replacements per collection that the server remembers, to answer retries.

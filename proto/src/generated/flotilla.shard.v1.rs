@@ -140,6 +140,9 @@ pub struct Patches {
     /// by the value in `indexes`
     #[prost(btree_map = "uint32, message", tag = "5")]
     pub text_hashes: ::prost::alloc::collections::BTreeMap<u32, TextHashes>,
+    /// the server adds derived vectors, so the records keep their versions
+    #[prost(bool, tag = "6")]
+    pub is_fill: bool,
 }
 /// The vectors of a patch that the router has computed. Each applies only if the patched record has a text with this hash.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -182,6 +185,12 @@ pub struct WriteResponse {
     /// number of written records with a new key
     #[prost(uint64, tag = "7")]
     pub inserted: u64,
+    /// replacement: see flotilla.v1.ReplaceResponse
+    #[prost(uint64, tag = "8")]
+    pub unchanged: u64,
+    /// replacement: see flotilla.v1.ReplaceResponse
+    #[prost(uint64, tag = "9")]
+    pub kept: u64,
 }
 /// Writes of many clients from a router to a node. A message contains all writes that are ready.
 #[derive(Clone, PartialEq, ::prost::Message)]

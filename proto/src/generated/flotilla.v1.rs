@@ -86,8 +86,8 @@ pub struct Record {
         ::prost::alloc::string::String,
         Value,
     >,
-    /// The log index of the last write to the record, within its partition. Set by the server. Requests use it only with
-    /// WRITE_MODE_IF_VERSION. A record gets a new version when it moves to another partition.
+    /// Increases with each upsert, patch or replacement that writes the record. Fills of derived vectors, moves and restores keep it.
+    /// Set by the server. Requests use it only with WRITE_MODE_IF_VERSION.
     #[prost(uint64, tag = "4")]
     pub version: u64,
     /// When the server deletes the record, in milliseconds since 1970-01-01 UTC. Absent: never. The deletion can be a few seconds
@@ -4538,7 +4538,7 @@ pub struct ReplaceRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplaceResponse {
-    /// number of new records written
+    /// number of new or changed records written
     #[prost(uint64, tag = "1")]
     pub written: u64,
     /// number of matching records deleted because the new set does not contain them
@@ -4550,6 +4550,12 @@ pub struct ReplaceResponse {
     /// number of written records with a new key; the others replaced a record
     #[prost(uint64, tag = "4")]
     pub inserted: u64,
+    /// number of records of the set that equal the stored ones; they keep their versions
+    #[prost(uint64, tag = "5")]
+    pub unchanged: u64,
+    /// Number of records that the replacement has neither overwritten nor removed, because another call wrote them meanwhile.
+    #[prost(uint64, tag = "6")]
+    pub kept: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ScanRequest {
@@ -4956,10 +4962,9 @@ pub mod records_client {
         }
         /// Atomically replaces all records that match a filter by the records of the stream, across all partitions. Readers see either
         /// the old or the new set. If the stream or the call fails, the old set remains. Records that other calls write while the
-        /// stream is open are kept. A record that another call deletes meanwhile reappears if the new set contains it.
-        /// Each partition buffers at most 64 MiB of new records; beyond that the call returns RESOURCE_EXHAUSTED. Returns
-        /// DEADLINE_EXCEEDED if the client sends nothing for 300 s, and ABORTED if the fields or partitions of the collection change, or
-        /// if another call with the same request id begins.
+        /// stream is open are kept and counted. A record that another call deletes meanwhile reappears if the new set contains it.
+        /// The partitions stage the set on disk, so it can have any size. Returns DEADLINE_EXCEEDED if the client sends nothing for
+        /// 300 s, and ABORTED if the fields or partitions of the collection change, or if another call with the same request id begins.
         pub async fn replace(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ReplaceRequest>,
@@ -5149,10 +5154,9 @@ pub mod records_server {
         ) -> std::result::Result<tonic::Response<super::PatchResponse>, tonic::Status>;
         /// Atomically replaces all records that match a filter by the records of the stream, across all partitions. Readers see either
         /// the old or the new set. If the stream or the call fails, the old set remains. Records that other calls write while the
-        /// stream is open are kept. A record that another call deletes meanwhile reappears if the new set contains it.
-        /// Each partition buffers at most 64 MiB of new records; beyond that the call returns RESOURCE_EXHAUSTED. Returns
-        /// DEADLINE_EXCEEDED if the client sends nothing for 300 s, and ABORTED if the fields or partitions of the collection change, or
-        /// if another call with the same request id begins.
+        /// stream is open are kept and counted. A record that another call deletes meanwhile reappears if the new set contains it.
+        /// The partitions stage the set on disk, so it can have any size. Returns DEADLINE_EXCEEDED if the client sends nothing for
+        /// 300 s, and ABORTED if the fields or partitions of the collection change, or if another call with the same request id begins.
         async fn replace(
             &self,
             request: tonic::Request<tonic::Streaming<super::ReplaceRequest>>,

@@ -13,21 +13,23 @@
 //! id and a hash of the content with the committed replacement. A retry of a committed request returns the first result. The
 //! router reads the whole stream before, and rejects another set with the same request id.
 //!
-//! The partitions store the staged records. The router buffers at most one batch per partition, and a client that sends faster
+//! The partitions stage the records on disk. The router buffers at most one batch per partition, and a client that sends faster
 //! than the partitions write has to wait.
+
+mod registration;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_model::Violation;
 use flotilla_model::filter::CompiledFilter;
-use flotilla_model::ids::{CollectionId, Epoch, PartitionId};
+use flotilla_model::ids::PartitionId;
 use flotilla_model::limits::BATCH_MAX;
-use flotilla_model::placement::PlacementMap;
 use flotilla_model::schema::check_max;
-use flotilla_proto::api_error::{ApiError, invalid};
+use flotilla_proto::api_error::{ApiError, invalid, rewrite_status};
 use flotilla_proto::content_hash::{ReplacementHash, reused_id_error};
 use flotilla_proto::convert::record_from_encoded;
 use flotilla_proto::shard::replace_request::Turn;
@@ -37,12 +39,13 @@ use flotilla_proto::{passed, shard, v1};
 use futures::{FutureExt as _, Stream, StreamExt as _};
 use tokio::time::Instant;
 use tonic::{Code, Status};
+use tonic_types::StatusExt as _;
 
+use self::registration::Registration;
 use crate::Router;
 use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
 use crate::nodes::deadline::{Deadline, deadline_exceeded};
-use crate::nodes::fanout::{CallError, PartitionCall, ReplicaSelector, ResendPolicy, run_all};
-use crate::nodes::node_client::rpc;
+use crate::nodes::fanout::{CallError, PartitionCall, ReplicaSelector, run_all};
 use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
 use crate::records::derived_vectors::{Derivation, DerivationWarnings};
@@ -62,25 +65,19 @@ const PART_INTERVAL: Duration = Duration::from_secs(15);
 const EMBEDDED_RECORDS_MAX: usize = 128;
 /// Maximum pause between two messages of the client.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long a replacement waits for a slot move of the collection.
-const MOVE_TIMEOUT: Duration = Duration::from_secs(300);
+/// A pause between two parts after which a partition can have cancelled the replacement.
+const STALLED_AFTER: Duration = Duration::from_secs(50);
+/// Each such number of records extends the timeout of the last step by one second.
+const SETTLED_RECORDS_PER_SECOND: usize = 20_000;
 
 /// The buffered records of one partition.
 #[derive(Default)]
 struct PartitionBuffer {
     sequence: u64,
+    /// The start of the call with the last part.
+    sent_at: Option<Instant>,
     records: Vec<Bytes>,
     bytes: usize,
-}
-
-/// Identifies a replacement at the meta group.
-#[derive(Clone)]
-struct Registration {
-    router: Arc<Router>,
-    collection: CollectionId,
-    id: v1::RequestId,
-    /// The request that the replacement belongs to.
-    request: v1::RequestId,
 }
 
 /// The records of the stream so far.
@@ -101,6 +98,7 @@ struct Replacement {
     hash: ReplacementHash,
     /// The epoch from which on nodes know the replacement.
     epoch: u64,
+    has_stalled: AtomicBool,
     is_over: bool,
 }
 
@@ -132,28 +130,32 @@ where
         id: attempt.id,
         request: request.id,
     };
-    let mut replacement = Replacement { registration, placement, filter, hash, epoch: 0, is_over: true };
+    let has_stalled = AtomicBool::new(false);
+    let mut replacement =
+        Replacement { registration, placement, filter, hash, epoch: 0, has_stalled, is_over: true };
     let committed_hash = replacement.open().await?;
     let mut record_warnings = Vec::new();
-    match committed_hash {
+    let count = match committed_hash {
         None => {
             let settled = replacement.begin().await?;
             let received = replacement.stream(&condition, first.records, messages).await?;
             replacement.commit(settled, received.hash.value()).await?;
             record_warnings
                 .extend(received.warning.into_iter().chain(received.derivation_warnings.sentences()));
+            received.count
         }
         Some(committed_hash) => replacement.check_retry(committed_hash, first.records, messages).await?,
-    }
-    let mut response = replacement.settle(committed_hash.is_some()).await?;
+    };
+    let mut response = replacement.settle(committed_hash.is_some(), count).await?;
+    let coverage = response.coverage.get_or_insert_default();
     // Otherwise, the replacement has only added the first records with these fields.
-    if let Some(coverage) =
-        response.coverage.as_mut().filter(|_| response.written == 0 || response.removed > 0)
-    {
+    if response.written + response.unchanged == 0 || response.removed > 0 {
         coverage.warnings = warnings;
     }
-    if let Some(coverage) = &mut response.coverage {
-        coverage.warnings.extend(record_warnings);
+    coverage.warnings.extend(record_warnings);
+    if response.kept > 0 {
+        let warning = "records that other calls wrote during the replacement are newer, and were kept";
+        coverage.warnings.push(format!("{warning}: {}", response.kept));
     }
     Ok(response)
 }
@@ -182,25 +184,9 @@ where
 }
 
 impl Replacement {
-    /// Opens the replacement. Waits while slots of the collection move. If the request was committed before, continues with that
-    /// replacement and returns its hash.
+    /// Opens the replacement. If the request was committed before, continues with that replacement and returns its hash.
     async fn open(&mut self) -> Result<Option<u64>, Status> {
-        let deadline = Deadline::after(MOVE_TIMEOUT);
-        let id = self.registration.collection;
-        let placement = &self.registration.router.placement;
-        let mut placements = placement.sequence(&self.placement.spec.name, deadline);
-        let opened = loop {
-            let status = match self.registration.report_turn(Turn::Open, 0, 0).await {
-                Err(status) if status.code() == Code::Aborted => status,
-                result => break result?,
-            };
-            // The router's map can be older than the refusal. Each further placement is newer, or available after a pause.
-            if placements.next().await.is_err()
-                || placement.wait_and_refresh(deadline, |map| is_settled(map, id)).await.is_err()
-            {
-                return Err(status);
-            }
-        };
+        let opened = self.registration.open(&self.placement.spec.name).await?;
         self.epoch = opened.epoch;
         self.is_over = opened.generation != 0;
         if !self.is_over {
@@ -211,23 +197,25 @@ impl Replacement {
         Ok(Some(opened.content_hash))
     }
 
-    /// Reads the stream of a repeated request, and rejects another set than the committed one.
+    /// Reads the stream of a repeated request, and rejects another set than the committed one. Returns the number of records.
     async fn check_retry<S>(
         &self,
         committed_hash: u64,
         first: Vec<Bytes>,
         mut messages: S,
-    ) -> Result<(), Status>
+    ) -> Result<usize, Status>
     where
         S: Stream<Item = Result<passed::ReplaceRequest, Status>> + Unpin,
     {
         let mut hash = self.hash;
         hash.add(&first).map_err(invalid)?;
+        let mut count = first.len();
         while let Some(message) = next(&mut messages).await? {
             hash.add(&message.records).map_err(invalid)?;
+            count += message.records.len();
         }
         if hash.value() == committed_hash {
-            return Ok(());
+            return Ok(count);
         }
         let v1::RequestId { client, serial } = self.registration.request;
         Err(invalid(reused_id_error(client, serial, "The database has changed nothing")))
@@ -236,18 +224,11 @@ impl Replacement {
     /// Starts staging in every partition. Returns the generation that all of them have reached.
     async fn begin(&mut self) -> Result<u64, Status> {
         // Slots can have moved before the replacement was opened. They do not move until it ends.
-        let epoch = Epoch(self.epoch);
-        let name = &self.placement.spec.name;
-        let router = &self.registration.router;
-        let current = router.run_part(|deadline| async move {
-            router.placement.wait_for(epoch, deadline).await?;
-            router.placement.pinned(name, deadline).await
-        });
-        let placement = current.await?;
+        let placement = self.registration.placement_since(self.epoch, &self.placement.spec.name).await?;
         if placement.id == self.placement.id {
             self.placement = placement;
         }
-        let responses = self.send_step_to_all(Step::Begin(self.filter.clone())).await?;
+        let responses = self.send_step_to_all(Step::Begin(self.filter.clone()), Duration::ZERO).await?;
         Ok(responses.iter().map(|(_, response)| response.value.generation).min().unwrap_or(0))
     }
 
@@ -408,40 +389,61 @@ impl Replacement {
         buffer.bytes = buffer.records.iter().map(Bytes::len).sum();
         buffer.sequence += 1;
         let step = Step::Stage(shard::ReplacePart { sequence: buffer.sequence, records });
-        let router = &self.registration.router;
-        router.run_part(|deadline| self.send_step(partition, step, deadline)).await.map(drop)
+        let previous_at = buffer.sent_at.replace(Instant::now());
+        let result =
+            self.registration.router.run_part(|deadline| self.send_step(partition, step, deadline)).await;
+        if previous_at.is_some_and(|at| at.elapsed() >= STALLED_AFTER) {
+            self.has_stalled.store(true, Ordering::Relaxed);
+        }
+        self.explain(result).await.map(drop)
+    }
+
+    async fn explain<T>(&self, result: Result<T, Status>) -> Result<T, Status> {
+        let Err(status) = result else { return result };
+        let has_stalled = self.has_stalled.load(Ordering::Relaxed);
+        Err(Box::pin(self.registration.explain(status, &self.placement, has_stalled)).await)
     }
 
     async fn commit(&mut self, settled: u64, content_hash: u64) -> Result<(), Status> {
-        let committed = self.registration.report_turn(Turn::Commit, settled, content_hash).await?;
-        self.epoch = committed.epoch;
+        let committed = self.registration.report_turn(Turn::Commit, settled, content_hash).await;
+        self.epoch = self.explain(committed).await?.epoch;
         self.is_over = true;
         Ok(())
     }
 
-    /// Applies the replacement in every partition and adds up the results.
-    async fn settle(&self, is_retry: bool) -> Result<v1::ReplaceResponse, Status> {
-        let responses = self.send_step_to_all(Step::Settle(shard::ReplaceSettle { is_retry })).await?;
+    /// Applies the replacement of `count` records in every partition and adds up the results.
+    async fn settle(&self, is_retry: bool, count: usize) -> Result<v1::ReplaceResponse, Status> {
+        let extra_time = Duration::from_secs((count / SETTLED_RECORDS_PER_SECOND) as u64);
+        let responses =
+            self.send_step_to_all(Step::Settle(shard::ReplaceSettle { is_retry }), extra_time).await;
+        let responses = responses.map_err(|status| {
+            let describe =
+                |text: &str| format!("the replacement is committed, but its result is unknown: {text}");
+            rewrite_status(&status, describe, "", str::to_owned)
+        })?;
         let mut coverage = CoverageBuilder::default();
-        let mut written = 0;
-        let mut inserted = 0;
-        let mut removed = 0;
-        for (partition, response) in responses {
-            written += response.value.affected;
-            inserted += response.value.inserted;
-            removed += response.value.removed;
-            coverage.record_write(partition, response.value.log_index, response.node);
+        let mut total = v1::ReplaceResponse::default();
+        for (partition, PartitionResponse { value, node, .. }) in responses {
+            total.written += value.affected;
+            total.inserted += value.inserted;
+            total.removed += value.removed;
+            total.unchanged += value.unchanged;
+            total.kept += value.kept;
+            coverage.record_write(partition, value.log_index, node);
         }
-        Ok(v1::ReplaceResponse { written, inserted, removed, coverage: Some(coverage.finish()?) })
+        Ok(v1::ReplaceResponse { coverage: Some(coverage.finish()?), ..total })
     }
 
-    /// Sends a step to all partitions concurrently.
+    /// Sends a step to all partitions concurrently, with the default timeout and `extra_time`.
     async fn send_step_to_all(
         &self,
         step: Step,
+        extra_time: Duration,
     ) -> Result<Vec<(PartitionId, PartitionResponse<shard::WriteResponse>)>, Status> {
         let step = &step;
-        let sent = self.registration.router.run_part(|deadline| async move {
+        let router = &self.registration.router;
+        let deadline = Deadline::after(router.admission.within(None).remaining() + extra_time);
+        let sent = router.run_part_until(deadline, |deadline| async move {
             let partitions = self.placement.partitions.iter();
             let calls =
                 partitions.map(|partition| self.send_step(partition.id, step.clone(), deadline).boxed());
@@ -462,11 +464,10 @@ impl Replacement {
         let Registration { router, id, .. } = &self.registration;
         let mut placements = router.placement.sequence(&self.placement.spec.name, deadline);
         let command = Command::Replace(shard::ReplaceStep { step: Some(step) });
+        let mut placement = placements.next().await?;
         loop {
-            let placement = placements.next().await?;
             if !placement.has_layout_of(&self.placement) {
-                let reason =
-                    "the collection's partitions changed during the replacement: send the request again";
+                let reason = "the partitions of the collection have changed";
                 return Err(ApiError::Aborted(reason.to_owned()).into());
             }
             let partition_call = PartitionCall {
@@ -488,40 +489,21 @@ impl Replacement {
             });
             match sent.await {
                 Ok(response) => return Ok(response),
-                Err(CallError::StalePlacement) => {}
-                Err(CallError::Failed(status)) => return Err(status),
+                Err(CallError::StalePlacement) => placement = placements.next().await?,
+                // The client cannot repeat a single part, so the router waits while the partition is overloaded.
+                Err(CallError::Failed(status)) => match overload_delay(&status) {
+                    Some(delay) if delay < deadline.remaining() / 2 => tokio::time::sleep(delay).await,
+                    _ => return Err(status),
+                },
             }
         }
     }
 }
 
-/// Whether no slots of the collection are moving.
-fn is_settled(map: &PlacementMap, id: CollectionId) -> bool {
-    let collection = map.collections.iter().find(|c| c.id == id);
-    collection.is_none_or(|collection| collection.slot_move.is_none())
-}
-
-impl Registration {
-    /// Reports a turn to the meta group. Idempotent.
-    async fn report_turn(
-        &self,
-        turn: Turn,
-        settled: u64,
-        content_hash: u64,
-    ) -> Result<shard::ReplaceResponse, Status> {
-        let message = shard::ReplaceRequest {
-            collection_id: self.collection.to_string(),
-            id: Some(self.id),
-            turn: turn.into(),
-            settled,
-            request: Some(self.request),
-            content_hash,
-        };
-        let router = &self.router;
-        router
-            .run_part(|deadline| router.fanout.meta(deadline, ResendPolicy::Always, message, rpc!(replace)))
-            .await
-    }
+/// Returns the delay after which a node can accept a step that it has rejected.
+fn overload_delay(status: &Status) -> Option<Duration> {
+    let is_overload = status.code() == Code::ResourceExhausted;
+    status.get_details_retry_info().filter(|_| is_overload)?.retry_delay
 }
 
 impl Drop for Replacement {

@@ -530,8 +530,8 @@ fn split(placement: &PinnedPlacement, command: Command) -> Result<Vec<PartitionC
             Ok(parts.into_iter().map(|(p, keys)| (p, Command::Delete(v1::KeyList { keys }))).collect())
         }
         Command::Patch(list) | Command::Change(list) => {
-            let shard::Patches { patches, indexes, condition, change, mut text_hashes } = list;
-            let empty = shard::Patches { condition, change, ..Default::default() };
+            let shard::Patches { patches, indexes, condition, change, mut text_hashes, is_fill } = list;
+            let empty = shard::Patches { condition, change, is_fill, ..Default::default() };
             let mut parts: BTreeMap<PartitionId, shard::Patches> = BTreeMap::new();
             for (patch, position) in patches.into_iter().zip(indexes) {
                 let owner = key_owner(placement, "patches.key", patch.key.clone())?;

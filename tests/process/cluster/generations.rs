@@ -39,7 +39,10 @@ async fn replace_with_retries(api: &Api, generation: i64) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn replacement_stays_atomic_during_node_crash() {
-    let mut test = ClusterTest::start("cluster::generations::", ClusterOptions::with_members(3, 0, 2)).await;
+    // Each partition stages a part of every set on disk.
+    let options =
+        ClusterOptions { settings: "storage:\n  seal_rows: 16\n", ..ClusterOptions::with_members(3, 0, 2) };
+    let mut test = ClusterTest::start("cluster::generations::", options).await;
     test.create(spec()).await;
     let api = test.cluster.client().await.unwrap();
     replace_with_retries(&api, 1).await;

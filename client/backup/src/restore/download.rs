@@ -135,7 +135,7 @@ impl LocalPartition {
             let mut bytes = 0;
             while let Some(segment) = view.segment(ordinal).filter(|_| bytes < PAGE_BYTES) {
                 if segment.is_live(row) {
-                    let stored = view.stored(segment, row)?;
+                    let stored = view.copy(segment, row)?;
                     bytes += stored.size();
                     page.written.push(stored);
                 }

@@ -180,7 +180,6 @@ fn documented_limits_are_correct() {
         PATCH_PATHS_MAX as u64,
         PATCH_MATCHES_MAX as u64,
         PATCH_BYTES_MAX as u64,
-        REPLACE_BYTES_MAX,
         REPLACES_OPEN_MAX as u64,
         PROJECTION_MAX as u64,
         ORDER_FIELDS_MAX as u64,

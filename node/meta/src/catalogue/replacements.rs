@@ -93,8 +93,7 @@ impl Catalogue {
                 let Some(OpenReplacement { request, .. }) =
                     replacements.open.iter().find(|open| open.id == id).copied()
                 else {
-                    let reason = "the replacement was cancelled: the collection changed, another attempt began, or it took too \
-                                  long. Start it again";
+                    let reason = "the replacement was cancelled";
                     return Err(ChangeError::Stale(reason.to_owned()));
                 };
                 let is_full = replacements.committed.len() >= REPLACES_KEPT_MAX;

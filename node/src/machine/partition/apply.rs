@@ -1,4 +1,12 @@
 //! The last step of every write: changes the rows, and stores the result of the request for deduplication.
+//!
+//! **Versions.** Only a user's write gives a record a new version, which is higher than all earlier versions of its key. The
+//! server's own writes (fills, slot moves, restores, merges) keep the version. So conditional writes and replacements, which compare
+//! versions, see only the writes of users. Storage and backups, which must see every change, compare the
+//! [write index](flotilla_storage::SegmentView::write_index) of rows instead.
+//!
+//! A new version is the log index of the write. Keys that came from another partition add an offset, because the log of that
+//! partition can be longer.
 
 use flotilla_model::ids::LogIndex;
 use flotilla_model::record::Key;
@@ -9,7 +17,19 @@ use super::admit::AdmittedItems;
 use crate::machine::Reply;
 use crate::machine::command::RequestId;
 
+/// The origin of a write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Author {
+    User,
+    Server,
+}
+
 impl PartitionMachine {
+    /// Returns the version of a record that a user writes at this log index.
+    pub(super) fn new_version(&self, index: LogIndex, key: &[u8]) -> u64 {
+        index.saturating_add(self.moves.version_offset_of(key))
+    }
+
     /// Applies the new items of a command, one window at a time, and returns the reply for all items.
     pub(super) fn apply_new_items<T>(
         &mut self,
@@ -31,8 +51,17 @@ impl PartitionMachine {
         Ok(Reply::Written { affected, inserted, log_index })
     }
 
-    /// Stores rows. Their keys must be writable here.
-    pub(super) fn write(&mut self, index: LogIndex, rows: Vec<StoredRow>) -> Result<WriteCount, Fault> {
+    /// Stores the rows of a user. Their keys must be writable here.
+    pub(super) fn write(&mut self, index: LogIndex, mut rows: Vec<StoredRow>) -> Result<WriteCount, Fault> {
+        for row in &mut rows {
+            row.version = self.new_version(index, &row.key);
+        }
+        self.stage_copies(index, rows.iter().map(|row| row.key.as_slice()))?;
+        self.rewrite(index, rows)
+    }
+
+    /// Stores rows with the versions that they contain.
+    pub(super) fn rewrite(&mut self, index: LogIndex, rows: Vec<StoredRow>) -> Result<WriteCount, Fault> {
         self.record_touched(index, rows.iter().map(|row| row.key.as_slice()));
         self.store.upsert(index, rows)
     }
@@ -43,9 +72,10 @@ impl PartitionMachine {
         if flotilla_env::planted::has(flotilla_env::planted::Bug::DeleteSkipped) && index.is_multiple_of(4) {
             return Ok(keys.len() as u64);
         }
-        if self.moves.outgoing.is_some() {
+        if self.moves.outgoing.is_some() || self.replaces.has_staged() {
             let bytes: Vec<Vec<u8>> = keys.iter().map(Key::to_bytes).collect();
             self.record_touched(index, bytes.iter().map(Vec::as_slice));
+            self.stage_copies(index, bytes.iter().map(Vec::as_slice))?;
         }
         self.store.delete(index, keys)
     }

@@ -17,10 +17,6 @@
 //! command's records of that key. All others were written. A partition can therefore answer for exactly the records that it
 //! receives, even if some records of the first request have moved away since. The number of written and rejected records
 //! equals the number of records in the request.
-//!
-//! **Versions** are log indexes of one partition. A moved record gets a new version, so that a condition on the old version
-//! fails, unless the two numbers are equal by chance. This cannot be detected. It affects clients that read a record, wait
-//! until a move ends, and then write with a condition.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +26,6 @@ use flotilla_storage::{Fault, StoredRow, WriteCount};
 
 use super::PartitionMachine;
 use super::admit::{AdmittedItems, RejectedItems};
-use super::patch::find_row;
 use super::record_condition::RecordCondition;
 use crate::machine::command::{RequestId, WriteCondition};
 use crate::machine::dedup::{RejectedRecords, WindowId};
@@ -89,16 +84,18 @@ impl PartitionMachine {
             let mut written: BTreeMap<Vec<u8>, usize> = BTreeMap::new();
             for item in items {
                 let earlier = written.get(item.key()).map(|position| &rows[*position]);
-                let present =
-                    if earlier.is_some() { Some(index) } else { machine.store.version_of(item.key())? };
+                let present = match earlier {
+                    Some(_) => Some(machine.new_version(index, item.key())),
+                    None => machine.store.version_of(item.key())?,
+                };
                 let condition = item.change.0;
                 if !condition.holds(present) {
                     rejected.push(item.refused(present, condition.rejection_reason(present)));
                     continue;
                 }
                 if let Some((record_condition, view)) = &matching {
-                    let stored = find_row(view, item.key())?;
-                    let row = earlier.or(stored.as_ref().map(|(_, row)| row));
+                    let stored = view.copy_of(item.key())?;
+                    let row = earlier.or(stored.as_ref());
                     let holds = row.map_or(Ok(true), |row| record_condition.holds(row));
                     if !holds.map_err(|_| machine.undecodable_record(index, item.key()))? {
                         rejected.push(item.refused(present, CONDITION_FAILED.to_owned()));

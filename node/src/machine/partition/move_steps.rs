@@ -59,6 +59,7 @@ impl PartitionMachine {
                 result
             }
             MoveStep::Import(import) => return self.import(index, import),
+            MoveStep::RaiseVersions { id, version_max } => self.moves.raise_versions(index, id, version_max),
             MoveStep::EndImport { id, is_committed } => self.end_import(id, is_committed),
             MoveStep::Drop { id, keys, is_last } => return self.drop_rows(index, id, &keys, is_last),
         };

@@ -22,6 +22,7 @@ use flotilla_storage::{Fault, StoredRow, View, WriteCount};
 
 use super::PartitionMachine;
 use super::admit::{AdmittedItems, RejectedItems};
+use super::apply::Author;
 use crate::machine::command::{FilterPatch, PatchRow, PatchStep, PayloadRules, RequestId, WriteCondition};
 use crate::machine::dedup::{RejectedRecords, WindowId};
 use crate::machine::derived_vectors::DerivedVectors;
@@ -116,6 +117,7 @@ impl PartitionMachine {
         patches: Vec<PatchRow>,
         rules: PayloadRules,
         options: PatchOptions,
+        author: Author,
     ) -> Result<Reply, Fault> {
         let condition =
             options.condition.as_ref().map(|filter| self.record_condition(filter, rules.fields.clone()));
@@ -133,11 +135,11 @@ impl PartitionMachine {
             for item in items {
                 let (position, PatchRow { edit, vectors, unset_vectors, if_version, .. }) = &item.change;
                 let present = match changed.get(item.key()) {
-                    Some(row) => Some((index, row.clone())),
-                    None => find_row(&view, item.key())?,
+                    Some(row) => Some(row.clone()),
+                    None => view.copy_of(item.key())?,
                 };
-                let version = present.as_ref().map(|(version, _)| *version);
-                let (None, Some((_, mut row))) = (version_conflict(*if_version, version), present) else {
+                let version = present.as_ref().map(|row| row.version);
+                let (None, Some(mut row)) = (version_conflict(*if_version, version), present) else {
                     rejected.push(
                         item.refused(version, version_conflict(*if_version, version).unwrap_or_default()),
                     );
@@ -148,6 +150,9 @@ impl PartitionMachine {
                 {
                     rejected.push(item.refused(version, CONDITION_FAILED.to_owned()));
                     continue;
+                }
+                if author == Author::User {
+                    row.version = machine.new_version(index, item.key());
                 }
                 row.vectors.retain(|vector| !unset_vectors.contains(&vector.ordinal));
                 // An earlier patch of this command has already decoded and checked the same payload.
@@ -170,7 +175,12 @@ impl PartitionMachine {
                     Err(PatchError(reason)) => rejected.push(item.refused(version, truncate_reason(reason))),
                 }
             }
-            Ok((machine.write(index, changed.into_values().collect())?.inserted, rejected))
+            let rows = changed.into_values().collect();
+            let written = match author {
+                Author::User => machine.write(index, rows)?,
+                Author::Server => machine.rewrite(index, rows)?,
+            };
+            Ok((written.inserted, rejected))
         })
     }
 
@@ -272,7 +282,7 @@ impl PartitionMachine {
         let mut matching = Vec::with_capacity(keys.len());
         for key in keys {
             let bytes = key.to_bytes();
-            if let Some((_, row)) = find_row(&view, &bytes)?
+            if let Some(row) = view.copy_of(&bytes)?
                 && condition.holds(&row).map_err(|_| self.undecodable_record(index, &bytes))?
             {
                 matching.push(key);
@@ -326,7 +336,8 @@ impl PartitionMachine {
         let mut rows = Vec::with_capacity(keys.len());
         let mut rejected = RejectedRecords::default();
         for key in keys.iter().map(Key::to_bytes) {
-            let Some((version, row)) = find_row(view, &key)? else { continue };
+            let Some(row) = view.copy_of(&key)? else { continue };
+            let version = row.version;
             match apply_edit(row, None, edit, schema).map_err(|_| self.undecodable_record(index, &key))? {
                 Ok(EditedRow { row, .. }) => {
                     *bytes = bytes.saturating_add(row.size());
@@ -399,15 +410,6 @@ fn too_many_bytes() -> Rejection {
     let reason =
         format!("changes more than {PATCH_BYTES_MAX} bytes of records in a partition: narrow the filter");
     Rejection::LimitExceeded { field: "matching".to_owned(), reason }
-}
-
-/// Returns the version and the row of a key.
-pub(super) fn find_row(view: &View, key: &[u8]) -> Result<Option<(LogIndex, StoredRow)>, Fault> {
-    let found = Key::from_bytes(key).map(|key| view.find(&key)).transpose()?.flatten();
-    match found.and_then(|(index, row)| Some((view.segment(index)?, row))) {
-        Some((segment, row)) => Ok(Some((segment.version(row), view.stored(segment, row)?))),
-        None => Ok(None),
-    }
 }
 
 /// Returns the combined reply of all windows, with rejected records sorted by key.

@@ -1,17 +1,18 @@
 //! Applies the steps of replacements to the rows.
 //! [`PartitionReplacements`](crate::machine::replacements::PartitionReplacements) manages the staged records.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
+use flotilla_env::task;
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::LogIndex;
+use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::placement::ReplacementId;
-use flotilla_query;
-use flotilla_storage::{Fault, SegmentView, StoredRow, WriteCount};
+use flotilla_storage::{Fault, StoredRow};
 
 use super::PartitionMachine;
 use crate::machine::replacements::{
-    AppliedReplacement, ReplaceRejection, ReplacementStep, StagedReplacement,
+    AppliedReplacement, ReplaceRejection, ReplacementStep, StagedReplacement, UNCHANGED,
 };
 use crate::machine::{Rejection, Reply};
 
@@ -27,17 +28,19 @@ impl PartitionMachine {
                     filter,
                     fields,
                     sequence: 0,
-                    rows: Vec::new(),
+                    buffer: BTreeMap::new(),
                 };
                 self.replaces.begin(new).map(|()| self.replaces.generation)
             }
-            ReplacementStep::Stage { id, sequence, rows } => self.replaces.stage(id, sequence, rows),
+            ReplacementStep::Stage { id, sequence, rows } => self.stage(index, id, sequence, rows)?,
             ReplacementStep::Settle { id, generation } => {
                 self.settle(index, id, generation)?;
                 Ok(self.replaces.generation)
             }
             ReplacementStep::Forget { ids } => {
-                ids.into_iter().for_each(|id| drop(self.replaces.remove_staged(id)));
+                for staged in ids.into_iter().filter_map(|id| self.replaces.remove_staged(id)) {
+                    self.store.discard_staged(index, staged.begun);
+                }
                 Ok(0)
             }
         };
@@ -48,15 +51,99 @@ impl PartitionMachine {
         })
     }
 
+    /// Stages a part. Returns the number of its records, or 0 for a repeated part.
+    fn stage(
+        &mut self,
+        index: LogIndex,
+        id: ReplacementId,
+        sequence: u64,
+        mut rows: Vec<StoredRow>,
+    ) -> Result<Result<u64, ReplaceRejection>, Fault> {
+        let position = match self.replaces.find_part(id, sequence) {
+            Ok(Some(position)) => position,
+            other => return Ok(other.map(|_| 0)),
+        };
+        for row in rows.iter_mut().filter(|row| row.version != 0) {
+            if self.store.version_of(&row.key)? != Some(row.version) {
+                return Ok(Err(ReplaceRejection::Changed));
+            }
+            row.version = UNCHANGED;
+        }
+        self.replaces.staged[position].sequence = sequence;
+        let count = rows.len() as u64;
+        rows.into_iter().try_for_each(|row| self.stage_row(index, position, row))?;
+        self.write_full_buffer(index)?;
+        Ok(Ok(count))
+    }
+
+    fn stage_row(&mut self, index: LogIndex, position: usize, row: StoredRow) -> Result<(), Fault> {
+        self.store.unstage(index, self.replaces.staged[position].begun, &row.key)?;
+        self.replaces.buffer(position, row);
+        Ok(())
+    }
+
+    /// Returns the version of the staged row with this key: [`UNCHANGED`] or any other number.
+    fn staged_version(&self, staged: &StagedReplacement, key: &[u8]) -> Result<Option<u64>, Fault> {
+        match staged.buffer.get(key) {
+            Some(row) => Ok(Some(row.version)),
+            None => self.store.staged_version(staged.begun, key),
+        }
+    }
+
+    /// Copies the stored records of these keys to the open replacements that have staged them as unchanged. Must precede each
+    /// write of a user and each delete.
+    pub(super) fn stage_copies<'a>(
+        &mut self,
+        index: LogIndex,
+        keys: impl Iterator<Item = &'a [u8]>,
+    ) -> Result<(), Fault> {
+        if !self.replaces.has_staged() {
+            return Ok(());
+        }
+        let mut can_write = true;
+        for key in keys {
+            for position in 0..self.replaces.staged.len() {
+                if self.staged_version(&self.replaces.staged[position], key)? == Some(UNCHANGED)
+                    && let Some(row) = self.store.row_of(key)?
+                {
+                    self.stage_row(index, position, row)?;
+                    can_write = can_write && self.write_full_buffer(index)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the largest buffer to disk if the buffers are full. Returns false if the disk lacks the space; the rows then stay in
+    /// memory, which changes no result, and the leader rejects further parts.
+    fn write_full_buffer(&mut self, index: LogIndex) -> Result<bool, Fault> {
+        let rows = self.replaces.staged.iter().map(|staged| staged.buffer.len()).sum();
+        let is_full = self.store.is_worth_staging(rows, self.replaces.bytes);
+        let Some(position) = is_full.then(|| self.replaces.largest_buffer()).flatten() else {
+            return Ok(true);
+        };
+        let staged = &self.replaces.staged[position];
+        let rows = staged.buffer.values().map(|row| StoredRow {
+            version: if row.version == UNCHANGED { UNCHANGED } else { self.new_version(index, &row.key) },
+            ..row.clone()
+        });
+        match task::run_in_place(|| self.store.stage(index, staged.begun, rows.collect())) {
+            Ok(()) => self.replaces.clear_buffer(position),
+            Err(Fault::Io { is_full: true, .. }) => return Ok(false),
+            Err(fault) => return Err(fault),
+        }
+        Ok(true)
+    }
+
     /// Applies a committed replacement, if the partition has staged it, and begins its generation.
     fn settle(&mut self, index: LogIndex, id: ReplacementId, generation: u64) -> Result<(), Fault> {
         if generation <= self.replaces.generation {
             return Ok(());
         }
         if let Some(staged) = self.replaces.remove_staged(id) {
-            // The filter applies to the result of all commands before this one.
-            self.store.publish(index - 1);
-            let applied = self.apply_staged(index, staged)?;
+            let mut applied = AppliedReplacement { id, index, ..AppliedReplacement::default() };
+            self.remove_missing(&staged, &mut applied)?;
+            self.write_staged(staged, &mut applied)?;
             self.replaces.record_applied(applied);
         }
         self.replaces.generation = generation;
@@ -64,40 +151,84 @@ impl PartitionMachine {
         Ok(())
     }
 
-    fn apply_staged(
+    /// Deletes the records that match the filter and are not in the new set.
+    fn remove_missing(
         &mut self,
-        index: LogIndex,
-        staged: StagedReplacement,
-    ) -> Result<AppliedReplacement, Fault> {
-        let StagedReplacement { id, begun, filter, fields, rows, .. } = staged;
-        let new_keys: BTreeSet<&[u8]> = rows.iter().map(|row| row.key.as_slice()).collect();
-        let spec = self.spec_for_filter(fields);
-        let mut deleted = Vec::new();
+        staged: &StagedReplacement,
+        applied: &mut AppliedReplacement,
+    ) -> Result<(), Fault> {
         // Invalid filters were rejected before the proposal.
-        if let Ok(filter) = CompiledFilter::new(&filter, &spec) {
-            let view = self.store.view();
-            let segments: Vec<&dyn SegmentView> = view.segments().collect();
-            for key in flotilla_query::matching_keys(&segments, &filter)? {
+        let Ok(filter) = CompiledFilter::new(&staged.filter, &self.spec_for_filter(staged.fields.clone()))
+        else {
+            return Ok(());
+        };
+        let mut missing = Vec::new();
+        for segment in self.view_before(applied.index).segments() {
+            for row in segment.matching(&filter)?.iter() {
+                let key = segment.key(row)?;
                 let bytes = key.to_bytes();
-                if !new_keys.contains(bytes.as_slice()) && self.is_replaceable(&bytes, begun)? {
-                    deleted.push(key);
+                if self.staged_version(staged, &bytes)?.is_some() {
+                    continue;
+                }
+                if self.is_replaceable(&bytes, segment.version(row), staged.begun) {
+                    missing.push(key);
+                } else {
+                    applied.kept += 1;
+                }
+                if missing.len() == BATCH_MAX {
+                    applied.removed += self.delete_keys(applied.index, &std::mem::take(&mut missing))?;
                 }
             }
         }
-        let mut new_rows: Vec<StoredRow> = Vec::with_capacity(rows.len());
-        for row in rows {
-            if self.is_replaceable(&row.key, begun)? {
-                new_rows.push(row);
-            }
-        }
-        let removed = self.delete_keys(index, &deleted)?;
-        let WriteCount { affected: written, inserted } = self.write(index, new_rows)?;
-        Ok(AppliedReplacement { id, written, inserted, removed, index })
+        applied.removed += self.delete_keys(applied.index, &missing)?;
+        Ok(())
     }
 
-    /// Whether the key has no record, or one that a replacement with its `Begin` at log index `begun` replaces.
-    fn is_replaceable(&self, key: &[u8], begun: LogIndex) -> Result<bool, Fault> {
-        let version = self.store.version_of(key)?;
-        Ok(version.is_none_or(|version| self.replaces.is_replaceable(version, begun)))
+    fn write_staged(
+        &mut self,
+        staged: StagedReplacement,
+        applied: &mut AppliedReplacement,
+    ) -> Result<(), Fault> {
+        let StagedReplacement { begun, buffer, .. } = staged;
+        let index = applied.index;
+        self.store.clone().commit_staged(index, begun, |key, staged_version| {
+            let is_written = self.count_staged(key, staged_version, begun, applied)?;
+            self.stage_copies(index, is_written.then_some(key).into_iter())?;
+            Ok(is_written)
+        })?;
+        let mut rows = Vec::new();
+        for row in buffer.into_values() {
+            if self.count_staged(&row.key, row.version, begun, applied)? {
+                rows.push(row);
+            }
+        }
+        self.write(index, rows).map(drop)
+    }
+
+    /// Counts a staged row in the result, and returns whether the replacement writes it.
+    fn count_staged(
+        &self,
+        key: &[u8],
+        staged_version: u64,
+        begun: LogIndex,
+        applied: &mut AppliedReplacement,
+    ) -> Result<bool, Fault> {
+        if staged_version == UNCHANGED {
+            applied.unchanged += 1;
+            return Ok(false);
+        }
+        let stored_version = self.store.version_of(key)?;
+        if stored_version.is_some_and(|version| !self.is_replaceable(key, version, begun)) {
+            applied.kept += 1;
+            return Ok(false);
+        }
+        applied.written += 1;
+        applied.inserted += u64::from(stored_version.is_none());
+        Ok(true)
+    }
+
+    /// The offset of the versions does not change while a replacement is open.
+    fn is_replaceable(&self, key: &[u8], version: u64, begun: LogIndex) -> bool {
+        self.replaces.is_replaceable(version.saturating_sub(self.moves.version_offset_of(key)), begun)
     }
 }

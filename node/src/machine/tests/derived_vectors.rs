@@ -80,8 +80,11 @@ fn patch_of_a_leader_that_lacks_a_vector_is_rejected() {
     let mut slots = leader_spec().stored_vectors();
     slots.push(VectorSlot { column: "w#1".into(), ..slots[0].clone() });
     replica.store.declare_vectors(&slots);
-    assert_eq!(
-        replica.apply(1, by_key(Patch::new(1).set("t", "new"), None)),
-        Reply::Rejected(Rejection::Moved)
-    );
+    let patch = || by_key(Patch::new(1).set("t", "new"), None);
+    assert_eq!(replica.apply(1, patch()), Reply::Rejected(Rejection::Moved));
+    // This leader knows no derived vector at all.
+    let mut first = patch();
+    first.rules_mut().unwrap().derived.update(&CollectionSpec::default());
+    assert_eq!(first.command_set(), 0);
+    assert_eq!(replica.apply(2, first), Reply::Rejected(Rejection::Moved));
 }

@@ -1,7 +1,6 @@
 //! Replacements: which records stay, which are removed, and the state after a restart.
 
 use flotilla_model::ids::Epoch;
-use flotilla_model::limits::REPLACE_BYTES_MAX;
 use flotilla_model::placement::ReplacementId;
 
 use super::*;
@@ -86,7 +85,10 @@ fn replacement_is_atomic_and_keeps_newer_records() {
         [(3, 7, 9), (4, 7, 1), (5, 7, 9), (6, 7, 1), (10, 7, 1), (11, 8, 0)]
     );
     let done = replica.machine.published_state().replaces.borrow().done.to_vec();
-    assert_eq!(done, [AppliedReplacement { id: A, written: 3, inserted: 1, removed: 3, index: 8 }]);
+    assert_eq!(
+        done,
+        [AppliedReplacement { id: A, written: 3, inserted: 1, removed: 3, index: 8, unchanged: 0, kept: 2 }]
+    );
     assert_eq!(replica.digest(9, false), recount(&replica.store.view(), &|| false).unwrap());
     // Repeated steps change nothing.
     assert_eq!(written(&mut replica, 10, settle(A, 1)), 1);
@@ -144,31 +146,4 @@ fn staged_records_survive_restart() {
     assert_eq!(stored_records(&replica), [(2, 7, 1), (3, 7, 1), (4, 7, 1), (8, 7, 1)]);
     assert_eq!(replica.store.view().presence().generation, 1);
     assert_eq!(replica.machine.published_state().replaces.borrow().done.len(), 1);
-}
-
-#[test]
-fn staged_records_are_bounded() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut replica = open(dir.path());
-    replica.apply(1, begin(A, 7));
-    let large = || {
-        let spec = CollectionSpec::default();
-        let record = Record::new(1).field("of", 7).field("t", "x".repeat(900 << 10).as_str());
-        let row = StoredRow::from_domain(&record, &spec).unwrap();
-        std::iter::repeat_n(row, 10).collect::<Vec<_>>()
-    };
-    let mut index = 2;
-    let mut parts = 0;
-    let full = loop {
-        match replica.apply(index, stage(A, parts + 1, large())) {
-            Reply::Written { .. } => parts += 1,
-            other => break other,
-        }
-        index += 1;
-    };
-    assert_eq!(full, rejected(ReplaceRejection::Full));
-    assert_eq!(parts, REPLACE_BYTES_MAX / (9_000 << 10));
-    replica.apply(index + 1, Operation::Replace(ReplacementStep::Forget { ids: vec![A] }));
-    replica.apply(index + 2, begin(B, 7));
-    assert_eq!(written(&mut replica, index + 3, stage(B, 1, large())), 10);
 }

@@ -458,7 +458,7 @@ impl MoveSource for SimulatedEndpoint {
 }
 
 impl MoveTarget for SimulatedEndpoint {
-    async fn begin(&self, step: MoveStep) -> StepResult<ImportCursor> {
+    async fn step(&self, step: MoveStep) -> StepResult<ImportCursor> {
         let cursor = |partition: &mut SimulatedPartition, _| {
             partition.published_state().moves().incoming.as_ref().map(|i| i.cursor.clone())
         };

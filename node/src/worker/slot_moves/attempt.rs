@@ -63,7 +63,7 @@ impl<H: MoveSource, R: MoveContext> SlotMover<H, R> {
             begun: outgoing.begun,
             fence,
         };
-        let cursor = flatten_step_result(target.begin(import).await)?;
+        let cursor = flatten_step_result(target.step(import).await)?;
         let area = Arc::new(outgoing.area);
         let mut attempt = MoveAttempt { mover: self, target, id, area, fence, sequence: 0 };
         self.report_progress(id, "copy", 0.0, 0);
@@ -106,10 +106,20 @@ impl<H: MoveSource, R: MoveContext> MoveAttempt<'_, H, R> {
             ImportCursor::Tail(upto) => upto,
         };
         let sent_index = self.send_touched_keys(sent_index).await?;
-        flatten_step_result(self.mover.source.step(MoveStep::Freeze { id: self.id }).await)?;
+        // A target with an older version rejects this step, and must do so before writes wait for it.
+        self.raise_versions(sent_index).await?;
+        let frozen_at = flatten_step_result(self.mover.source.step(MoveStep::Freeze { id: self.id }).await)?;
+        self.raise_versions(frozen_at).await?;
         self.mover.report_progress(self.id, "last round", 0.99, 0);
         self.send_round(sent_index).await?;
         self.send_replies().await
+    }
+
+    /// Makes the target's new versions higher than those of the source up to this log index.
+    async fn raise_versions(&self, index: LogIndex) -> Result<(), AttemptError> {
+        let version_max = index.saturating_add(self.mover.source.published_state().moves().version_offset);
+        flatten_step_result(self.target.step(MoveStep::RaiseVersions { id: self.id, version_max }).await)
+            .map(drop)
     }
 
     /// Copies the current rows. Rows that change later are stored as touched keys.

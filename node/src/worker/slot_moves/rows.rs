@@ -68,7 +68,7 @@ pub(super) fn next_rows(
     batch.after = scan_rows(view, after, |segment, key, row| {
         batch.scanned += 1;
         if area.contains(&key.to_bytes()) {
-            let row = segment.stored(row)?;
+            let row = view.copy(segment, row)?;
             bytes += row.size();
             batch.rows.push(row);
         }
@@ -107,10 +107,8 @@ pub(super) fn rows_of_keys(view: &View, keys: &[Vec<u8>], bytes_max: usize) -> R
         if bytes >= bytes_max {
             return Ok((rows, missing, index));
         }
-        let found = Key::from_bytes(key).map(|key| view.find(&key)).transpose()?.flatten();
-        match found.and_then(|(ordinal, row)| Some((view.segment(ordinal)?, row))) {
-            Some((segment, row)) => {
-                let row = segment.stored(row)?;
+        match view.copy_of(key)? {
+            Some(row) => {
                 bytes += row.size();
                 rows.push(row);
             }

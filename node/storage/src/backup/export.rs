@@ -50,7 +50,7 @@ impl OwnedRows {
             && (self.hidden.is_empty() || !self.hidden.contains(&segment.key(row)?.to_bytes())))
     }
 
-    /// Returns the rows without the same key and version in `other`, as (segment ordinal, row).
+    /// Returns the rows without the same key and write index in `other`, as (segment ordinal, row).
     fn missing_in(&self, other: Option<&OwnedRows>) -> Result<Vec<RowPosition>, Fault> {
         let mut missing = Vec::new();
         for (ordinal, segment) in (0..).zip(self.view.segments()) {
@@ -61,7 +61,7 @@ impl OwnedRows {
                 }
                 let is_present = match (other, shared) {
                     (Some(other), Some(shared)) => other.contains(shared, row)?,
-                    (Some(other), None) => other.version(segment, row)? == Some(segment.version(row)),
+                    (Some(other), None) => other.write_index(segment, row)? == Some(segment.write_index(row)),
                     (None, _) => false,
                 };
                 if !is_present {
@@ -72,11 +72,11 @@ impl OwnedRows {
         Ok(missing)
     }
 
-    /// Returns the version of the record with the key of a row of another view.
-    fn version(&self, foreign: &dyn SegmentView, row: u32) -> Result<Option<u64>, Fault> {
+    /// Returns the write index of the record with the key of a row of another view.
+    fn write_index(&self, foreign: &dyn SegmentView, row: u32) -> Result<Option<u64>, Fault> {
         let Some((ordinal, row)) = self.view.find(&foreign.key(row)?)? else { return Ok(None) };
         let segment = self.segment(ordinal as u32)?;
-        Ok(self.contains(segment, row)?.then(|| segment.version(row)))
+        Ok(self.contains(segment, row)?.then(|| segment.write_index(row)))
     }
 
     fn segment(&self, ordinal: u32) -> Result<&dyn SegmentView, Fault> {
@@ -236,7 +236,7 @@ impl Export {
             let stored = segment.stored(row)?;
             self.digest.remove(&stored);
             self.records = self.records.saturating_sub(1);
-            if self.rows.version(segment, row)?.is_none() {
+            if self.rows.write_index(segment, row)?.is_none() {
                 page.push((ordinal, row));
                 bytes += stored.key.len() + size_of::<Vec<u8>>();
             }
@@ -268,11 +268,11 @@ impl Export {
     fn add_page(&mut self, kind: BlobKind, source: BlobSource) -> Result<(), Fault> {
         let mut blob = blob_of(kind, &self.encode_page(&source)?);
         if let BlobSource::Written(positions) = &source {
-            // XXH3 does not resist chosen collisions. Writers cannot choose the versions, which identify the rows as well.
-            let versions =
-                positions.iter().map(|(ordinal, row)| Ok(self.rows.segment(*ordinal)?.version(*row)));
-            let versions: Vec<u64> = versions.collect::<Result<_, Fault>>()?;
-            blob.fingerprint.extend(xxh3_128(bytemuck::cast_slice(&versions)).to_le_bytes());
+            // XXH3 does not resist chosen collisions. Writers cannot choose the write indexes, which identify the rows too.
+            let indexes =
+                positions.iter().map(|(ordinal, row)| Ok(self.rows.segment(*ordinal)?.write_index(*row)));
+            let indexes: Vec<u64> = indexes.collect::<Result<_, Fault>>()?;
+            blob.fingerprint.extend(xxh3_128(bytemuck::cast_slice(&indexes)).to_le_bytes());
         }
         self.blobs.push((blob, source));
         Ok(())
@@ -293,7 +293,7 @@ impl Export {
             }
             (BlobSource::Written(positions), _) => {
                 for (ordinal, row) in positions {
-                    page.written.push(self.rows.view.stored(self.rows.segment(*ordinal)?, *row)?);
+                    page.written.push(self.rows.view.copy(self.rows.segment(*ordinal)?, *row)?);
                 }
             }
             _ => {}

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Fault, StoredRow};
 
-const VERSION: u8 = 1;
+/// Since version 2, rows contain their versions.
+const VERSION: u8 = 2;
 /// A page ends with the row that reaches this size, in bytes.
 pub const PAGE_BYTES: usize = 4 << 20;
 
@@ -61,7 +62,7 @@ impl KeptKeys {
 
 fn body(page: &[u8]) -> Result<&[u8], Fault> {
     match page.split_first() {
-        Some((&VERSION, body)) => Ok(body),
+        Some((1..=VERSION, body)) => Ok(body),
         Some((version, _)) => Err(Fault::other_format(NAME, (*version).into(), VERSION.into())),
         None => Err(damaged("it is empty".to_owned())),
     }

@@ -215,14 +215,19 @@ impl StagedFolder {
     }
 
     /// Makes all records durable. `machine` encodes the state machine's state for a log index and a rolling digest.
+    ///
+    /// The log of the partition starts at `index_min` or later, and above all restored versions, so that new versions differ from them.
     pub fn finish(
         mut self,
+        index_min: LogIndex,
         machine: impl FnOnce(LogIndex, Digest) -> Result<Vec<u8>, Fault>,
     ) -> Result<(), Fault> {
         let (store, _) = self.store()?;
         while store.seal()?.is_some() {}
         let view = store.view();
-        let index = view.at.saturating_add(1);
+        let versions =
+            view.segments().flat_map(|segment| (0..segment.rows()).map(|row| segment.version(row)));
+        let index = versions.fold(view.at, u64::max).saturating_add(1).max(index_min);
         if !store.freeze(index, machine(index, digest::recount(&view, &|| false)?)?) {
             return Err(Fault::damaged(store.manifest_path(), 0, "no log index is left"));
         }

@@ -24,7 +24,8 @@ pub(crate) struct Chunk {
     keys: ByteStrings,
     /// The rows sorted by key, then by row.
     sorted: Vec<u32>,
-    versions: Vec<LogIndex>,
+    write_indexes: Vec<LogIndex>,
+    versions: Vec<u64>,
     deleted_at: Box<[AtomicU64]>,
     columns: Vec<ColumnData>,
     payloads: SharedByteStrings,
@@ -45,7 +46,7 @@ struct ColumnData {
 
 impl Chunk {
     /// Creates a chunk from the rows of one command. They must fit the shapes (see [`super::fits`]).
-    pub fn of(base: u32, version: LogIndex, rows: &[StoredRow], shapes: &[VectorShape]) -> Chunk {
+    pub fn of(base: u32, index: LogIndex, rows: &[StoredRow], shapes: &[VectorShape]) -> Chunk {
         let mut keys = ByteStrings::with_capacity(rows.len(), rows.iter().map(|row| row.key.len()).sum());
         let mut payloads =
             ByteStrings::with_capacity(rows.len(), rows.iter().map(|row| row.payload.len()).sum());
@@ -80,7 +81,8 @@ impl Chunk {
             base,
             keys,
             sorted,
-            versions: vec![version; rows.len()],
+            write_indexes: vec![index; rows.len()],
+            versions: rows.iter().map(|row| if row.version == 0 { index } else { row.version }).collect(),
             deleted_at,
             columns,
             payloads: payloads.into(),
@@ -97,11 +99,9 @@ impl Chunk {
         let total = left.rows() + right.rows();
         let mut keys = ByteStrings::with_capacity(total, left.keys.total() + right.keys.total());
         let payloads = SharedByteStrings::join(&left.payloads, &right.payloads);
-        let mut versions = Vec::with_capacity(total);
         let mut marks = Vec::with_capacity(total);
         for chunk in [left, right] {
             keys.extend(&chunk.keys);
-            versions.extend_from_slice(&chunk.versions);
             marks.extend(chunk.deleted_at.iter().map(|mark| AtomicU64::new(mark.load(Ordering::Relaxed))));
         }
         // The collection may have more vectors in the newer chunk.
@@ -112,7 +112,19 @@ impl Chunk {
             merge(&left.sorted, &right.sorted, shift, |a, b| left.keys.get(a).cmp(right.keys.get(b)));
         let deleted_at = marks.into_boxed_slice();
         let lazy_indexes = LazyIndexes::join(&left.lazy_indexes, &right.lazy_indexes, shift);
-        Chunk { base: left.base, keys, sorted, versions, deleted_at, columns, payloads, lazy_indexes }
+        let write_indexes = [&left.write_indexes[..], &right.write_indexes].concat();
+        let versions = [&left.versions[..], &right.versions].concat();
+        Chunk {
+            base: left.base,
+            keys,
+            sorted,
+            write_indexes,
+            versions,
+            deleted_at,
+            columns,
+            payloads,
+            lazy_indexes,
+        }
     }
 
     pub fn rows(&self) -> usize {
@@ -155,8 +167,13 @@ impl Chunk {
     }
 
     /// Returns the version of a row of the chunk; 0 after the last row.
-    pub fn version(&self, row: u32) -> LogIndex {
+    pub fn version(&self, row: u32) -> u64 {
         self.versions.get(row as usize).copied().unwrap_or(0)
+    }
+
+    /// Returns the log index of the command that added the row; 0 after the last row.
+    pub fn write_index(&self, row: u32) -> LogIndex {
+        self.write_indexes.get(row as usize).copied().unwrap_or(0)
     }
 
     /// The log index of each row's deletion; 0 for live rows.

@@ -2,7 +2,7 @@
 //!
 //! **Which rows are kept.** The new segment contains every row that is live at the log index `floor`, which is durable once the
 //! manifest contains the segment. Rows deleted later are kept with their deletion marks, because a replay from `floor` expects
-//! them. Rows keep their order, source by source. All versions are at or below `floor`, so each key occurs at most once.
+//! them. Rows keep their order, source by source. All write indexes are at or below `floor`, so each key occurs at most once.
 //!
 //! **Memory.** Values are streamed through buffers, and most vectors are [linked](super::column_writer) instead of copied. Only a
 //! few integers per row stay in memory.
@@ -20,6 +20,7 @@ use super::draft_options::DraftOptions;
 use super::expiry_times::EXPIRIES;
 use super::file::{FileEntry, FileWriter};
 use super::header::{ColumnHeader, SegmentHeader};
+use super::versions::{VERSIONS, WRITE_INDEXES};
 use super::{SealedSegment, keys};
 use crate::growing::ChunkList;
 use crate::io_context::{IoContext, remove_folder};
@@ -62,10 +63,17 @@ impl Source {
         }
     }
 
-    fn version(&self, row: u32) -> LogIndex {
+    fn version(&self, row: u32) -> u64 {
         match self {
             Source::Frozen(chunks) => chunks.place(row).map_or(0, |(chunk, local)| chunk.version(local)),
-            Source::Sealed(sealed) => sealed.version(row),
+            Source::Sealed(sealed) => sealed.versions().version(row),
+        }
+    }
+
+    fn write_index(&self, row: u32) -> LogIndex {
+        match self {
+            Source::Frozen(chunks) => chunks.place(row).map_or(0, |(chunk, local)| chunk.write_index(local)),
+            Source::Sealed(sealed) => sealed.versions().write_index(row),
         }
     }
 
@@ -110,10 +118,10 @@ impl Draft {
             // The mark of a live row is 0.
             let kept_rows: Vec<u32> =
                 (0..source.rows()).filter(|row| !(1..=floor).contains(&source.mark(*row))).collect();
-            // Sealed sources are exempt, because their versions come from files.
+            // Sealed sources are exempt, because their write indexes come from files.
             debug_assert!(
                 matches!(source, Source::Sealed(_))
-                    || kept_rows.iter().all(|row| source.version(*row) <= floor),
+                    || kept_rows.iter().all(|row| source.write_index(*row) <= floor),
                 "a frozen row is newer than the log index {floor} of its state"
             );
             starts.push(rows);
@@ -167,8 +175,13 @@ impl Draft {
         fs::create_dir_all(options.dir).at_path(options.dir)?;
         let mut files = Vec::from(keys::write(options.dir, self.rows, &|row| self.key(row))?);
         options.check_cancelled()?;
-        files.push(self.write_versions(options.dir)?);
-        files.extend(self.write_expiries(options.dir)?);
+        files.push(write_numbers(options.dir, WRITE_INDEXES, self.numbers(Source::write_index))?);
+        if self.numbers(Source::version).ne(self.numbers(Source::write_index)) {
+            files.push(write_numbers(options.dir, VERSIONS, self.numbers(Source::version))?);
+        }
+        if self.numbers(Source::expires_at_ms).any(|time| time != 0) {
+            files.push(write_numbers(options.dir, EXPIRIES, self.numbers(Source::expires_at_ms))?);
+        }
         let mut columns = Vec::new();
         for (ordinal, shape) in options.shapes.iter().enumerate() {
             columns.push(self.write_column(options, ordinal, shape, &mut files)?);
@@ -187,28 +200,9 @@ impl Draft {
         options.dir.parent().map_or(Ok(()), |parent| fs::sync_dir(parent).at_path(options.dir))
     }
 
-    fn write_versions(&self, dir: &Path) -> Result<FileEntry, Fault> {
-        let mut file = FileWriter::create(dir, super::header::VERSIONS)?;
-        for (source, row) in self.row_sources() {
-            file.write(&self.sources[source].version(row).to_le_bytes())?;
-        }
-        file.finish()
-    }
-
-    /// Writes no file if no row expires.
-    fn write_expiries(&self, dir: &Path) -> Result<Option<FileEntry>, Fault> {
-        if self.expiry_times().all(|time| time == 0) {
-            return Ok(None);
-        }
-        let mut file = FileWriter::create(dir, EXPIRIES)?;
-        for time in self.expiry_times() {
-            file.write(&time.to_le_bytes())?;
-        }
-        file.finish().map(Some)
-    }
-
-    fn expiry_times(&self) -> impl Iterator<Item = u64> + '_ {
-        self.row_sources().map(|(source, row)| self.sources[source].expires_at_ms(row))
+    /// Iterates over a number of each new row.
+    fn numbers(&self, number: fn(&Source, u32) -> u64) -> impl Iterator<Item = u64> + '_ {
+        self.row_sources().map(move |(source, row)| number(&self.sources[source], row))
     }
 
     fn write_column(
@@ -261,4 +255,12 @@ impl Draft {
         }
         Ok(())
     }
+}
+
+fn write_numbers(dir: &Path, name: &str, numbers: impl Iterator<Item = u64>) -> Result<FileEntry, Fault> {
+    let mut file = FileWriter::create(dir, name)?;
+    for number in numbers {
+        file.write(&number.to_le_bytes())?;
+    }
+    file.finish()
 }

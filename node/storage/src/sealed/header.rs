@@ -18,8 +18,6 @@ pub(crate) const FORMAT: FileFormat = FileFormat { magic: *b"FLOTSEGM", version:
 /// The format of segments with one part per vector. Version 0.1.0 reads it, and reports the other one as a newer format.
 const SINGLE_PART_FORMAT: FileFormat = FileFormat { version: 7, ..FORMAT };
 
-pub(super) const VERSIONS: &str = "versions";
-
 /// Name of a file with values of a vector. Parts are numbered from 0, and each vector has at least one.
 pub(super) fn part_name(ordinal: usize, shape: &VectorShape, part: usize) -> String {
     let datatype = shape.spec.form.datatype().name();

@@ -262,8 +262,12 @@ impl SegmentView for SealedView {
         self.key_of(row)
     }
 
-    fn version(&self, row: u32) -> LogIndex {
-        self.sealed.version(row)
+    fn version(&self, row: u32) -> u64 {
+        self.sealed.versions().version(row)
+    }
+
+    fn write_index(&self, row: u32) -> LogIndex {
+        self.sealed.versions().write_index(row)
     }
 
     fn expires_at_ms(&self, row: u32) -> Result<Option<u64>, Fault> {
@@ -302,6 +306,7 @@ impl SegmentView for SealedView {
             key: self.sealed.key_bytes(row)?.to_vec(),
             vectors: stored_vectors(columns, row),
             payload: self.sealed.stored_payload(row)?,
+            version: 0,
         })
     }
 

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::{Fault, FrozenState, State, Store};
 use crate::growing::{GrowingSegment, fits};
 use crate::row::StoredRow;
-use crate::{OwnershipDiff, digest};
+use crate::shape::remove_dropped;
+use crate::{OwnershipDiff, SegmentView, digest};
 
 /// Maximum number of frozen states that wait for the background. When it is reached, the growing segment keeps growing, and
 /// [`Store::needs_seal`] makes the caller slow the writers down.
@@ -40,17 +41,11 @@ impl std::ops::AddAssign for WriteCount {
     }
 }
 
-struct LiveRow {
+pub(super) struct LiveRow {
     location: RowLocation,
-    version: LogIndex,
+    version: u64,
     /// The row's contribution to the rolling digest.
     mark: u128,
-}
-
-impl LiveRow {
-    fn new(key: &[u8], location: RowLocation, version: LogIndex) -> LiveRow {
-        LiveRow { location, version, mark: digest::row_mark(key, version) }
-    }
 }
 
 enum RowLocation {
@@ -80,7 +75,7 @@ impl Store {
         let inserted = (rows.len() - replaced.len()) as u64;
         replaced.into_iter().for_each(|row| state.mark(row, index));
         debug_assert!(
-            rows.iter().all(|row| !matches!(state.growing.newest(&row.key), Some((_, Some(_))))),
+            rows.iter().all(|row| state.growing.live_row(&row.key).is_none()),
             "the command at log index {index} would add a second live row for a key"
         );
         rows.iter().for_each(|row| state.digest.add(digest::row_mark(&row.key, index)));
@@ -121,8 +116,30 @@ impl Store {
     ///
     /// # Errors
     /// If a sealed segment is damaged or cannot be read.
-    pub fn version_of(&self, key: &[u8]) -> Result<Option<LogIndex>, Fault> {
+    pub fn version_of(&self, key: &[u8]) -> Result<Option<u64>, Fault> {
         Ok(self.state.lock().find(key)?.map(|live| live.version))
+    }
+
+    /// Returns the record with this key after all commands so far, without its version; `None` if it does not exist.
+    ///
+    /// # Errors
+    /// If a sealed segment is damaged or cannot be read.
+    pub fn row_of(&self, key: &[u8]) -> Result<Option<StoredRow>, Fault> {
+        let state = self.state.lock();
+        let Some(live) = state.find(key)? else { return Ok(None) };
+        let at = state.last_applied;
+        let shapes = Arc::clone(&state.shapes);
+        let (segment, row): (Box<dyn SegmentView>, u32) = match live.location {
+            RowLocation::Growing(row) => (Box::new(state.growing.chunks().bind(at, 0, shapes.clone())), row),
+            RowLocation::Frozen(position, row) => {
+                (Box::new(state.frozen[position].rows.chunks().bind(at, 0, shapes.clone())), row)
+            }
+            RowLocation::Sealed(position, row) => (Box::new(state.sealed[position].clone().bind(at, 0)), row),
+        };
+        drop(state);
+        let mut row = segment.stored(row)?;
+        remove_dropped(&shapes, &mut row);
+        Ok(Some(row))
     }
 
     /// Returns when the record with this key expires, after all commands so far; `None` if it never expires or does not exist.
@@ -242,6 +259,7 @@ impl Store {
             state.frozen.retain(|frozen| frozen.rows.rows() > 0);
         }
         state.last_applied = applied;
+        state.has_staged_changes = false;
         let rows: GrowingSegment = std::mem::take(&mut state.growing);
         let number = state.growing_number;
         state.growing_number = state.take_number();
@@ -266,21 +284,26 @@ fn last_per_key(rows: Vec<StoredRow>) -> Vec<StoredRow> {
 }
 
 impl State {
-    /// Returns the live row of a key. The newest segment that contains the key decides.
-    fn find(&self, key: &[u8]) -> Result<Option<LiveRow>, Fault> {
-        if let Some((row, version)) = self.growing.newest(key) {
-            return Ok(version.map(|version| LiveRow::new(key, RowLocation::Growing(row), version)));
-        }
-        for (position, frozen) in self.frozen.iter().enumerate().rev() {
-            if let Some((row, version)) = frozen.rows.newest(key) {
-                return Ok(
-                    version.map(|version| LiveRow::new(key, RowLocation::Frozen(position, row), version))
-                );
+    /// Returns the live row of a key. A committed segment can contain it, although a growing one has a deleted row of that key.
+    pub(super) fn find(&self, key: &[u8]) -> Result<Option<LiveRow>, Fault> {
+        let frozen = self.frozen.iter().enumerate().map(|(position, frozen)| (Some(position), &frozen.rows));
+        for (position, rows) in frozen.chain([(None, &self.growing)]).rev() {
+            if let Some((chunk, local)) = rows.live_row(key) {
+                let row = chunk.base() + local;
+                return Ok(Some(LiveRow {
+                    location: position.map_or(RowLocation::Growing(row), |at| RowLocation::Frozen(at, row)),
+                    version: chunk.version(local),
+                    mark: digest::row_mark(key, chunk.write_index(local)),
+                }));
             }
         }
         for (position, sealed) in self.sealed.iter().enumerate().rev() {
             if let Some(row) = sealed.live_row(key)? {
-                return Ok(Some(LiveRow::new(key, RowLocation::Sealed(position, row), sealed.version(row))));
+                return Ok(Some(LiveRow {
+                    location: RowLocation::Sealed(position, row),
+                    version: sealed.versions().version(row),
+                    mark: digest::row_mark(key, sealed.versions().write_index(row)),
+                }));
             }
         }
         Ok(None)
@@ -294,7 +317,7 @@ impl State {
         }
     }
 
-    fn mark(&mut self, row: LiveRow, index: LogIndex) {
+    pub(super) fn mark(&mut self, row: LiveRow, index: LogIndex) {
         debug_assert_ne!(index, 0, "no command has log index 0, which is the mark of a live row");
         self.digest.remove(row.mark);
         self.last_change = index;

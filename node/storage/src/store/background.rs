@@ -39,6 +39,13 @@ struct SegmentChange {
     added: Option<(Arc<SealedSegment>, Option<Draft>)>,
 }
 
+impl SegmentChange {
+    fn applied_to(&self, sealed: &[Arc<SealedSegment>]) -> Vec<Arc<SealedSegment>> {
+        let remaining = sealed.iter().filter(|segment| !self.removed.contains(&segment.number()));
+        remaining.chain(self.added.iter().map(|(segment, _)| segment)).cloned().collect()
+    }
+}
+
 impl Store {
     /// Makes the oldest frozen state durable: writes its rows as a sealed segment and commits the manifest. Returns the log index
     /// up to which the log is no longer needed; `None` if nothing is frozen. Builds no graphs.
@@ -58,10 +65,7 @@ impl Store {
     fn seal_frozen(&self) -> Result<Option<LogIndex>, Fault> {
         let Some((next, removed, draft)) = self.next_seal()? else { return Ok(None) };
         let Some(&number) = removed.last() else { return Ok(None) };
-        if !self.has_manifest.load(Ordering::Relaxed) {
-            Manifest::first().write(&self.dir)?;
-            self.has_manifest.store(true, Ordering::Relaxed);
-        }
+        self.create_manifest()?;
         let added = match draft.rows() {
             0 => None,
             _ => {
@@ -77,6 +81,16 @@ impl Store {
         drop(commit);
         self.remove_retired();
         Ok(Some(applied))
+    }
+
+    /// Writes the first manifest, if the disk was full when the store was created. It must precede the first segment.
+    pub(super) fn create_manifest(&self) -> Result<(), Fault> {
+        let _commit_guard = self.commit.lock();
+        if !self.has_manifest.load(Ordering::Relaxed) {
+            Manifest::first().write(&self.dir)?;
+            self.has_manifest.store(true, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// Returns the state after the next seal, the numbers of the frozen states that it includes, and their rows.
@@ -211,7 +225,7 @@ impl Store {
 
     /// Returns `result`. If the work was cancelled or the disk was full, first removes the incomplete folder of this segment. After
     /// any other error the folder stays, because the manifest on disk may already contain it.
-    fn clean_up_if_failed<T>(&self, number: u64, result: Result<T, Fault>) -> Result<T, Fault> {
+    pub(super) fn clean_up_if_failed<T>(&self, number: u64, result: Result<T, Fault>) -> Result<T, Fault> {
         if let Err(Fault::Cancelled | Fault::Io { is_full: true, .. }) = &result
             && let Err(fault) = remove_folder(&segment_dir(&self.dir, number))
         {
@@ -258,7 +272,7 @@ impl Store {
         Ok(merged.with_graphs(&graphs))
     }
 
-    fn write(
+    pub(super) fn write(
         &self,
         number: u64,
         draft: &Draft,
@@ -318,35 +332,37 @@ impl Store {
     ) -> Result<(), Fault> {
         assert!(next.applied >= commit.applied, "the log index of the manifest must not decrease");
         assert!(next.shapes.len() >= commit.shapes.len(), "the manifest must keep all vector ordinals");
-        let (mut sealed, next_number) = {
-            let state = self.state.lock();
-            (state.sealed.clone(), state.next_number)
-        };
-        sealed.retain(|segment| !change.removed.contains(&segment.number()));
         if let Some((segment, draft)) = &change.added {
             copy_deletions(segment, draft.as_ref());
-            sealed.push(Arc::clone(segment));
         }
-        let segments = sealed.iter().map(|segment| SegmentEntry::of(segment, next.applied));
+        let state = self.state.lock();
+        let listed = state.segments_at(change.applied_to(&state.sealed), next.applied);
+        let next_number = state.next_number;
+        drop(state);
+        let segments =
+            listed.iter().map(|(segment, origin)| SegmentEntry::of(segment, *origin, next.applied));
         let segments = segments.collect::<Result<_, _>>()?;
         let applied = next.applied;
         let machine = next.machine.to_vec();
         Manifest { applied, machine, next_number, segments, shapes: next.shapes.to_vec() }
             .write(&self.dir)?;
         *commit = next;
-        self.swap(sealed, commit, &change);
+        self.swap(commit, &change);
         Ok(())
     }
 
     /// Replaces the set of segments for the writer, and for new views at the published index.
-    fn swap(&self, sealed: Vec<Arc<SealedSegment>>, durable: &DurableMachine, change: &SegmentChange) {
-        debug_assert!(self.commit.is_locked(), "the set of segments changes only under `commit`");
+    fn swap(&self, durable: &DurableMachine, change: &SegmentChange) {
+        debug_assert!(self.commit.is_locked(), "the segments of the manifest change only under `commit`");
         let mut state = self.state.lock();
         if let Some((segment, draft)) = &change.added {
             // The writer may have deleted more rows while the manifest was written.
             copy_deletions(segment, draft.as_ref());
         }
-        let old = std::mem::replace(&mut state.sealed, sealed);
+        // The writer may also have committed staged segments.
+        let sealed = change.applied_to(&state.sealed);
+        let mut old = std::mem::replace(&mut state.sealed, sealed);
+        old.extend(state.release_staged(durable.applied));
         let marked_until = state.last_applied;
         let retired: Vec<RetiredSegment> = old
             .into_iter()

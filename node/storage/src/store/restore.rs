@@ -10,10 +10,11 @@ use flotilla_env::fs;
 use flotilla_model::schema::CollectionSpec;
 use parking_lot::Mutex;
 
+use super::staged::StagedSegment;
 use super::{DurableMachine, Options, RestoredState, State, Store, segment_dir, segment_number};
 use crate::growing::GrowingSegment;
 use crate::io_context::IoContext;
-use crate::manifest::{MANIFEST, Manifest, SegmentEntry};
+use crate::manifest::{MANIFEST, Manifest, SegmentEntry, SegmentOrigin};
 use crate::payload_index::VerifyMode;
 use crate::sealed::{SealedSegment, is_graph_file};
 use crate::shape::{Shapes, VectorShape};
@@ -38,8 +39,19 @@ impl Store {
         if shapes.len() < initial.len() || shapes.iter().zip(&*initial).any(|(a, b)| !a.has_same_layout(b)) {
             return Err(Fault::damaged(dir.join(MANIFEST), 0, "its vectors differ from the collection's"));
         }
-        let sealed = manifest.segments.iter().map(|entry| open_segment(dir, entry, &shapes));
-        let sealed: Vec<Arc<SealedSegment>> = sealed.collect::<Result<_, _>>()?;
+        let mut sealed = Vec::new();
+        let mut staged = Vec::new();
+        for entry in &manifest.segments {
+            let segment = open_segment(dir, entry, &shapes)?;
+            match entry.origin {
+                SegmentOrigin::Background => sealed.push(segment),
+                SegmentOrigin::Committed(index) => {
+                    segment.versions().commit(index);
+                    sealed.push(segment);
+                }
+                SegmentOrigin::Staged(set) => staged.push(StagedSegment::new(segment, set, manifest.applied)),
+            }
+        }
         // Runs after all segments have opened, so that a failed opening keeps the unlisted files.
         remove_orphans(dir, &manifest)?;
         let applied = manifest.applied;
@@ -48,6 +60,8 @@ impl Store {
             shapes: shapes.clone(),
             durable_shapes: shapes.clone(),
             sealed,
+            staged,
+            has_staged_changes: false,
             frozen: VecDeque::new(),
             growing: GrowingSegment::default(),
             growing_number: manifest.next_number,

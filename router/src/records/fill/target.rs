@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use flotilla_model::filter::Filter;
 use flotilla_model::ids::{CollectionId, LogIndex};
+use flotilla_model::payload_change::CONDITION_FAILED;
 use flotilla_model::placement::CollectionPlacement;
 use flotilla_model::record::Key;
 use flotilla_model::schema::{Embedding, text_hash};
@@ -147,13 +148,19 @@ impl FillTarget {
             condition: Some(filter_to_wire(&self.lacks_vector())),
             change: None,
             text_hashes: (0..).zip(hashes).collect(),
+            is_fill: true,
         };
         let context = WriteContext::new(router, &placement, None, Deadline::after(CALL_TIMEOUT));
         let conflicts = context.with_stored_keys().write(patch_command(patches)).await?.take_conflicts();
-        let rejected = conflicts.into_iter().filter_map(|conflict| {
-            let text = texts.get(conflict.index as usize).filter(|text| text.version == conflict.version)?;
-            Some(RejectedText { version: text.version, key: text.key.clone(), reason: conflict.reason })
-        });
+        // The condition fails if an earlier attempt has added the vector.
+        let rejected = conflicts
+            .into_iter()
+            .filter(|conflict| conflict.reason != CONDITION_FAILED)
+            .filter_map(|conflict| {
+                let text =
+                    texts.get(conflict.index as usize).filter(|text| text.version == conflict.version)?;
+                Some(RejectedText { version: text.version, key: text.key.clone(), reason: conflict.reason })
+            });
         Ok(rejected.collect())
     }
 

@@ -51,7 +51,7 @@ impl Export {
                 if !rows.contains(segment, row)? {
                     continue;
                 }
-                if segment.version(row) > base.log_index
+                if segment.write_index(row) > base.log_index
                     || !gained.is_empty() && gained.contains(&segment.key(row)?.to_bytes())
                 {
                     written.push((ordinal, row));

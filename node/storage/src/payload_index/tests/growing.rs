@@ -6,6 +6,7 @@ use crate::{SegmentView, StoredRow};
 
 fn rows(payloads: &[Payload]) -> Vec<StoredRow> {
     let row = |(row, payload): (u64, Result<Bytes, Fault>)| StoredRow {
+        version: 0,
         key: Key::Number(row).to_bytes(),
         vectors: vec![],
         payload: payload.unwrap(),
