@@ -13,13 +13,17 @@ use crate::{Client, Result, Tokens, request_id};
 /// Response of an acknowledged replacement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplaceResult {
-    /// Number of new records written.
+    /// Number of new or changed records written.
     pub written: u64,
     /// Number of written records with a new key. The others replaced a record.
     pub inserted: u64,
     /// Number of old records that matched the filter and are not in the new set.
     pub removed: u64,
-    /// Warnings about unknown fields of the filter, and about implausible datetimes.
+    /// Number of records of the set that equal the stored ones. They are not written, and keep their versions.
+    pub unchanged: u64,
+    /// Number of records that were neither overwritten nor removed, because another call wrote them during the replacement.
+    pub kept: u64,
+    /// Warnings about kept records, unknown fields of the filter, and implausible datetimes.
     pub warnings: Vec<String>,
     /// Commit tokens: a read with these tokens sees this write on any replica.
     pub tokens: Tokens,
@@ -64,6 +68,8 @@ impl Client {
             written: response.written,
             inserted: response.inserted,
             removed: response.removed,
+            unchanged: response.unchanged,
+            kept: response.kept,
             warnings,
             tokens,
         })

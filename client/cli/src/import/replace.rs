@@ -136,8 +136,12 @@ pub fn report(result: &ReplaceResult, without_vector: u64, seconds: f64) -> anyh
         "seconds": (seconds * 1e3).round() / 1e3,
         "records_per_s": (result.written as f64 / seconds.max(1e-9)).round(),
     });
-    if without_vector > 0 {
-        line["without_vector"] = without_vector.into();
+    for (name, count) in
+        [("unchanged", result.unchanged), ("kept", result.kept), ("without_vector", without_vector)]
+    {
+        if count > 0 {
+            line[name] = count.into();
+        }
     }
     Ok(writeln!(std::io::stdout().lock(), "{line}")?)
 }

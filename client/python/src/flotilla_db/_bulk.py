@@ -72,6 +72,8 @@ def add_response(result: WriteResult, response: Message, first_row: int | None =
     result.written += sum(response.get(name, 0) for name in ("upserted", "patched", "written"))
     result.inserted += response.get("inserted", 0)
     result.removed += sum(response.get(name, 0) for name in ("deleted", "removed"))
+    result.unchanged += response.get("unchanged", 0)
+    result.kept += response.get("kept", 0)
     conflicts = response.get("conflicts", ())
     result.conflict_count += response.get("conflict_count", len(conflicts))
     for conflict in conflicts:

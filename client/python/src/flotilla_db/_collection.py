@@ -254,8 +254,8 @@ class AsyncCollection:
     ) -> WriteResult:
         """Atomically replaces all records that match `filter`. Readers see either the old or the new set.
 
-        The arguments are those of `upsert`. Each new record must match the filter, and each partition accepts
-        64 MiB. After an error, the old set remains, unless `uncertain` is not empty. The call is not retried.
+        The arguments are those of `upsert`. Each new record must match the filter. The set can have any size.
+        After an error, the old set remains, unless `uncertain` is not empty. The call is not retried.
         """
         source = await self._input(data, key, keys, vectors)
         sent_rows: list[range] = []
@@ -268,7 +268,8 @@ class AsyncCollection:
                 count = batch.rows.stop
             sent_rows.append(range(count))
 
-        caller = self._caller.with_long_timeout() if source.has_embedding else self._caller
+        # The server can wait for a model or a slot move, and needs time to apply a large set.
+        caller = self._caller.with_long_timeout()
         request = caller.prepare("records/replace", messages())
         try:
             return add_response(WriteResult(), await caller.finish(request))

@@ -69,6 +69,10 @@ class WriteResult(Struct, repr_omit_defaults=True):
     conflict_count: int = 0
     conflicts: list[Conflict] = []
     """For a patch by filter, only the first 1,000."""
+    unchanged: int = 0
+    """The records of a replacement that equal the stored ones, and are therefore not written."""
+    kept: int = 0
+    """The records that a replacement has left as they are, because another call wrote them meanwhile."""
 
 
 class SearchedField(Struct, frozen=True):

@@ -2646,8 +2646,8 @@ export type Record = {
     [key: string]: Vector;
   };
   /**
-   * The log index of the last write to the record, within its partition. Set by the server. Requests use it only with
-   * WRITE_MODE_IF_VERSION. A record gets a new version when it moves to another partition.
+   * Increases with each upsert, patch or replacement that writes the record. Fills of derived vectors, moves and restores keep it.
+   * Set by the server. Requests use it only with WRITE_MODE_IF_VERSION.
    */
   version: Int64;
 };
@@ -2668,8 +2668,8 @@ export type RecordInput = {
     [key: string]: VectorInput;
   };
   /**
-   * The log index of the last write to the record, within its partition. Set by the server. Requests use it only with
-   * WRITE_MODE_IF_VERSION. A record gets a new version when it moves to another partition.
+   * Increases with each upsert, patch or replacement that writes the record. Fills of derived vectors, moves and restores keep it.
+   * Set by the server. Requests use it only with WRITE_MODE_IF_VERSION.
    */
   version?: Int64;
 };
@@ -2718,11 +2718,19 @@ export type ReplaceResponse = {
    */
   inserted: Int64;
   /**
+   * Number of records that the replacement has neither overwritten nor removed, because another call wrote them meanwhile.
+   */
+  kept: Int64;
+  /**
    * number of matching records deleted because the new set does not contain them
    */
   removed: Int64;
   /**
-   * number of new records written
+   * number of records of the set that equal the stored ones; they keep their versions
+   */
+  unchanged: Int64;
+  /**
+   * number of new or changed records written
    */
   written: Int64;
 };

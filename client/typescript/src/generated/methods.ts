@@ -303,10 +303,9 @@ export interface Methods {
   };
   /** Atomically replaces all records that match a filter by the records of the stream, across all partitions. Readers see either
    * the old or the new set. If the stream or the call fails, the old set remains. Records that other calls write while the
-   * stream is open are kept. A record that another call deletes meanwhile reappears if the new set contains it.
-   * Each partition buffers at most 64 MiB of new records; beyond that the call returns RESOURCE_EXHAUSTED. Returns
-   * DEADLINE_EXCEEDED if the client sends nothing for 300 s, and ABORTED if the fields or partitions of the collection change, or
-   * if another call with the same request id begins. */
+   * stream is open are kept and counted. A record that another call deletes meanwhile reappears if the new set contains it.
+   * The partitions stage the set on disk, so it can have any size. Returns DEADLINE_EXCEEDED if the client sends nothing for
+   * 300 s, and ABORTED if the fields or partitions of the collection change, or if another call with the same request id begins. */
   "records/replace": {
     request: v1.ReplaceRequest;
     isRequestStream: true;
