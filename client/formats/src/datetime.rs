@@ -8,16 +8,18 @@ use time::OffsetDateTime;
 /// Formats microseconds since 1970 in UTC, such as `2026-01-31T07:08:09Z`, with a fraction if it is not 0. Returns `None`
 /// outside the years 0 to 9999, which RFC 3339 cannot represent.
 pub fn rfc3339(micros: i64) -> Option<String> {
-    let datetime = OffsetDateTime::from_unix_timestamp_nanos(i128::from(micros) * 1_000).ok()?;
+    rfc3339_from_nanos(i128::from(micros) * 1_000)
+}
+
+/// Like [`rfc3339`], for nanoseconds. The fraction has 3, 6 or 9 digits.
+pub fn rfc3339_from_nanos(nanos: i128) -> Option<String> {
+    let datetime = OffsetDateTime::from_unix_timestamp_nanos(nanos).ok()?;
     if !(0..=9999).contains(&datetime.year()) {
         return None;
     }
-    let (hour, minute, second, fraction) = datetime.to_hms_micro();
-    let fraction = match (fraction, fraction % 1_000) {
-        (0, _) => String::new(),
-        (_, 0) => format!(".{:03}", fraction / 1_000),
-        _ => format!(".{fraction:06}"),
-    };
+    let (hour, minute, second, fraction) = datetime.to_hms_nano();
+    let fraction = format!(".{fraction:09}");
+    let fraction = fraction.trim_end_matches("000").trim_end_matches('.');
     Some(format!("{}T{hour:02}:{minute:02}:{second:02}{fraction}Z", datetime.date()))
 }
 

@@ -2,8 +2,8 @@
 //!
 //! Each column becomes a field of the same name, without dots at its end: `owner.team` is the field `team` in the map `owner`, unless
 //! a column `owner` contains other values. Text, integers, floats, booleans, lists, structs and maps keep their type. JSON columns are
-//! parsed. Dates and timestamps of every unit become RFC 3339 text with microseconds, and decimals, UUIDs and times of day become
-//! numbers or text ([`scalars`]). NaN and null values become null, or are omitted within a map. The reader rejects files with binary
+//! parsed. Floats of 16 and 32 bits, dates, timestamps, decimals, UUIDs and times of day become numbers or text ([`scalars`]).
+//! Null and NaN omit the field of a column, and are null within lists and structs. The reader rejects files with binary
 //! columns that are not UTF-8, and names the column ([`column_selection`]).
 //!
 //! Exported files contain whole records and the schema of their collection ([`export_layout`]). Other programs that write such a
@@ -43,7 +43,6 @@ use super::read_options::ReadOptions;
 use super::row::{InvalidRow, RowResult};
 use super::vector_encoding::byte_list;
 use crate::cells::value_at;
-use crate::datetime::rfc3339;
 use crate::{files, json};
 
 mod edited_export;
@@ -51,8 +50,6 @@ mod export_layout;
 mod scalars;
 
 pub use export_layout::ExportLayout;
-
-const DAY_MICROS: i64 = 86_400_000_000;
 
 /// Streaming Parquet reader.
 pub struct ParquetRecordReader {
@@ -89,6 +86,8 @@ enum ValueConversion {
     TimeNanos,
     /// Binary data that contains a vector.
     ByteList,
+    /// Components of a vector, which keep their binary value.
+    Component,
     /// A part of a struct that `--skip-field` omits.
     Skipped,
 }
@@ -226,7 +225,7 @@ impl ParquetRecordReader {
             }
             let value = self.column_value(row, index, name, field)?;
             let steps = self.paths.get(name).map_or(std::slice::from_ref(name), Vec::as_slice);
-            if value == Value::Null && (layout.is_some() || steps.len() > 1) {
+            if value == Value::Null {
                 continue;
             }
             // In an exported file, the payload column contains the exact form of a value that has its own column.
@@ -252,11 +251,14 @@ impl ParquetRecordReader {
             (ColumnTree::Column(ValueConversion::ByteList), Field::Bytes(bytes)) => {
                 Ok(byte_list(bytes.data()))
             }
+            (ColumnTree::Column(ValueConversion::Component), Field::Float(x)) => Ok(float((*x).into())),
+            (ColumnTree::Column(ValueConversion::Component), Field::Float16(x)) => Ok(float(x.to_f64())),
             (ColumnTree::Column(ValueConversion::Nanos), Field::Long(nanos)) => {
-                datetime_value(Some(nanos.div_euclid(1_000)))
+                scalars::timestamp((*nanos).into())
             }
             (ColumnTree::Column(ValueConversion::Int96(column)), Field::TimestampMillis(_)) => {
-                datetime_value(self.int96.as_ref().and_then(|int96| int96.next_micros(*column)))
+                let nanos = self.int96.as_ref().and_then(|int96| int96.next_nanos(*column));
+                scalars::timestamp(nanos.ok_or("an invalid timestamp")?)
             }
             (ColumnTree::Column(ValueConversion::Json), Field::Str(text)) => {
                 let json = serde_json::from_str(text).map_err(|error| format!("not JSON ({error})"))?;
@@ -274,11 +276,7 @@ impl ParquetRecordReader {
                 Ok(Value::Map(fields.collect::<Result<_, String>>()?))
             }
             (_, Field::ListInternal(list)) => {
-                let items = list.elements().iter().map(|item| match item {
-                    // Most of these lists are vectors, which need the exact components.
-                    Field::Float(x) => Ok(float(f64::from(*x))),
-                    item => self.value(item, tree),
-                });
+                let items = list.elements().iter().map(|item| self.value(item, tree));
                 Ok(Value::List(items.collect::<Result<_, _>>()?))
             }
             (_, Field::MapInternal(map)) => {
@@ -343,17 +341,17 @@ fn scalar(field: &Field) -> Result<Value, String> {
         Field::UShort(n) => Value::Int(i64::from(*n)),
         Field::UInt(n) => Value::Int(i64::from(*n)),
         Field::ULong(n) => Value::unsigned(*n),
-        Field::Float16(x) => float(f64::from(x.to_f32())),
-        Field::Float(x) => float(shortest(*x)),
+        Field::Float16(x) => float(scalars::shortest_f16(*x)),
+        Field::Float(x) => float(scalars::shortest_f32(*x)),
         Field::Double(x) => float(*x),
         Field::Str(text) => Value::Text(text.clone()),
         Field::Bytes(bytes) => match std::str::from_utf8(bytes.data()) {
             Ok(text) => Value::Text(text.to_owned()),
             Err(_) => return Err("binary data that is not UTF-8".to_owned()),
         },
-        Field::Date(days) => datetime_value(i64::from(*days).checked_mul(DAY_MICROS))?,
-        Field::TimestampMillis(millis) => datetime_value(millis.checked_mul(1_000))?,
-        Field::TimestampMicros(micros) => datetime_value(Some(*micros))?,
+        Field::Date(days) => scalars::date(*days)?,
+        Field::TimestampMillis(millis) => scalars::timestamp(i128::from(*millis) * 1_000_000)?,
+        Field::TimestampMicros(micros) => scalars::timestamp(i128::from(*micros) * 1_000)?,
         Field::Decimal(decimal) => scalars::decimal(decimal)?,
         Field::TimeMillis(millis) => scalars::time_of_day(
             u64::try_from(*millis).ok().and_then(|millis| millis.checked_mul(1_000_000)),
@@ -367,18 +365,8 @@ fn scalar(field: &Field) -> Result<Value, String> {
     })
 }
 
-/// Returns the 64-bit float with the digits of `x`, so that 19.99 stays 19.99 instead of 19.989999771118164.
-fn shortest(x: f32) -> f64 {
-    format!("{x:e}").parse().unwrap_or_else(|_| f64::from(x))
-}
-
 fn float(x: f64) -> Value {
     if x.is_nan() { Value::Null } else { Value::Float(x) }
-}
-
-fn datetime_value(micros: Option<i64>) -> Result<Value, String> {
-    let text = micros.and_then(rfc3339).ok_or("a timestamp outside the years 0 to 9999")?;
-    Ok(Value::Text(text))
 }
 
 fn map_key(key: Value) -> Result<String, String> {

@@ -73,6 +73,8 @@ fn conversion(
     options: &ReadOptions,
 ) -> anyhow::Result<ValueConversion> {
     let is_vector = options.vector_field.as_deref() == Some(path);
+    // The values of a sparse vector are a column below its path.
+    let is_in_vector = is_vector || options.vector_field.as_deref() == Some(path.trim_end_matches(".values"));
     let encoding = options.form.vector_encoding;
     let is_binary = column.converted_type() == ConvertedType::NONE
         && column.logical_type_ref().is_none()
@@ -96,6 +98,7 @@ fn conversion(
         (Some(LogicalType::Json), _) | (None, ConvertedType::JSON) => ValueConversion::Json,
         (Some(LogicalType::Uuid), _) => ValueConversion::Uuid,
         (Some(LogicalType::Time { unit: TimeUnit::NANOS, .. }), _) => ValueConversion::TimeNanos,
+        (Some(LogicalType::Float16), _) if is_in_vector => ValueConversion::Component,
         (Some(LogicalType::Float16), _) | (_, ConvertedType::DECIMAL) => ValueConversion::Plain,
         (_, ConvertedType::INTERVAL) => {
             bail!(
@@ -106,6 +109,7 @@ fn conversion(
             "column `{path}` contains binary data, which records cannot store; set --skip-field {path}, or read it as a vector \
              with --vector-field and --vector-encoding"
         ),
+        _ if is_in_vector => ValueConversion::Component,
         _ => ValueConversion::Plain,
     })
 }

@@ -1,4 +1,4 @@
-//! Reads INT96 timestamps with microseconds.
+//! Reads INT96 timestamps with nanoseconds.
 //!
 //! Spark, Hive and Impala write timestamps as INT96: a Julian day and the nanoseconds of this day. The row reader of the Parquet
 //! library truncates them to milliseconds. This module reads the same columns a second time, record by record, in step with the
@@ -12,10 +12,10 @@ use parquet::errors::{ParquetError, Result as ParquetResult};
 use parquet::file::reader::{ChunkReader, FileReader as _};
 use parquet::file::serialized_reader::SerializedFileReader;
 
-use super::DAY_MICROS;
+use super::scalars::DAY_NANOS;
 
 /// The Julian day of 1970-01-01.
-const EPOCH_DAY: i64 = 2_440_588;
+const EPOCH_DAY: i128 = 2_440_588;
 
 /// Streaming reader for all INT96 columns of a file.
 pub(super) struct Int96Columns<R: ChunkReader + 'static> {
@@ -67,13 +67,13 @@ impl<R: ChunkReader + 'static> Int96Columns<R> {
         self.columns.iter_mut().try_for_each(Int96Column::advance)
     }
 
-    /// Returns the next value of a column in the current record, in microseconds since 1970. `column` is the position in the
-    /// list of indexes. Returns `None` if the timestamp does not fit 64 bits.
-    pub(super) fn next_micros(&self, column: usize) -> Option<i64> {
+    /// Returns the next value of a column in the current record, in nanoseconds since 1970. `column` is the position in the
+    /// list of indexes.
+    pub(super) fn next_nanos(&self, column: usize) -> Option<i128> {
         let column = self.columns.get(column)?;
         let value = column.values.get(column.next.get())?;
         column.next.set(column.next.get() + 1);
-        micros(value)
+        nanos(value)
     }
 }
 
@@ -90,8 +90,8 @@ impl Int96Column {
     }
 }
 
-fn micros(value: &Int96) -> Option<i64> {
+fn nanos(value: &Int96) -> Option<i128> {
     let [low, high, day] = *value.data() else { return None };
-    let nanos = i64::try_from(u64::from(high) << 32 | u64::from(low)).ok()?;
-    (i64::from(day) - EPOCH_DAY).checked_mul(DAY_MICROS)?.checked_add(nanos / 1_000)
+    let time = i128::from(high) << 32 | i128::from(low);
+    Some((i128::from(day) - EPOCH_DAY) * i128::from(DAY_NANOS) + time)
 }

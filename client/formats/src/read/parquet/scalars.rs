@@ -1,14 +1,52 @@
-//! Converts decimals, UUIDs and times of day, which records store as numbers or text.
+//! Converts narrow floats, decimals, UUIDs, dates and times, which records store as numbers or text.
+//!
+//! The packages for Python and TypeScript store the same values. `tests/packages/values.py` contains the table that compares them.
 
 use flotilla_model::record::Value;
+use half::f16;
 use parquet::data_type::Decimal;
 
+use crate::datetime::rfc3339_from_nanos;
 use crate::json;
 
 /// Maximum number of digits of a decimal. Parquet files of common tools have at most 76.
 const DIGITS_MAX: usize = 100;
 const SECOND_NANOS: u64 = 1_000_000_000;
-const DAY_NANOS: u64 = 86_400 * SECOND_NANOS;
+pub const DAY_NANOS: u64 = 86_400 * SECOND_NANOS;
+/// Number of digits that distinguish all 16-bit floats.
+const F16_DIGITS: usize = 5;
+
+/// Returns the shortest decimal that denotes `x`, so that 19.99 stays 19.99 instead of 19.989999771118164.
+pub fn shortest_f32(x: f32) -> f64 {
+    // Of two decimals at the same distance, `serde_json` selects the even one, as NumPy does. `format!` does not.
+    serde_json::to_string(&x).ok().and_then(|text| text.parse().ok()).unwrap_or_else(|| x.into())
+}
+
+/// Like [`shortest_f32`], for 16 bits.
+pub fn shortest_f16(x: f16) -> f64 {
+    let exact = x.to_f64();
+    // Above a power of two, the floats are twice as far apart as below it. So the nearest decimal can denote the previous
+    // float while a larger one denotes `x`.
+    let larger = exact * (1.0 + f16::EPSILON.to_f64() / 8.0);
+    (0..F16_DIGITS)
+        .flat_map(|places| [format!("{exact:.places$e}"), format!("{larger:.places$e}")])
+        .filter_map(|text| text.parse().ok())
+        .find(|decimal| f16::from_f64(*decimal) == x)
+        .unwrap_or(exact)
+}
+
+/// Formats nanoseconds since 1970 as RFC 3339 text in UTC.
+pub fn timestamp(nanos: i128) -> Result<Value, String> {
+    let text = rfc3339_from_nanos(nanos).ok_or("a timestamp outside the years 0 to 9999")?;
+    Ok(Value::Text(text))
+}
+
+/// Formats days since 1970, such as `2026-01-31`.
+pub fn date(days: i32) -> Result<Value, String> {
+    let midnight = rfc3339_from_nanos(i128::from(days) * i128::from(DAY_NANOS));
+    let midnight = midnight.ok_or("a date outside the years 0 to 9999")?;
+    Ok(midnight.trim_end_matches("T00:00:00Z").into())
+}
 
 /// Converts a decimal to an integer if its scale is 0, otherwise to a float.
 ///

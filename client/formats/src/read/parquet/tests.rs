@@ -11,6 +11,8 @@ use parquet::schema::types::SchemaDescriptor;
 
 use super::*;
 
+const DAY_MICROS: i64 = 86_400_000_000;
+
 /// Writes one column of a row group, with definition and repetition levels if needed.
 fn column<T: DataType>(
     group: &mut SerializedRowGroupWriter<'_, std::fs::File>,
@@ -60,16 +62,15 @@ fn column_types_are_converted() {
     assert_eq!(
         crate::json::payload_to(&first).to_string(),
         concat!(
-            r#"{"at":"1970-01-01T00:00:01.500Z","day":"1970-01-02T00:00:00Z","extra":{"a":[1]},"#,
-            r#""fine":"1970-01-01T00:00:01Z","name":"ä","on":true,"owner":{"team":"core"},"rank":7,"share":0.5,"tags":["x","y"]}"#
+            r#"{"at":"1970-01-01T00:00:01.500Z","day":"1970-01-02","extra":{"a":[1]},"#,
+            r#""fine":"1970-01-01T00:00:01.000000500Z","name":"ä","on":true,"owner":{"team":"core"},"rank":7,"share":0.5,"tags":["x","y"]}"#
         )
     );
     let second = file.next_row().unwrap().unwrap().unwrap();
-    for null in ["rank", "share", "tags"] {
-        assert_eq!(second[null], Value::Null, "{null}");
+    for null in ["rank", "share", "tags", "owner"] {
+        assert!(!second.contains_key(null), "{null}");
     }
-    assert!(!second.contains_key("owner"));
-    assert_eq!(second["day"], Value::Text("1969-12-31T00:00:00Z".into()));
+    assert_eq!(second["day"], Value::Text("1969-12-31".into()));
     assert!(file.next_row().unwrap().is_none());
 }
 
@@ -183,7 +184,7 @@ fn floats_keep_their_digits() {
         (1e-45, 1e-45),
     ] {
         assert_eq!(scalar(&Field::Float(float)), Ok(Value::Float(expected)));
-        assert_eq!(shortest(float) as f32, float);
+        assert_eq!(scalars::shortest_f32(float) as f32, float);
     }
     assert_eq!(scalar(&Field::Float(f32::NAN)), Ok(Value::Null));
 }
@@ -207,7 +208,7 @@ fn int96(micros: i64) -> Int96 {
 }
 
 #[test]
-fn timestamps_keep_microseconds_at_every_level() {
+fn timestamps_keep_all_digits_at_every_level() {
     let schema = "message m {
         required int96 at;
         optional group times (LIST) { repeated group list { optional int96 element; } }
@@ -241,13 +242,13 @@ fn timestamps_keep_microseconds_at_every_level() {
         || file.next_row().unwrap().map(|row| row.map(|row| crate::json::payload_to(&row).to_string()));
     let full = concat!(
         r#"{"at":"2026-01-02T03:04:05.123456Z","by_name":{"x":"2026-01-02T03:04:05.123456Z"},"#,
-        r#""fine":["2026-01-02T03:04:05.123456Z",null,"1970-01-01T00:00:00Z"],"#,
+        r#""fine":["2026-01-02T03:04:05.123456999Z",null,"1970-01-01T00:00:00Z"],"#,
         r#""span":{"n":1767323045123456,"until":"2026-01-02T03:04:05.123456Z"},"#,
         r#""times":["2026-01-02T03:04:05.123457Z",null,"2026-01-02T03:04:05.123458Z"]}"#
     );
     let before_1970 = concat!(
-        r#"{"at":"1969-12-31T23:59:59.999999Z","by_name":{},"fine":null,"#,
-        r#""span":{"n":7,"until":"1969-12-31T23:59:59.999999Z"},"times":null}"#
+        r#"{"at":"1969-12-31T23:59:59.999999Z","by_name":{},"#,
+        r#""span":{"n":7,"until":"1969-12-31T23:59:59.999999999Z"}}"#
     );
     assert_eq!(next(), Some(Ok(full.to_owned())));
     assert_eq!(next(), Some(Ok(before_1970.to_owned())));
