@@ -39,11 +39,9 @@ fn columns_contain_lists_and_values_of_other_types() {
     assert_eq!(cells(&files, "c.parquet", "n"), ["1", "18446744073709551615", "null"]);
     assert_eq!(cells(&files, "c.parquet", "y"), [r#"""2024"""#, r#""2025""#, "null"]);
 
-    let notes = files.run(&words("export --collection c --file c.csv")).stderr;
-    assert!(
-        notes.contains("the field `y` has values of several types") && !notes.contains("`tags`"),
-        "{notes}"
-    );
+    let error = files.error(&words("export --collection c --file c.csv"));
+    assert!(error.contains("CSV cannot contain fields with values of several types (`y`);"), "{error}");
+    files.run(&words("export --collection c --file c.csv --fields tags,y"));
     files.import("csv", &words("--records c.csv --key key"));
     let tags: Vec<_> = files.records("csv").iter().map(|record| record["payload"]["tags"].clone()).collect();
     assert_eq!(tags, [json!(["a", "b"]), json!("c"), json!([])]);

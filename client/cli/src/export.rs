@@ -270,11 +270,9 @@ impl ExportArgs {
             records.iter().try_for_each(|record| field_paths.add(record))
         })
         .await?;
-        field_paths.check()?;
-        for path in field_paths.mixed_fields() {
-            eprintln!(
-                "warning: the field `{path}` has values of several types, which only jsonl and parquet keep apart"
-            );
+        field_paths.check(&spec.fields)?;
+        for path in field_paths.null_fields() {
+            eprintln!("warning: null in the field `{path}` becomes an empty cell, like a missing field");
         }
         Columns::seen(key_column, field_paths, spec.fields.keys(), &vectors)
     }

@@ -251,11 +251,7 @@ pub fn write_row<'a>(out: &mut String, delimiter: char, cells: impl IntoIterator
         }
         match cell {
             None => {}
-            Some(text) if needs_quotes(text, delimiter) => {
-                out.push('"');
-                out.push_str(&text.replace('"', "\"\""));
-                out.push('"');
-            }
+            Some(text) if needs_quotes(text, delimiter) => out.push_str(&quoted(text)),
             Some(text) => out.push_str(text),
         }
     }
@@ -266,7 +262,13 @@ pub fn write_row<'a>(out: &mut String, delimiter: char, cells: impl IntoIterator
     out.push('\n');
 }
 
-fn needs_quotes(text: &str, delimiter: char) -> bool {
+/// Returns a cell in quotes.
+pub fn quoted(text: &str) -> String {
+    format!("\"{}\"", text.replace('"', "\"\""))
+}
+
+/// Returns whether a cell without quotes would be read as another text.
+pub fn needs_quotes(text: &str, delimiter: char) -> bool {
     text.is_empty()
         || text.contains(['"', '\n', '\r', delimiter])
         || text.starts_with('\u{feff}')

@@ -2,7 +2,7 @@
 //!
 //! A column name is a field path: `owner.team` is the field `team` in the map `owner`. If there is also a column `owner`, `owner.team`
 //! is a field with this name instead. Empty cells are omitted, except that a quoted empty cell (`""`) in a text column is empty text.
-//! Otherwise, quotes do not affect the type.
+//! In an exported file, a name in quotes marks a text column. Otherwise, quotes do not affect the type.
 //!
 //! **Each column has one type.** If the collection declares the field, this is the declared type. Otherwise it is the type
 //! that fits all cells of the column: integer, float, boolean (`true` and `false` in any case), datetime or text. Numbers
@@ -51,8 +51,9 @@ mod notation;
 mod type_counts;
 
 use column_type::ColumnType;
-pub use column_type::MissingWords;
+pub use column_type::{MissingWords, is_certain_text};
 pub use delimiter::{delimiter_beside, delimiter_name, detect_delimiter};
+pub use header::can_mark_as_text;
 use header::header;
 pub use notation::{DecimalMark, decimal_mark};
 use type_counts::TypeCounts;
@@ -179,7 +180,7 @@ impl ColumnTypes {
     /// Reads all rows to infer the column types. Returns the number of rows, including invalid ones.
     pub fn infer(&mut self, input: Input, delimiter: u8) -> anyhow::Result<u64> {
         let mut reader = CsvReader::new(input, delimiter).with_quoting(self.quoting);
-        let (names, notes) = header(&mut reader)?;
+        let (names, notes) = header(&mut reader, &mut self.declared)?;
         self.notes = notes;
         let mut counts = vec![TypeCounts::default(); names.len()];
         let mut rows = 0;
@@ -258,7 +259,7 @@ impl CsvRecordReader {
         sample: usize,
     ) -> anyhow::Result<CsvRecordReader> {
         let mut rows = CsvReader::new(input, delimiter).with_quoting(kinds.quoting);
-        let (names, notes) = header(&mut rows)?;
+        let (names, notes) = header(&mut rows, &mut kinds.declared)?;
         let mut csv = CsvRecordReader {
             rows,
             columns: Vec::new(),

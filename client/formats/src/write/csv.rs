@@ -3,7 +3,8 @@
 //! A first pass over the records finds the fields ([`FieldPaths`]), unless the user selects them. If a new field appears in the
 //! second pass, the export fails instead of silently omitting it. Null is an empty cell. The export also fails if CSV cannot
 //! contain a value, and lists an example of each kind: expiry times, empty maps, field names with a dot, which look like
-//! paths, and texts such as `42.0` as keys, which an import reads as numbers. The user can select the columns instead.
+//! paths, and texts such as `42.0` as keys, which an import reads as numbers, and fields that no type of column fits
+//! ([`cell_types`]). The user can select the columns instead.
 //!
 //! So that the file can be imported again, no column is the parent of another: if a field has a plain value in one record and
 //! subfields in another, it is a single column, with the subfields as JSON.
@@ -13,12 +14,17 @@ use std::io::Write as _;
 
 use anyhow::{bail, ensure};
 use flotilla_model::record::{Key, Payload, Record, Value};
-use flotilla_model::schema::check_path;
+use flotilla_model::schema::{FieldType, check_path};
 
 use super::export_output::ExportOutput;
 use crate::cells::{cell, for_each_leaf, value_at};
-use crate::csv::{CELLS_MAX, write_row};
+use crate::csv::{CELLS_MAX, needs_quotes, quoted, write_row};
 use crate::json;
+use crate::read::csv::can_mark_as_text;
+
+mod cell_types;
+
+use cell_types::CellTypes;
 
 /// The result of the first pass.
 #[derive(Debug, Default)]
@@ -26,32 +32,9 @@ pub struct FieldPaths {
     paths: BTreeSet<String>,
     /// Fields that are null in some record. In other records, they can have subfields.
     null_paths: BTreeSet<String>,
-    /// The first type of each field, and whether it also has values that an import cannot distinguish from this type.
-    types: BTreeMap<String, (CellType, bool)>,
+    types: BTreeMap<String, CellTypes>,
     /// Values that CSV cannot contain: their kind, and the first example.
     unsupported: BTreeMap<&'static str, String>,
-}
-
-/// The types that a column of CSV can have. Lists of the same type fit into it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum CellType {
-    Number,
-    Bool,
-    Text,
-    Map,
-}
-
-impl CellType {
-    fn of(value: &Value) -> Option<CellType> {
-        match value {
-            Value::Null => None,
-            Value::Int(_) | Value::Unsigned(_) | Value::Float(_) => Some(CellType::Number),
-            Value::Bool(_) => Some(CellType::Bool),
-            Value::Text(_) => Some(CellType::Text),
-            Value::Map(_) => Some(CellType::Map),
-            Value::List(items) => items.iter().find_map(CellType::of),
-        }
-    }
 }
 
 /// Returns the path of an empty map in the payload. Lists are JSON, so they may contain empty maps.
@@ -98,9 +81,8 @@ impl FieldPaths {
             if !paths.contains(path) && paths.len() <= CELLS_MAX {
                 paths.insert(path.to_owned());
             }
-            if let Some(kind) = CellType::of(value).filter(|_| paths.contains(path)) {
-                let (first, is_mixed) = types.entry(path.to_owned()).or_insert((kind, false));
-                *is_mixed |= *first != kind;
+            if *value != Value::Null && paths.contains(path) {
+                types.entry(path.to_owned()).or_default().add(value);
             }
         };
         let dotted_name = for_each_leaf(&record.payload, &|_| false, each).err();
@@ -121,12 +103,9 @@ impl FieldPaths {
         Ok(())
     }
 
-    /// Returns the fields with values of several types, or with both values and subfields. Their column has only one type.
-    pub fn mixed_fields(&self) -> impl Iterator<Item = &String> {
-        self.types
-            .iter()
-            .filter(move |(path, (_, is_mixed))| *is_mixed || self.has_subfields(path))
-            .map(|(path, _)| path)
+    /// Returns the fields that are null in a record. An import omits them, like all empty cells.
+    pub fn null_fields(&self) -> &BTreeSet<String> {
+        &self.null_paths
     }
 
     fn has_subfields(&self, path: &str) -> bool {
@@ -135,9 +114,24 @@ impl FieldPaths {
     }
 
     /// Returns an error that lists the values that CSV cannot contain.
-    pub fn check(&self) -> anyhow::Result<()> {
+    pub fn check(&self, declared: &BTreeMap<String, FieldType>) -> anyhow::Result<()> {
+        let mut unsupported = self.unsupported.clone();
+        for (path, types) in &self.types {
+            let kind = if self.has_subfields(path) && declared.get(path) != Some(&FieldType::Geo)
+                || !types.fit_one_column(declared.get(path))
+            {
+                "fields with values of several types"
+            } else if types.has_list_as_text() {
+                "texts that look like lists"
+            } else if types.needs_text_mark() && !can_mark_as_text(path) && !declared.contains_key(path) {
+                "texts that look like numbers in a field with a delimiter or a quote in its name"
+            } else {
+                continue;
+            };
+            unsupported.entry(kind).or_insert_with(|| format!("`{path}`"));
+        }
         let kinds: Vec<String> =
-            self.unsupported.iter().map(|(kind, example)| format!("{kind} ({example})")).collect();
+            unsupported.iter().map(|(kind, example)| format!("{kind} ({example})")).collect();
         ensure!(
             kinds.is_empty(),
             "CSV cannot contain {}; export as jsonl or parquet, or select columns with --fields",
@@ -156,6 +150,8 @@ pub struct Columns {
     /// Whether an unknown field is an error.
     is_all: bool,
     vectors: Vec<String>,
+    /// The fields with a name in quotes, which marks a text column.
+    marked_fields: BTreeSet<String>,
 }
 
 impl Columns {
@@ -165,8 +161,14 @@ impl Columns {
             check_path("--fields", path)
                 .map_err(|error| anyhow::anyhow!("--fields: {}", error.description))?;
         }
-        Columns { key: key.to_owned(), fields: fields.to_vec(), is_all: false, vectors: clone_names(vectors) }
-            .checked()
+        Columns {
+            key: key.to_owned(),
+            fields: fields.to_vec(),
+            is_all: false,
+            vectors: clone_names(vectors),
+            marked_fields: BTreeSet::new(),
+        }
+        .checked()
     }
 
     /// Uses all fields found in the first pass and all declared fields.
@@ -176,8 +178,11 @@ impl Columns {
         declared: impl Iterator<Item = &'a String>,
         vectors: &[&String],
     ) -> anyhow::Result<Columns> {
+        let marked = field_paths.types.iter().filter(|(_, types)| types.needs_text_mark());
+        let marked_fields = marked.map(|(path, _)| path.clone()).collect();
         let fields = field_paths.columns(declared);
-        Columns { key: key.to_owned(), fields, is_all: true, vectors: clone_names(vectors) }.checked()
+        Columns { key: key.to_owned(), fields, is_all: true, vectors: clone_names(vectors), marked_fields }
+            .checked()
     }
 
     fn names(&self) -> impl Iterator<Item = String> {
@@ -222,11 +227,15 @@ pub struct CsvExporter {
 impl CsvExporter {
     /// Creates a CSV file and writes the header.
     pub fn begin(mut out: ExportOutput, columns: Columns, delimiter: char) -> anyhow::Result<CsvExporter> {
-        let mut row = String::new();
-        let names = columns.names().collect::<Vec<String>>();
-        write_row(&mut row, delimiter, names.iter().map(|name| Some(name.as_str())));
-        out.write_all(row.as_bytes())?;
-        Ok(CsvExporter { out, columns, delimiter, row })
+        let names = columns.names().map(|name| {
+            if columns.marked_fields.contains(&name) || needs_quotes(&name, delimiter) {
+                quoted(&name)
+            } else {
+                name
+            }
+        });
+        writeln!(out, "{}", names.collect::<Vec<String>>().join(&delimiter.to_string()))?;
+        Ok(CsvExporter { out, columns, delimiter, row: String::new() })
     }
 
     /// Writes one row. Fails if the columns cannot represent the record.
@@ -318,7 +327,7 @@ mod tests {
     fn found_fields_become_columns() {
         let records = records();
         let columns = columns_of(&records, &["declared"], &[&"v".to_owned()]);
-        let expected = "key,cpu,declared,on,owner.team,tag,vector:v\n\
+        let expected = "key,cpu,declared,on,owner.team,\"tag\",vector:v\n\
                         7,8,,,\"core, \"\"one\"\"\",\"\",\"[0.5,1.0]\"\nk,1.0,,true,,,\n";
         assert_eq!(file(&records, columns).unwrap(), expected);
     }
@@ -363,8 +372,8 @@ mod tests {
         assert!(error.starts_with("record `7` has the field `tag`, which was added during"), "{error}");
         let dotted = Record::new(1).field("a.b", 1);
         let mut field_paths = FieldPaths::default();
-        field_paths.add(&Record::new(0).field("a", 1)).unwrap();
-        field_paths.check().unwrap();
+        field_paths.add(&Record::new(0).field("n", 1)).unwrap();
+        field_paths.check(&BTreeMap::new()).unwrap();
         field_paths.add(&dotted).unwrap();
         let mut nested = Record::new(2).expires_at(1);
         nested.payload =
@@ -374,7 +383,7 @@ mod tests {
         field_paths.add(&Record::new("0042")).unwrap();
         field_paths.add(&Record::new("42.0")).unwrap();
         assert_eq!(
-            field_paths.check().unwrap_err().to_string(),
+            field_paths.check(&BTreeMap::new()).unwrap_err().to_string(),
             "CSV cannot contain empty maps (`a.b` of record `2`), expiry times (`expires_at_ms` of record `2`), field names \
              that are empty or contain a dot (`a.b` of record `1`), text keys that look like numbers (`key` of record `42.0`); \
              export as jsonl or parquet, or select columns with --fields"

@@ -136,6 +136,12 @@ impl ColumnType {
     }
 }
 
+/// Returns whether one cell with this text makes its column a text column, whatever the other cells contain.
+pub fn is_certain_text(text: &str) -> bool {
+    let text = text.trim_matches(' ');
+    text.starts_with(char::is_alphabetic) && parse_bool(text).is_none() && !MISSING_WORDS.contains(&text)
+}
+
 /// Parses an integer, from -2^63 to 2^64 - 1.
 pub fn parse_integer(text: &str) -> Option<Value> {
     text.parse().map(Value::Int).or_else(|_| text.parse().map(Value::unsigned)).ok()

@@ -5,14 +5,26 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, bail, ensure};
 use flotilla_model::schema::check_path;
 
+use super::EXPORTED_KEY;
+use super::column_type::ColumnType;
 use super::delimiter::separator_line;
-use crate::csv::{CsvReader, CsvRowError};
+use crate::csv::{CsvReader, CsvRowError, needs_quotes};
 use crate::read::encoding::Input;
 use crate::read::field_paths::{field_name, parent_column};
 
+/// Returns whether quotes around this name mark its column as text, because no common delimiter requires them.
+pub fn can_mark_as_text(name: &str) -> bool {
+    ![',', ';', '\t', '|'].into_iter().any(|delimiter| needs_quotes(name, delimiter))
+}
+
 /// Reads the column names and rejects duplicates. A column without a name has an empty one. Also returns a note for each name that
 /// differs from the file, and for each column with a parent that has values.
-pub fn header(reader: &mut CsvReader<Input>) -> anyhow::Result<(Vec<String>, Vec<String>)> {
+///
+/// Adds the columns that an export has marked as text to `declared`.
+pub fn header(
+    reader: &mut CsvReader<Input>,
+    declared: &mut BTreeMap<String, ColumnType>,
+) -> anyhow::Result<(Vec<String>, Vec<String>)> {
     let mut row = reader.next_row()?;
     if separator_line(reader.raw()).is_some() {
         row = reader.next_row()?;
@@ -27,6 +39,8 @@ pub fn header(reader: &mut CsvReader<Input>) -> anyhow::Result<(Vec<String>, Vec
     );
     let mut names = Vec::with_capacity(cells.len());
     let mut notes = Vec::new();
+    // Other programs quote either all names, or only those that need it.
+    let is_export = cells.first().is_some_and(|cell| cell.text == EXPORTED_KEY && !cell.is_quoted);
     for cell in &cells {
         let title = cell.text.trim();
         let name = field_name(title);
@@ -34,6 +48,9 @@ pub fn header(reader: &mut CsvReader<Input>) -> anyhow::Result<(Vec<String>, Vec
             notes.push(format!(
                 "column `{title}` becomes the field `{name}`, because names cannot end with a dot"
             ));
+        }
+        if is_export && cell.is_quoted && can_mark_as_text(&cell.text) {
+            declared.entry(name.to_owned()).or_insert(ColumnType::Text);
         }
         names.push(name.to_owned());
     }
