@@ -5,12 +5,15 @@
 
 mod columns;
 mod encoder;
+mod long_integer;
 mod token;
 
 use bytes::Bytes;
+use flotilla_model::Violation;
 use flotilla_model::similar_names::most_similar;
 use flotilla_port::budget::Reservation;
 use flotilla_port::messages::PREFIX_BYTES;
+use flotilla_proto::api_error::invalid;
 use prost::encoding::WireType;
 use serde::de::{DeserializeSeed as _, Error, MapAccess, SeqAccess};
 use tonic::Status;
@@ -46,6 +49,14 @@ pub fn translate(
             return Err(encoder.into_status(&error));
         }
     }
+    if encoder.has_large_float
+        && let Some(integer) = long_integer::find_rounded(json)
+    {
+        let problem = format!(
+            "the integer {integer:.64} needs more than 64 bits and would be rounded; write it as text"
+        );
+        return Err(invalid(Violation::new("message", problem)));
+    }
     let len = (encoder.len() - PREFIX_BYTES) as u32;
     encoder.buffer.as_mut()[1..PREFIX_BYTES].copy_from_slice(&len.to_be_bytes());
     Ok(Bytes::from_owner(encoder.buffer))
@@ -67,6 +78,8 @@ impl<'a> Message<'a> {
             Token::Object => field.name == "map",
         });
         let field = field.ok_or_else(|| self.mismatch(token))?;
+        self.0.has_large_float |=
+            matches!(token, Token::Float(number) if number.abs() >= long_integer::START);
         Ok(Element(self.0, field))
     }
 }

@@ -22,6 +22,8 @@ pub(super) struct Encoder {
     pub buffer: ReservedBuffer,
     /// The position of the first record in errors.
     pub first_record: usize,
+    /// Whether a `Value` is a float that can be a rounded integer.
+    pub has_large_float: bool,
     depth: usize,
     /// The reason why the buffer cannot grow.
     refusal: Option<Status>,
@@ -32,7 +34,14 @@ pub(super) struct Encoder {
 impl Encoder {
     pub fn new(first_record: usize) -> Encoder {
         let buffer = ReservedBuffer::new(PREFIX_BYTES + MESSAGE_BYTES_MAX);
-        Encoder { buffer, first_record, depth: 0, refusal: None, error_path: Vec::new() }
+        Encoder {
+            buffer,
+            first_record,
+            has_large_float: false,
+            depth: 0,
+            refusal: None,
+            error_path: Vec::new(),
+        }
     }
 
     pub fn len(&self) -> usize {
