@@ -60,7 +60,9 @@ def test_types_and_fields_can_differ_between_pages(items):
     items.upsert({**columns, "mixed": [2**53 + 1, None, 0.5]})
     scan = items.scan(page_size=2, with_vectors=True)
     with pytest.warns(FlotillaWarning, match="'mixed'"):
-        assert scan.to_arrow().to_pydict() == {**columns, "mixed": [str(2**53 + 1), None, "0.5"]}
+        table = scan.to_arrow()
+    texts = [str(2**53 + 1), None, "0.5"]
+    assert table.to_pydict() == {**columns, "mixed": texts, "$original.mixed": texts}
     frame = scan.to_pandas()
     assert (int(frame["late"][2]), list(frame["mixed"])) == (2**53 + 1, [2**53 + 1, None, 0.5])
     with pytest.raises(InvalidArgumentError, match="row 1: vector_name"):

@@ -54,6 +54,16 @@ def test_searches_accept_texts(notes):
         notes.search_batch("disk")
 
 
+@pytest.mark.parametrize("with_vectors", [False, True])
+def test_frame_of_hits_keeps_derived_and_own_vectors(create, with_vectors):
+    notes = create(vectors={"text": Embedding("m64"), "image": 2})
+    notes.upsert({**NOTES, "image": [[0, 1]] * 3})
+    notes.upsert(notes.search("disk", with_vectors=with_vectors).to_pandas())
+    records = notes.scan(with_vectors=True).to_list()
+    assert [record.payload for record in records] == [{"text": text} for text in NOTES["text"]]
+    assert (records.to_numpy("image").tolist(), notes.search("network")[0].key) == ([[0, 1]] * 3, 2)
+
+
 def test_only_changed_passages_are_embedded_again(create, endpoint, tmp_path):
     docs = create(embedding="m64")
 

@@ -130,7 +130,16 @@ def test_frames_copy_a_collection_exactly(create, conversion):
 def test_mixed_columns_and_reserved_names_keep_their_values(items):
     items.upsert([Record(1, {"key": 1}), Record(2, {"key": "1"})])
     with pytest.warns(FlotillaWarning, match="several types"):
-        assert items.scan().to_arrow().to_pydict() == {"key": [1, 2], "payload.key": ["1", '"1"']}
+        table = items.scan().to_arrow()
+    assert table.to_pydict() == {"key": [1, 2], "$payload.key": ["1", '"1"'], "$original.key": ["1", '"1"']}
+
+
+def test_table_without_vectors_keeps_them_but_adds_no_record(items):
+    items.upsert(columns())
+    with pytest.raises(InvalidArgumentError, match=f"row {COUNT}: vectors: no column 'vector'.*0 to 1999"):
+        items.upsert({"key": range(COUNT + 1), "n": pandas.array([7] * (COUNT + 1))})
+    assert items.count("n = 7") == 2000
+    assert numpy.array_equal(items.scan(with_vectors=True).to_numpy(), MATRIX)
 
 
 def test_arrow_map_is_a_dict(items):

@@ -6,7 +6,7 @@ import re
 import sys
 import time
 import warnings
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Awaitable, Callable, Generator, Iterable
 from dataclasses import dataclass
 from typing import Any
 
@@ -124,12 +124,20 @@ class BulkWrite:
         self._written: list[range] = []
         self._uncertain: list[range] = []
 
-    async def run(self, batches: Iterable[Batch]) -> WriteResult:
+    async def run(
+        self, batches: Iterable[Batch], complete: Callable[[Batch], Awaitable[Iterable[Batch]]] | None = None
+    ) -> WriteResult:
+        """`complete` adds the stored parts to a batch with omissions."""
         try:
             for batch in batches:
-                await self._begin(batch)
-            while self._pending:
-                await self._finish_oldest()
+                parts: Iterable[Batch] = [batch]
+                if complete and batch.omissions:
+                    # Its read must see the earlier rows with the same keys.
+                    await self._finish_all()
+                    parts = await complete(batch)
+                for part in parts:
+                    await self._begin(part)
+            await self._finish_all()
         except BaseException as error:
             await self._settle(error)
             raise
@@ -145,6 +153,10 @@ class BulkWrite:
         request = self._caller.prepare(self._method, self._message(batch.encoded))
         self._pending.append(_Pending(batch.rows, fingerprints, request, time.monotonic()))
         await self._caller.transport.begin(request.call)
+
+    async def _finish_all(self) -> None:
+        while self._pending:
+            await self._finish_oldest()
 
     async def _finish_oldest(self) -> None:
         pending = self._pending.popleft()

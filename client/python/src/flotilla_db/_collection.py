@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import time
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal
@@ -14,7 +15,17 @@ from ._bulk import BulkWrite, Progress, add_response, batches_with_progress, loc
 from ._caller import Caller, Message
 from ._errors import FlotillaError, error_with_code, invalid, warn
 from ._filters import FilterLike
-from ._input import BATCH_ROWS_MAX, BATCH_TEXTS_MAX, Data, Input, Vectors, key_batches, pack, vectors_to_json
+from ._input import (
+    BATCH_ROWS_MAX,
+    BATCH_TEXTS_MAX,
+    Data,
+    Input,
+    Vectors,
+    key_batches,
+    may_lack_vectors,
+    pack,
+    vectors_to_json,
+)
 from ._models import (
     CollectionInfo,
     CollectionSpec,
@@ -31,6 +42,7 @@ from ._models import (
     WriteMode,
     WriteResult,
 )
+from ._partial_rows import complete
 from ._results import Hits, Records, aggregations_from_json, default_vector_name, records_from_json
 from ._runtime import blocking, converted
 from ._scan import AsyncScan, Scan, order_to_json
@@ -193,7 +205,9 @@ class AsyncCollection:
 
     async def _input(self, data: Any, key: str, keys: Iterable[Key] | None, vectors: Vectors | None) -> Input:
         kind: type[Any] = data.__class__
-        are_records = issubclass(kind, list) and all(isinstance(row, Record) for row in data)
+        are_records = issubclass(kind, list) and all(
+            isinstance(row, Record) and not may_lack_vectors(row) for row in data
+        )
         has_vector_names = isinstance(vectors, Mapping) or (vectors is None and are_records)
         with _before_write():
             needs_schema = not (has_vector_names and _is_small(data))
@@ -213,6 +227,9 @@ class AsyncCollection:
     ) -> WriteResult:
         """Inserts or replaces any number of records, in batches. If a key repeats, its last row wins.
 
+        The results of reads and their frames are valid data. If a read has omitted vectors or fields, or if
+        the data has no column of vectors, the call reads these parts of the stored records and keeps them.
+
         Args:
             data: An iterable of flat dicts or of `Record`, a dict of columns, a pandas or polars frame, or
                 an Arrow table or stream. In a dict of columns, a single value applies to all rows. In
@@ -221,7 +238,7 @@ class AsyncCollection:
             keys: One key for each row, instead of a column.
             vectors: A matrix of the shape (rows, dims), the name of a column, or a dict of these by vector
                 name. Default: the column `vector`, and those with the name of a vector. Sent as float32.
-                The server computes derived vectors.
+                The server computes derived vectors. An empty dict writes records without vectors.
             mode: Which records to write. The others are `conflicts` of the result.
             ttl_ms: The server deletes the records after this time.
             condition: Replaces an existing record only if it matches. The others are conflicts.
@@ -232,6 +249,7 @@ class AsyncCollection:
                 `uncertain` contain the rows that were or may have been written.
         """
         source = await self._input(data, key, keys, vectors)
+        source.accepts_omissions = True
         request = self._request(mode=mode, ttl_ms=ttl_ms, condition=condition)
         write = BulkWrite(
             self._caller,
@@ -240,7 +258,7 @@ class AsyncCollection:
             source.has_embedding,
         )
         with contextlib.closing(batches_with_progress(source, self.name, progress)) as batches:
-            return await write.run(batches)
+            return await write.run(batches, functools.partial(complete, self._caller, self.name))
 
     async def replace(
         self,
@@ -328,7 +346,7 @@ class AsyncCollection:
         for batch in key_batches(keys_to_json(keys)):
             request = self._request(keys=batch.encoded, **_selection(fields, with_vectors))
             response = await self._caller.call("records/get", request, has_binary_vectors=with_vectors)
-            records.extend(records_from_json(response["records"]))
+            records.extend(records_from_json(response["records"], fields))
         return records
 
     def scan(
@@ -464,7 +482,7 @@ class AsyncCollection:
         )
         request |= _selection(fields, with_vectors)
         caller = self._caller.with_long_attempts() if rerank else self._caller
-        return Hits(await caller.call("search/search", request, has_binary_vectors=with_vectors))
+        return Hits(await caller.call("search/search", request, has_binary_vectors=with_vectors), fields)
 
     async def search_batch(
         self,
@@ -506,7 +524,7 @@ class AsyncCollection:
             except FlotillaError as error:
                 locate_row(error, start)
                 raise
-            results.extend(map(Hits, response["responses"]))
+            results.extend(Hits(each, fields) for each in response["responses"])
         return results
 
     async def query(
@@ -537,7 +555,7 @@ class AsyncCollection:
             **_selection(fields, with_vectors),
         )
         caller = self._caller.with_long_attempts() if "rerank" in stage.message else self._caller
-        return Hits(await caller.call("search/query", request, has_binary_vectors=with_vectors))
+        return Hits(await caller.call("search/query", request, has_binary_vectors=with_vectors), fields)
 
 
 class Collection:

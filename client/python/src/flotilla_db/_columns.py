@@ -30,18 +30,18 @@ def flatten(lists: Iterable[Iterable[Any]]) -> list[Any]:
     return list(itertools.chain.from_iterable(lists))
 
 
-def _validity(values: list[Any]) -> Iterator[bool]:
+def validity(values: list[Any]) -> Iterator[bool]:
     return map(operator.is_not, values, itertools.repeat(None))
 
 
 def drop_nulls(values: list[Any]) -> list[Any]:
-    return list(itertools.compress(values, _validity(values)))
+    return list(itertools.compress(values, validity(values)))
 
 
 def restore_nulls(converted: Iterable[Any], original: list[Any]) -> list[Any]:
     """`converted` has one element for each element of `drop_nulls(original)`."""
     rows = range(len(original))
-    by_row = dict(zip(itertools.compress(rows, _validity(original)), converted, strict=True))
+    by_row = dict(zip(itertools.compress(rows, validity(original)), converted, strict=True))
     return list(map(by_row.get, rows))
 
 

@@ -1,5 +1,6 @@
 """Splits the input of a write into encoded batches. Tables are converted column by column."""
 
+import dataclasses
 import itertools
 from collections.abc import Iterable, Iterator, Mapping, Sized
 from dataclasses import dataclass
@@ -9,8 +10,17 @@ import msgspec
 import numpy
 from numpy.typing import NDArray
 
-from ._columns import drop_nulls, restore_nulls
+from ._columns import drop_nulls, kinds_of, restore_nulls
 from ._errors import InvalidArgumentError, invalid
+from ._frame_layout import (
+    EXPIRY,
+    FIELDS,
+    ORIGINAL_PREFIX,
+    PAYLOAD_PREFIX,
+    VECTOR_PREFIX,
+    is_reserved,
+    restore,
+)
 from ._models import Record, VectorParams
 from ._results import default_vector_name, optional_module
 from ._schema import has_embedding
@@ -23,6 +33,7 @@ from ._values import (
     is_column,
     key_to_json,
     keys_to_json,
+    present,
     serialize,
     show,
     to_base64,
@@ -53,15 +64,30 @@ _BATCH_BYTES_MAX = 8 * 1024 * 1024
 
 
 @dataclass
+class Omission:
+    """The parts of a stored record that a row lacks, and that an upsert keeps."""
+
+    vectors: list[str]
+    fields: list[str] | None
+    """The only paths of the payload that the row contains. `None` for the whole payload."""
+    problem_if_new: str | None
+    """A new record without a column of vectors is probably a mistake."""
+
+
+@dataclass
 class Batch:
     rows: range
     keys: list[int | str]
     encoded: msgspec.Raw
+    omissions: dict[int, Omission] = dataclasses.field(default_factory=dict[int, Omission])
+    """By row. If there are any, `encoded` is a list of records."""
 
 
-def pack(items: Iterable[tuple[int | str, Any]], field: str, rows_max: int) -> Iterator[Batch]:
+def pack(
+    items: Iterable[tuple[int | str, Any]], field: str, rows_max: int, first_row: int = 0
+) -> Iterator[Batch]:
     """Groups converted records or patches, each with its key, into JSON lists of bounded size."""
-    numbered = enumerate(items)
+    numbered = enumerate(items, first_row)
     while True:
         keys: list[int | str] = []
         parts: list[bytes] = []
@@ -156,10 +182,18 @@ class _Parts:
     key: Any
     vectors: dict[str, Any]
     payload: dict[str, Any]
+    originals: dict[str, Any] = dataclasses.field(default_factory=dict[str, Any])
+    expires_at_ms: Any = None
+    fields: Any = None
+    lacks_vectors: bool = False
+    vector_problem: str | None = None
 
 
 class Input:
-    """The arguments of `upsert` and `replace`. `declared` contains the vectors of the collection."""
+    """The arguments of `upsert` and `replace`. `declared` contains the vectors of the collection.
+
+    Unless `accepts_omissions` is set, rows that lack stored vectors or fields are errors.
+    """
 
     def __init__(
         self, data: Any, key: str, keys: Any, vectors: Any, declared: Mapping[str, VectorParams]
@@ -168,6 +202,9 @@ class Input:
         self._key = key
         self._keys = None if keys is None else _sliceable(keys, "keys")
         self.has_embedding = has_embedding(declared)
+        self.accepts_omissions = False
+        self._omissions: dict[int, Omission] = {}
+        self._plain_vectors = [name for name, params in declared.items() if not params.embedding]
         self._rows_max = BATCH_TEXTS_MAX if self.has_embedding else BATCH_ROWS_MAX
         default_name = default_vector_name(list(declared))
         # The vector name of each column, and the vectors that are passed beside the data.
@@ -194,6 +231,22 @@ class Input:
         """Known after the first batch, except for streams."""
 
     def batches(self) -> Iterator[Batch]:
+        for batch in self._batches():
+            batch.omissions = self._omissions
+            self._omissions = {}
+            yield batch
+
+    def _note_omission(self, parts: _Parts, fields: Any, row: int) -> None:
+        vectors = self._plain_vectors if parts.lacks_vectors and not self._is_explicit else []
+        if not vectors and fields is None:
+            return
+        if not self.accepts_omissions:
+            problem = "lacks stored vectors or fields; read whole records, or pass vectors={} for no vectors"
+            raise invalid("vectors" if vectors else "data", parts.vector_problem or problem, row)
+        paths = None if fields is None else to_list(fields, FIELDS)
+        self._omissions[row] = Omission(vectors, paths, parts.vector_problem)
+
+    def _batches(self) -> Iterator[Batch]:
         data = self._data
         kind: type[Any] = data.__class__
         has_side_columns = self._keys is not None or bool(self._vectors)
@@ -221,17 +274,27 @@ class Input:
             if self._key not in payload:
                 raise invalid("key", f"no column {self._key!r} in {list(fields)}; pass key= or keys=", row)
             key = payload.pop("key") if self._key == "key" else payload[self._key]
-        vectors = dict(vectors)
+        reserved = {name: payload.pop(name) for name in fields if is_reserved(name)}
+        originals = _with_prefix(reserved, ORIGINAL_PREFIX)
+        vectors = _with_prefix(reserved, VECTOR_PREFIX) | vectors
         for column, name in self._vector_names.items():
             if column in payload and name not in vectors:
+                # After a read without vectors, a column can contain a field with the name of a vector.
+                if column != "vector" and not self._is_explicit:
+                    cell = _first_value(payload[column]) if row is None else payload[column]
+                    if column in originals or isinstance(cell, str | int | float):
+                        continue
                 vectors[name] = payload.pop(column)
             elif self._is_explicit:
                 raise invalid("vectors", f"no column {column!r} in {list(fields)}", row)
-        if self._vector_names and not vectors and not self.has_embedding:
+        payload |= _with_prefix(reserved, PAYLOAD_PREFIX)
+        parts = _Parts(key, vectors, payload, originals, reserved.get(EXPIRY), reserved.get(FIELDS))
+        parts.lacks_vectors = not vectors and not self._is_explicit
+        if parts.lacks_vectors and self._vector_names and not self.has_embedding:
             expected = list(self._vector_names)[-1]
             advice = "pass the name of the column as vectors=, or vectors={} for records without vectors"
-            raise invalid("vectors", f"no column {expected!r} in {list(fields)}; {advice}", row)
-        return _Parts(key, vectors, payload)
+            parts.vector_problem = f"no column {expected!r} in {list(fields)}; {advice}"
+        return parts
 
     def _records(self, rows: Iterable[Any]) -> Iterator[tuple[int | str, Any]]:
         keys = None if self._keys is None else to_list(self._keys, "keys")
@@ -247,16 +310,24 @@ class Input:
                 if is_column(item.vectors):
                     raise invalid("vectors", "a Record has them by name, such as {'default': vector}", row)
                 parts = _Parts(item.key if keys is None else key, item.vectors | vectors, item.payload)
-                record.update(
-                    version=item.version, expires_at_ms=to_json(item.expires_at_ms, "expires_at_ms", row)
-                )
+                parts.expires_at_ms = item.expires_at_ms
+                parts.fields = item.fields
+                parts.lacks_vectors = may_lack_vectors(item)
+                record["version"] = item.version
             elif isinstance(item, Mapping):
                 parts = self._split(cast(Mapping[str, Any], item), key, vectors, row)
             else:
                 raise invalid("data", f"must contain dicts or Records, got {show(item)}", row)
             record["key"] = key_to_json(parts.key, "key", row)
             record["vectors"] = vectors_to_json(parts.vectors, row)
-            record["payload"] = to_json(parts.payload, "payload", row)
+            payload = record["payload"] = to_json(parts.payload, "payload", row)
+            for name, text in parts.originals.items():
+                # pandas represents a missing text as NaN.
+                if name in payload and isinstance(text, str):
+                    (payload[name],) = restore([payload[name]], [text], ORIGINAL_PREFIX + name)
+            if parts.expires_at_ms is not None:
+                record["expires_at_ms"] = to_json(parts.expires_at_ms, "expires_at_ms", row)
+            self._note_omission(parts, parts.fields, row)
             yield record["key"], record
 
     def _dict_columns(self, data: Mapping[str, Any]) -> dict[str, Any]:
@@ -275,7 +346,92 @@ class Input:
         count = len(table.key)
         _check_lengths(table, count)
         for start in range(0, count, self._rows_max):
-            yield from _encode_columns(table, start, min(start + self._rows_max, count), first_row)
+            yield from self._encode_columns(table, start, min(start + self._rows_max, count), first_row)
+
+    def _encode_columns(self, table: _Parts, start: int, stop: int, first_row: int) -> Iterator[Batch]:
+        rows = range(first_row + start, first_row + stop)
+        part = _slice_table(table, start, stop)
+        keys = keys_to_json(part.key, "key", rows.start)
+        payload = {
+            name: column_to_json(column, f"payload.{name}", rows.start)
+            for name, column in part.payload.items()
+        }
+        has_nulls = False
+        for name in part.originals.keys() & payload.keys():
+            payload[name] = restore(
+                payload[name], to_list(part.originals[name], name), ORIGINAL_PREFIX + name
+            )
+            has_nulls |= msgspec.Raw in kinds_of(payload[name])
+        expiries = (
+            None if part.expires_at_ms is None else column_to_json(part.expires_at_ms, EXPIRY, rows.start)
+        )
+        if has_nulls or part.fields is not None or (part.lacks_vectors and self._plain_vectors):
+            converted = dataclasses.replace(part, key=keys, payload=payload, expires_at_ms=expiries)
+            yield from pack(self._table_records(converted, rows), "data", self._rows_max, rows.start)
+            return
+        vectors = {
+            name: _vector_column_to_json(column, f"vectors.{name}", rows.start)
+            for name, column in part.vectors.items()
+        }
+        columns = present(key=keys, vectors=vectors, payload=payload, expires_at_ms=expiries)
+        try:
+            encoded = serialize(columns, "data", rows.start)
+        except InvalidArgumentError:
+            # The halves narrow the error down to its row.
+            if len(rows) == 1:
+                raise
+        else:
+            if len(encoded) <= _BATCH_BYTES_MAX or len(rows) == 1:
+                yield Batch(rows, keys, msgspec.Raw(encoded))
+                return
+        middle = (start + stop) // 2
+        yield from self._encode_columns(table, start, middle, first_row)
+        yield from self._encode_columns(table, middle, stop, first_row)
+
+    def _table_records(self, table: _Parts, rows: range) -> Iterator[tuple[int | str, Any]]:
+        """For tables with stored nulls or with omissions, which the columns of a request cannot contain."""
+        vectors = {name: vector_rows(column, "vectors") for name, column in table.vectors.items()}
+        fields = [None] * len(rows) if table.fields is None else to_list(table.fields, FIELDS)
+        for index, row in enumerate(rows):
+            record = present(
+                key=table.key[index],
+                vectors=vectors_to_json({name: column[index] for name, column in vectors.items()}, row),
+                payload={
+                    name: cells[index] for name, cells in table.payload.items() if cells[index] is not None
+                },
+                expires_at_ms=table.expires_at_ms and table.expires_at_ms[index],
+            )
+            self._note_omission(table, fields[index], row)
+            yield record["key"], record
+
+
+def may_lack_vectors(record: Record) -> bool:
+    """Whether the record can be the result of a read without `with_vectors`."""
+    return bool(record.version) and not record.vectors
+
+
+def _with_prefix(columns: dict[str, Any], prefix: str) -> dict[str, Any]:
+    return {name.removeprefix(prefix): columns[name] for name in columns if name.startswith(prefix)}
+
+
+def _first_value(column: Any) -> Any:
+    for start in range(0, len(column), BATCH_ROWS_MAX):
+        stop = min(start + BATCH_ROWS_MAX, len(column))
+        # Most columns have a value in their first row, and converting vectors to lists is slow.
+        for end in (start + 1, stop):
+            if values := drop_nulls(vector_rows(_slice(column, start, end), "vectors")):
+                return values[0]
+    return None
+
+
+def _slice_table(table: _Parts, start: int, stop: int) -> _Parts:
+    def part(columns: Any) -> Any:
+        if isinstance(columns, dict):
+            return {name: part(column) for name, column in cast(dict[str, Any], columns).items()}
+        return None if columns is None else _slice(columns, start, stop)
+
+    names = ("key", "vectors", "payload", "originals", "expires_at_ms", "fields")
+    return dataclasses.replace(table, **{name: part(getattr(table, name)) for name in names})
 
 
 def _check_lengths(table: _Parts, count: int) -> None:
@@ -290,29 +446,3 @@ def _check_lengths(table: _Parts, count: int) -> None:
         for name, column in columns.items():
             if len(column) != count:
                 raise invalid(f"{prefix}{name}", f"must have {count} rows, got {len(column)}")
-
-
-def _encode_columns(table: _Parts, start: int, stop: int, first_row: int) -> Iterator[Batch]:
-    rows = range(first_row + start, first_row + stop)
-    keys = keys_to_json(_slice(table.key, start, stop), "key", rows.start)
-    vectors = {
-        name: _vector_column_to_json(_slice(column, start, stop), f"vectors.{name}", rows.start)
-        for name, column in table.vectors.items()
-    }
-    payload = {
-        name: column_to_json(_slice(column, start, stop), f"payload.{name}", rows.start)
-        for name, column in table.payload.items()
-    }
-    try:
-        encoded = serialize({"key": keys, "vectors": vectors, "payload": payload}, "data", rows.start)
-    except InvalidArgumentError:
-        # The halves narrow the error down to its row.
-        if len(rows) == 1:
-            raise
-    else:
-        if len(encoded) <= _BATCH_BYTES_MAX or len(rows) == 1:
-            yield Batch(rows, keys, msgspec.Raw(encoded))
-            return
-    middle = (start + stop) // 2
-    yield from _encode_columns(table, start, middle, first_row)
-    yield from _encode_columns(table, middle, stop, first_row)

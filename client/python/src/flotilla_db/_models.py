@@ -24,6 +24,8 @@ class Record(Struct, repr_omit_defaults=True):
     """Changes with each write. The mode `if_version` compares it; 0 stands for a new record."""
     expires_at_ms: int | None = None
     """When the server deletes the record, in milliseconds since 1970."""
+    fields: list[str] | None = None
+    """After a read with `fields`: these paths. `upsert` then keeps the other fields of the stored record."""
 
 
 class Hit(Record):

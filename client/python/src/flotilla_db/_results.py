@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import abc
+import contextlib
 import html
 import importlib
+import itertools
 import operator
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import msgspec
@@ -15,7 +17,20 @@ from numpy.typing import NDArray
 
 from ._columns import Columns, attribute, drop_nulls, kinds_of, map_column, set_column, transpose
 from ._errors import invalid, warn
+from ._frame_layout import (
+    EXPIRY,
+    FIELDS,
+    HIGHLIGHTS,
+    ORIGINAL_PREFIX,
+    SCORE,
+    VECTOR_PREFIX,
+    field_column,
+    json_texts,
+    originals,
+    restore,
+)
 from ._models import Bucket, Cardinality, Hit, Percentiles, Record, Stats
+from ._typed_columns import plain_list
 from ._values import vectors_from_json
 
 if TYPE_CHECKING:
@@ -25,6 +40,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 R = TypeVar("R", bound=Record)
+_Converter = Callable[[str, list[Any]], Any]
 
 _ROWS_SHOWN_MAX = 20
 _CELL_CHARACTERS_MAX = 60
@@ -60,21 +76,38 @@ def _is_unsigned(values: list[Any]) -> bool:
     return kinds_of(values) == {int} and max(drop_nulls(values)) >= 2**63
 
 
-def _as_json_text(name: str, values: list[Any]) -> list[str | None]:
-    warn(f"the column {name!r} has values of several types, and is converted to JSON text")
-    return map_column(bytes.decode, map_column(msgspec.json.encode, values))
+def _pandas_column(name: str, values: list[Any]) -> Any:
+    pandas = optional_module("pandas")
+    kinds = kinds_of(values)
+    if kinds == {int} and None in values:
+        return pandas.Series(values, dtype=object if _is_unsigned(values) else "Int64")
+    is_rounded = kinds == {int, float} and map_column(float, values) != values
+    return pandas.Series(values, dtype=object if is_rounded else None)
 
 
-def _arrow_column(pyarrow: Any, name: str, values: list[Any]) -> Any:
+def _arrow_column(name: str, values: list[Any]) -> Any:
+    pyarrow = optional_module("pyarrow")
     if (matrix := _join_vectors(values)) is not None:
         return pyarrow.FixedSizeListArray.from_arrays(matrix.ravel(), matrix.shape[1])
     if _is_dense(values):
         return pyarrow.array(values)
-    values = msgspec.to_builtins(values, enc_hook=operator.methodcaller("tolist"))
-    try:
-        return pyarrow.array(values, type=pyarrow.uint64() if _is_unsigned(values) else None)
-    except (TypeError, ValueError, OverflowError):
-        return pyarrow.array(_as_json_text(name, values))
+    builtins = msgspec.to_builtins(values, enc_hook=operator.methodcaller("tolist"))
+    with contextlib.suppress(TypeError, ValueError, OverflowError):
+        column = pyarrow.array(builtins, type=pyarrow.uint64() if _is_unsigned(values) else None)
+        # Arrow converts some values instead of rejecting them, such as a text among lists.
+        if _has_one_type(values) or _are_restorable(column.to_pylist(), builtins):
+            return column
+    warn(f"the column {name!r} has values of several types, and is converted to JSON text")
+    return pyarrow.array(json_texts(builtins))
+
+
+def _has_one_type(values: list[Any]) -> bool:
+    kinds = kinds_of(values)
+    return len(kinds) <= 1 and kinds.isdisjoint({list, dict})
+
+
+def _are_restorable(cells: list[Any], values: list[Any]) -> bool:
+    return cells == values or restore(cells, json_texts(values), "") == values
 
 
 def _cell(value: Any) -> str:
@@ -90,22 +123,16 @@ class Table(list[T], abc.ABC):
     @abc.abstractmethod
     def _columns(self, rows: list[T]) -> Columns: ...
 
+    def _frame_columns(self, convert: _Converter) -> dict[str, Any]:
+        return {name: convert(name, values) for name, values in self._columns(self).items()}
+
     def to_pandas(self) -> pandas.DataFrame:
         """Integer columns with missing values get a nullable type, so that no value is rounded."""
-        pandas = optional_module("pandas")
-        columns = self._columns(self)
-        for name, values in columns.items():
-            if kinds_of(values) == {int} and None in values:
-                columns[name] = pandas.Series(values, dtype=object if _is_unsigned(values) else "Int64")
-            elif kinds_of(values) == {int, float} and map_column(float, values) != values:
-                columns[name] = pandas.Series(values, dtype=object)
-        return pandas.DataFrame(columns)
+        return optional_module("pandas").DataFrame(self._frame_columns(_pandas_column))
 
     def to_arrow(self) -> pyarrow.Table:
         """Dense vectors become fixed-size lists. A mixed column becomes JSON text, with a warning."""
-        pyarrow = optional_module("pyarrow")
-        columns = self._columns(self)
-        return pyarrow.table({name: _arrow_column(pyarrow, name, columns[name]) for name in columns})
+        return optional_module("pyarrow").table(self._frame_columns(_arrow_column))
 
     def to_polars(self) -> polars.DataFrame:
         """Has the types of `to_arrow`, and also requires pyarrow."""
@@ -113,9 +140,11 @@ class Table(list[T], abc.ABC):
 
     def _cells(self) -> list[tuple[str, ...]]:
         columns = self._columns(self[:_ROWS_SHOWN_MAX])
-        if self and isinstance(self[0], Hit):
-            columns["score"] = [f"{score:.3f}" for score in columns["score"]]
-        return list(zip(*([name, *map(_cell, values)] for name, values in columns.items()), strict=True))
+        if SCORE in columns:
+            columns[SCORE] = [f"{score:.3f}" for score in columns[SCORE]]
+        titles = {name: name[1:] for name in (SCORE, HIGHLIGHTS) if name[1:] not in columns}
+        cells = ([titles.get(name, name), *map(_cell, values)] for name, values in columns.items())
+        return list(zip(*cells, strict=True))
 
     def _footer(self) -> str:
         return f"\n… {len(self):,} rows in total" if len(self) > _ROWS_SHOWN_MAX else ""
@@ -134,10 +163,13 @@ class Table(list[T], abc.ABC):
 
 
 class Records(Table[R]):
-    """Records with the columns `key`, the vectors, and the payload fields.
+    """Records with the columns `key`, the vectors, and the payload fields. `upsert` accepts their frames.
 
-    The vector `default` is the column `vector`. A payload field with the name of another column gets the
-    prefix `payload.`.
+    The vector `default` is the column `vector`. The names of all other columns start with `$`:
+
+    - `$score` and `$highlights` for hits, `$expires_at_ms`, and `$fields` after a read with `fields`.
+    - `$payload.key` for a field with a reserved name, and `$vectors.NAME` for a vector named like a field.
+    - `$original.NAME` with the JSON of values that their column changes, such as null or 5 among floats.
     """
 
     def _score_columns(self, rows: list[R]) -> Columns:
@@ -150,11 +182,22 @@ class Records(Table[R]):
             "key": list(map(str, keys)) if len(kinds_of(keys)) > 1 else keys,
             **self._score_columns(rows),
         }
+        fields = transpose(attribute(rows, "payload"))
         vectors = transpose(attribute(rows, "vectors"))
         if "default" in vectors and "vector" not in vectors:
-            vectors["vector"] = vectors.pop("default")
-        _add_columns(columns, vectors, "vectors")
-        return _add_columns(columns, transpose(attribute(rows, "payload")), "payload")
+            columns["vector"] = vectors.pop("default")
+        for name, values in vectors.items():
+            columns[VECTOR_PREFIX + name if name == "key" or name in fields else name] = values
+        return columns | {field_column(name): values for name, values in fields.items()}
+
+    def _frame_columns(self, convert: _Converter) -> dict[str, Any]:
+        columns = super()._frame_columns(convert)
+        payloads = attribute(self, "payload")
+        added = {EXPIRY: attribute(self, "expires_at_ms"), FIELDS: attribute(self, "fields")}
+        for name, values in transpose(payloads).items():
+            cells = values if _has_one_type(values) else plain_list(columns[field_column(name)])
+            added[ORIGINAL_PREFIX + name] = originals(payloads, name, values, cells)
+        return columns | {name: convert(name, values) for name, values in added.items() if kinds_of(values)}
 
     def to_numpy(self, vector_name: str | None = None) -> NDArray[numpy.float32]:
         """Returns a dense vector of all records, in the shape (rows, dims). Default: the only vector.
@@ -174,13 +217,13 @@ class Records(Table[R]):
 class Hits(Records[Hit]):
     """The hits of a search, best first. With `group_by`, the hits of all groups, one group after another."""
 
-    def __init__(self, response: Mapping[str, Any]) -> None:
+    def __init__(self, response: Mapping[str, Any], fields: Sequence[str] | None = None) -> None:
         records = map(operator.itemgetter("record"), response["hits"])
         flat: list[Any] = list(map(cast(Any, operator).or_, response["hits"], records))
         # A score that is not finite arrives as text, which the strict mode rejects.
-        super().__init__(_with_arrays(msgspec.convert(flat, list[Hit], strict=False)))
+        super().__init__(_finish(msgspec.convert(flat, list[Hit], strict=False), fields))
         self.groups: list[tuple[Any, Hits]] = [
-            (group["value"], Hits(group)) for group in response.get("groups", ())
+            (group["value"], Hits(group, fields)) for group in response.get("groups", ())
         ]
         """With `group_by`: the value and the hits of each group."""
         for _, hits in self.groups:
@@ -195,9 +238,9 @@ class Hits(Records[Hit]):
         """With `explain`: these fields of the message `SearchResponse`."""
 
     def _score_columns(self, rows: list[Hit]) -> Columns:
-        columns: Columns = {"score": attribute(rows, "score")}
+        columns: Columns = {SCORE: attribute(rows, "score")}
         if any(highlights := attribute(rows, "highlights")):
-            columns["highlights"] = highlights
+            columns[HIGHLIGHTS] = highlights
         return columns
 
 
@@ -225,15 +268,18 @@ def default_vector_name(names: Sequence[str]) -> str:
     return names[0] if len(names) == 1 else "default"
 
 
-def _with_arrays(records: list[R]) -> list[R]:
+def _finish(records: list[R], fields: Sequence[str] | None) -> list[R]:
+    """Decodes the vectors, and stores the selection of the read."""
+    if fields is not None:
+        list(map(setattr, records, itertools.repeat("fields"), itertools.repeat(list(fields))))
     vectors = attribute(records, "vectors")
     for name, column in transpose(vectors).items():
         set_column(vectors, name, vectors_from_json(drop_nulls(column)))
     return records
 
 
-def records_from_json(records: Iterable[Mapping[str, Any]]) -> Records[Record]:
-    return Records(_with_arrays(msgspec.convert(records, list[Record])))
+def records_from_json(records: Iterable[Mapping[str, Any]], fields: Sequence[str] | None) -> Records[Record]:
+    return Records(_finish(msgspec.convert(records, list[Record]), fields))
 
 
 def _aggregation_from_json(result: Mapping[str, Any]) -> Any:

@@ -61,7 +61,7 @@ class AsyncScan:
                 raise error_with_code("aborted", _STATE_CHANGED)
             remaining -= len(response["records"])
             if response["records"]:
-                yield records_from_json(response["records"])
+                yield records_from_json(response["records"], self._request.get("fields"))
             if not (token := response["next"]):
                 return
 

@@ -1,5 +1,6 @@
 """Converts Python values to the JSON of the API, and rejects those that JSON would change."""
 
+import contextlib
 import datetime
 import decimal
 import enum
@@ -7,17 +8,20 @@ import itertools
 import math
 import operator
 import pathlib
+import re
 import reprlib
 import uuid
+from array import ArrayType
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Protocol, TypeAlias, cast
+from typing import Any, Protocol, TypeAlias
 
 import msgspec
 import numpy
 from numpy.typing import NDArray
 
-from ._columns import flatten, have_kind, kinds_of, map_column
+from ._columns import attribute, drop_nulls, flatten, have_kind, kinds_of, restore_nulls
 from ._errors import invalid
+from ._typed_columns import datetime_texts, plain_list, typed_list
 
 
 class SupportsArray(Protocol):
@@ -34,8 +38,10 @@ class SparseVector(msgspec.Struct, frozen=True):
 Key: TypeAlias = int | str | uuid.UUID | numpy.integer[Any]
 Vector: TypeAlias = Sequence[float] | Sequence[Sequence[float]] | SupportsArray | SparseVector
 
-_UNCHANGED = frozenset({str, bool, type(None), msgspec.Raw, datetime.datetime, datetime.date, uuid.UUID})
+_UNCHANGED = frozenset({str, bool, type(None), msgspec.Raw, datetime.date, uuid.UUID})
 _INTEGERS = range(-(2**63), 2**64)
+_UUID_DIGITS = r"(?:[0-9a-f]{32}|[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})"
+_UUID = re.compile(rf"(?:urn:uuid:)?{_UUID_DIGITS}|\{{{_UUID_DIGITS}\}}", re.ASCII | re.IGNORECASE)
 _FLOAT32_MAX = numpy.finfo(numpy.float32).max
 
 
@@ -60,19 +66,13 @@ def present(**fields: Any) -> dict[str, Any]:
 
 def to_list(values: Any, field: str) -> list[Any]:
     """Accepts iterables and the columns of NumPy, pandas, polars and Arrow."""
-    if isinstance(values, numpy.ndarray):
-        array = cast(NDArray[Any], values)
-        # `tolist` would turn nanoseconds into integers.
-        return list(array) if array.dtype.kind in "Mm" else array.tolist()
-    if hasattr(values, "notna"):
-        return values.astype(object).where(values.notna(), None).tolist()
-    if hasattr(values, "to_pylist"):
-        return values.to_pylist(maps_as_pydicts="strict" if "map<" in str(values.type) else None)
-    if hasattr(values, "to_list"):
-        return values.to_list()
+    return typed_list(_checked_column(values, field))
+
+
+def _checked_column(values: Any, field: str) -> Any:
     if not is_column(values):
         raise invalid(field, f"must be a list, got {show(values)}")
-    return list(values)
+    return values
 
 
 def is_column(value: object) -> bool:
@@ -114,15 +114,22 @@ def _to_builtin(value: Any, field: str, row: int | None) -> Any:
         return value.value
     if issubclass(kind, Mapping):
         return dict(value)
-    if issubclass(kind, list | tuple | set | frozenset | range | numpy.ndarray):
-        return to_list(value, field)
+    if issubclass(kind, list | tuple | set | frozenset | range | numpy.ndarray | ArrayType):
+        return typed_list(value)
     if issubclass(kind, str | pathlib.PurePath):
         return str(value)
-    if issubclass(kind, numpy.datetime64):
-        return None if numpy.isnat(value) else str(value)
+    if kind in (numpy.datetime64, numpy.float16, numpy.float32):
+        return typed_list(numpy.asarray(value))
+    if issubclass(kind, numpy.void) and value.dtype.names:
+        return {name: value[name] for name in value.dtype.names}
+    if issubclass(kind, datetime.datetime):
+        try:
+            # Only `pandas.NaT` differs from itself.
+            return datetime_texts([value])[0] if value == value else None
+        except OverflowError:
+            raise invalid(field, f"must be within the years 1 to 9999 in UTC, got {value}", row) from None
     if issubclass(kind, datetime.date | datetime.time):
-        # Only `pandas.NaT` differs from itself.
-        return value.isoformat() if value == value else None
+        return re.sub(r"(\.\d*[1-9])0+\b", r"\1", value.isoformat())
     if issubclass(kind, numpy.floating):
         return float(value)
     if issubclass(kind, numpy.generic) and value.dtype.kind in "biu":
@@ -159,20 +166,15 @@ def _is_json(values: list[Any]) -> bool:
     return True
 
 
-def _without_nat(times: list[Any]) -> list[Any]:
-    texts = numpy.array(times, dtype=object)
-    texts[texts == "NaT"] = None
-    return texts.tolist()
-
-
 def column_to_json(column: Any, field: str, first_row: int) -> list[Any]:
     """Like `to_json` for each value, which only runs for rare types and to find the row of an error."""
     values = to_list(column, field)
     kinds = kinds_of(values)
-    if kinds == {numpy.datetime64}:
-        return _without_nat(map_column(str, values))
-    if kinds.isdisjoint(_UNCHANGED) and all(issubclass(kind, datetime.datetime) for kind in kinds):
-        return _without_nat(map_column(operator.methodcaller("isoformat"), values))
+    if len(kinds) == 1 and issubclass(kinds.pop(), datetime.datetime):
+        times = drop_nulls(values)
+        with contextlib.suppress(OverflowError):
+            if all(map(operator.eq, times, times)) and len(set(map(type, attribute(times, "tzinfo")))) == 1:
+                return restore_nulls(datetime_texts(times), values)
     if _is_json(values):
         return values
     return [to_json(value, field, row) for row, value in enumerate(values, first_row)]
@@ -187,6 +189,12 @@ def key_to_json(key: Any, field: str, row: int | None = None) -> int | str:
     raise invalid(field, f"must be text, a UUID or an integer from 0 to 2^64 - 1, got {show(key)}", row)
 
 
+def normalized_key(key: object) -> str:
+    """Equal for all notations of a key."""
+    text = str(key)
+    return str(uuid.UUID(text.lower())) if _UUID.fullmatch(text) else text
+
+
 def keys_to_json(keys: Any, field: str = "keys", first_row: int = 0) -> list[int | str]:
     values = to_list(keys, field)
     kinds: set[Any] = set(map(type, values))
@@ -196,7 +204,7 @@ def keys_to_json(keys: Any, field: str = "keys", first_row: int = 0) -> list[int
 
 
 def vector_rows(column: Any, field: str) -> list[Any]:
-    return list(column) if getattr(column, "ndim", 1) > 1 else to_list(column, field)
+    return list(column) if getattr(column, "ndim", 1) > 1 else plain_list(_checked_column(column, field))
 
 
 def fits_float32(array: NDArray[Any]) -> bool:
@@ -231,7 +239,9 @@ def vector_to_json(vector: Any, field: str, row: int | None = None) -> Any:
         return None
     kind: type[Any] = vector.__class__
     if issubclass(kind, SparseVector | dict):
-        return _sparse_to_json(to_json(vector, field, row), field, row)
+        parts = msgspec.structs.asdict(vector) if isinstance(vector, SparseVector) else vector
+        exact = {name: plain_list(part) if is_column(part) else part for name, part in parts.items()}
+        return _sparse_to_json(to_json(exact, field, row), field, row)
     reject_mask(vector, field, row)
     try:
         array: NDArray[Any] = numpy.asarray(vector)

@@ -1,7 +1,5 @@
 """Reads the source of a migration again, and compares each record with its copy."""
 
-import re
-import uuid
 from collections.abc import Iterator
 from typing import Any
 
@@ -12,14 +10,12 @@ from .._bulk import Progress
 from .._collection import Collection
 from .._errors import MismatchError
 from .._models import Record, VectorParams
-from .._values import SparseVector, to_json
+from .._values import SparseVector, normalized_key, to_json
 from .plan import Plan
 from .source import Notes
 
 # For the cosine distance, databases scale a vector to the length 1 and back, which changes its last bits.
 _COSINE_RELATIVE_ERROR_MAX = 1e-6
-_UUID_DIGITS = r"(?:[0-9a-f]{32}|[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})"
-_UUID = re.compile(rf"(?:urn:uuid:)?{_UUID_DIGITS}|\{{{_UUID_DIGITS}\}}", re.ASCII | re.IGNORECASE)
 
 
 def compare(plan: Plan, target: Collection, bar: Progress) -> tuple[int, list[str]]:
@@ -30,9 +26,9 @@ def compare(plan: Plan, target: Collection, bar: Progress) -> tuple[int, list[st
     compared = 0
     for page in plan.pages(None, notes):
         copies = target.get([record.key for record in page.records], with_vectors=True)
-        by_key = {_normalized(copy.key): copy for copy in copies}
+        by_key = {normalized_key(copy.key): copy for copy in copies}
         for record in page.records:
-            copy = by_key.get(_normalized(record.key))
+            copy = by_key.get(normalized_key(record.key))
             if copy is None:
                 differences.add("the record is missing", record.key)
                 continue
@@ -61,11 +57,6 @@ def _count_problems(compared: int, in_source: int, in_target: int) -> list[str]:
     if in_target > in_source:
         return [f"{counts}: delete the additional records or the copy"]
     return []
-
-
-def _normalized(key: object) -> str:
-    text = str(key)
-    return str(uuid.UUID(text.lower())) if _UUID.fullmatch(text) else text
 
 
 def _different_parts(record: Record, copy: Record, plan: Plan) -> Iterator[str]:

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 from .._errors import invalid
 from .._models import Distance, Record, VectorParams
 from .._results import optional_module
-from .._values import to_list
-from .source import Cursor, Notes, Page, Source, shortest_float32, unpack_bits
+from .._values import to_list, vector_rows
+from .source import Cursor, Notes, Page, Source, unpack_bits
 
 _DISTANCES: dict[str, Distance] = {"cosine": "cosine", "dot": "dot", "l2": "euclidean", "hamming": "hamming"}
 # By the predicates of `pyarrow.types`.
@@ -79,10 +79,10 @@ class LanceSource(Source):
         records = [Record(key) for key in rows[self.key].to_pylist()]
         for name in rows.column_names:
             params = self.schema.vectors.get(name)
-            is_float32 = str(_item_type(rows[name].type)) == "float"
-            for record, value in zip(records, to_list(rows[name], name), strict=True):
+            values = to_list(rows[name], name) if params is None else vector_rows(rows[name], name)
+            for record, value in zip(records, values, strict=True):
                 if params is None:
-                    record.payload[name] = shortest_float32(value) if is_float32 else value
+                    record.payload[name] = value
                 elif value is not None:
                     record.vectors[name] = unpack_bits(value) if params.datatype == "bit" else value
         return Page(records, offset + len(records) if records else None)

@@ -8,8 +8,9 @@ import numpy
 from msgspec.structs import replace
 
 from .._models import Distance, Record, VectorParams
+from .._typed_columns import shortest_floats
 from .._values import SparseVector
-from .source import Cursor, Notes, Page, Source, shortest_float32, unpack_bits
+from .source import Cursor, Notes, Page, Source, unpack_bits
 
 _DISTANCES: dict[str, Distance] = {"COSINE": "cosine", "IP": "dot", "L2": "euclidean", "HAMMING": "hamming"}
 _VECTORS = {
@@ -115,7 +116,8 @@ class MilvusSource(Source):
             elif name not in self._bm25_outputs:
                 # Some versions of the client return arrays as containers of Protocol Buffers.
                 value = list(value) if hasattr(value, "extend") else value
-                record.payload[name] = shortest_float32(value) if kind == "FLOAT" else value
+                is_float32 = kind == "FLOAT" and value is not None
+                record.payload[name] = shortest_floats(value, numpy.float32) if is_float32 else value
         return record
 
 

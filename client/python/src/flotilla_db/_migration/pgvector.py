@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from .._errors import invalid
 from .._models import Distance, Record, VectorParams
 from .._results import optional_module
-from .._values import SparseVector
+from .._values import SparseVector, to_json
 from .source import Cursor, Notes, Page, Source
 
 # By the middle of an operator class, such as `vector_l2_ops`.
@@ -146,17 +146,20 @@ class PgvectorSource(Source):
             if kind in _VECTORS:
                 record.vectors[name] = None if value is None else _parse_vector(kind, value)
             else:
-                record.payload[name] = _restore_floats(kind.removeprefix("_"), value)
+                record.payload[name] = _restore_type(kind.removeprefix("_"), value)
         return record
 
 
-def _restore_floats(kind: str, value: Any) -> Any:
-    """In JSON, the float 3 is an integer, and NaN is a text."""
-    if value is None or _FIELDS.get(kind) != "float" or (kind == "numeric" and isinstance(value, int)):
+def _restore_type(kind: str, value: Any) -> Any:
+    """In JSON, the float 3 is an integer, NaN is a text, and timestamps have the notation of PostgreSQL."""
+    if issubclass(value.__class__, list):
+        return [_restore_type(kind, item) for item in value]
+    if value is None or (kind == "numeric" and isinstance(value, int)):
         return value
-    if isinstance(value, int | float | str):
-        return float(value)
-    return [_restore_floats(kind, item) for item in value]
+    # Infinite timestamps, and those outside the years 1 to 9999, remain unchanged.
+    if kind in ("timestamp", "timestamptz") and re.fullmatch(r"\d{4}-[\d.:T+-]+", value):
+        return to_json(numpy.datetime64(value.removesuffix("+00:00"), "us"), kind)
+    return float(value) if _FIELDS.get(kind) == "float" else value
 
 
 def _parse_vector(kind: str, value: Any) -> Any:

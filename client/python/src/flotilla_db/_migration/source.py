@@ -104,14 +104,5 @@ def stored_name(name: str) -> str:
     return "q--" + re.sub(rb"[^\w-]", lambda match: b".%02X" % match[0][0], name.encode()).decode()
 
 
-def shortest_float32(value: Any) -> Any:
-    """Clients return a 32-bit 0.1 as 0.10000000149, which the filter `<= 0.1` would not match."""
-    if value is None:
-        return None
-    if isinstance(value, float):
-        return float(str(numpy.float32(value)))
-    return [shortest_float32(item) for item in value]
-
-
 def unpack_bits(packed: Any) -> Any:
     return numpy.unpackbits(numpy.frombuffer(bytes(packed), numpy.uint8))

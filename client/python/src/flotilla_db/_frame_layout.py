@@ -1,0 +1,82 @@
+"""The columns of a result, which a write accepts back. Only names carry meaning: polars has no metadata.
+
+A column has one type, and null stands for a missing field. So a cell can differ from its value: an integer
+among floats is a float, a struct has all members of its column, and a mixed column is JSON text. The column
+`$original.NAME` then contains these values as JSON. A write uses them, except for the parts that were edited.
+"""
+
+import itertools
+import operator
+from typing import Any
+
+import msgspec
+
+from ._columns import drop_nulls, map_column, validity
+from ._errors import invalid
+
+SCORE = "$score"
+HIGHLIGHTS = "$highlights"
+EXPIRY = "$expires_at_ms"
+FIELDS = "$fields"
+PAYLOAD_PREFIX = "$payload."
+VECTOR_PREFIX = "$vectors."
+ORIGINAL_PREFIX = "$original."
+NULL = msgspec.Raw(b"null")
+"""A stored null, in a column in which `None` is a missing field."""
+
+_ENCODER = msgspec.json.Encoder(order="sorted")
+
+
+def is_reserved(name: object) -> bool:
+    prefixes = (PAYLOAD_PREFIX, VECTOR_PREFIX, ORIGINAL_PREFIX)
+    return isinstance(name, str) and (
+        name in (SCORE, HIGHLIGHTS, EXPIRY, FIELDS) or name.startswith(prefixes)
+    )
+
+
+def field_column(name: str) -> str:
+    # polars renames a column without a name.
+    return PAYLOAD_PREFIX + name if name in ("", "key", "vector", "default") or is_reserved(name) else name
+
+
+def json_texts(values: list[Any]) -> list[Any]:
+    return map_column(bytes.decode, map_column(_ENCODER.encode, values))
+
+
+def originals(payloads: list[dict[str, Any]], name: str, values: list[Any], cells: list[Any]) -> list[Any]:
+    """Returns the JSON of the values of a field that are null or differ from their cells, else `None`."""
+    rows = range(len(values))
+    has_field = map(operator.contains, payloads, itertools.repeat(name))
+    by_row = dict.fromkeys(itertools.compress(rows, map(operator.gt, has_field, validity(values))), "null")
+    if cells is not values:
+        texts = json_texts(values)
+        by_row.update(itertools.compress(enumerate(texts), map(operator.ne, texts, json_texts(cells))))
+    return list(map(by_row.get, rows))
+
+
+def restore(cells: list[Any], texts: list[Any], field: str) -> list[Any]:
+    """Applies the result of `originals` to cells that may have been edited."""
+    rows = list(itertools.compress(range(len(cells)), validity(texts)))
+    texts = drop_nulls(texts)
+    try:
+        values = list(map(msgspec.json.decode, texts))
+    except (TypeError, msgspec.DecodeError) as error:
+        raise invalid(field, f"must contain JSON text: {error}") from None
+    current = list(map(cells.__getitem__, rows))
+    if current != values and current != texts:
+        triples = zip(current, texts, values, strict=True)
+        values = [value if cell == text else _restore_cell(cell, value) for cell, text, value in triples]
+    by_row = dict(enumerate(cells)) | dict(zip(rows, values, strict=True))
+    for row in itertools.compress(rows, map(operator.eq, texts, itertools.repeat("null"))):
+        by_row[row] = NULL if by_row[row] is None else by_row[row]
+    return list(by_row.values())
+
+
+def _restore_cell(cell: Any, original: Any) -> Any:
+    kinds = (cell.__class__, original.__class__)
+    if kinds == (dict, dict):
+        members = ((name, item) for name, item in cell.items() if item is not None or name in original)
+        return {name: _restore_cell(item, original.get(name)) for name, item in members}
+    if kinds == (list, list) and len(cell) == len(original):
+        return list(map(_restore_cell, cell, original))
+    return original if cell == original else cell
