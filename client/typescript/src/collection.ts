@@ -7,9 +7,11 @@ import { describe, FlotillaError, invalid } from "./error.js";
 import type * as v1 from "./generated/messages.js";
 import type { Items, ResponseOf, UnaryMethod } from "./methods.js";
 import { type CallOptions, checkNames, checkObject, splitOptions } from "./options.js";
+import { markSelection, wholeRecords } from "./partial-records.js";
 import type {
   AggregateResult,
   DeleteResult,
+  Hit,
   NewRecord,
   Page,
   Patch,
@@ -95,11 +97,12 @@ export class Collection<P extends object = Payload> {
 
   /**
    * Inserts or replaces any number of records, in batches of up to 1,000, or 64 with a derived vector.
-   * The timeout applies to each batch.
+   * The timeout applies to each batch. Hits and the results of other reads are valid records. If their read
+   * has omitted vectors or fields, the call reads these parts of the stored records and keeps them.
    *
    * @throws {@link FlotillaError} with the invalid `row`, and with the written records in `progress`.
    */
-  async upsert(records: Items<NewRecord<P>>, options: UpsertOptions = {}): Promise<UpsertResult> {
+  async upsert(records: Items<NewRecord<P> | Hit<P>>, options: UpsertOptions = {}): Promise<UpsertResult> {
     const { onProgress, ...rest } = options;
     const counts = { upserted: 0, inserted: 0 };
     const write = async (rows: unknown[]) => {
@@ -108,7 +111,7 @@ export class Collection<P extends object = Payload> {
       counts.inserted += Number(response.inserted);
       return response;
     };
-    const result = await writeBatches("records", records, write, {
+    const result = await writeBatches("records", this.#whole(records, options), write, {
       onProgress,
       isEmbedded: () => this.#isEmbedded(options),
     });
@@ -271,6 +274,7 @@ export class Collection<P extends object = Payload> {
     checkItems("requests", requests);
     const searches = requests.map((request) => ({ ...withPayload(request), collection: this.name }));
     const { responses } = await this.#dispatcher.call("search/search_batch", { searches }, options);
+    responses.forEach((response, index) => markSelection(response, requests[index]?.fields));
     return responses.map((response) => searchResult(response));
   }
 
@@ -279,6 +283,18 @@ export class Collection<P extends object = Payload> {
     request: Read<v1.QueryRequest, F> & CallOptions,
   ): Promise<SearchResult<Selected<P, F>>> {
     return searchResult(await this.#call("search/query", withPayload(request)));
+  }
+
+  #whole(records: Items<unknown>, { signal, timeoutMs }: CallOptions): Items<unknown> {
+    // The old values of a replica would overwrite newer ones.
+    const options = { signal, timeoutMs, readPreference: "master", with_vectors: true } as const;
+    return wholeRecords(
+      records,
+      (keys, withPayload) =>
+        this.get<string>(keys, { ...options, fields: withPayload ? undefined : [] }) as Promise<
+          StoredRecord<Payload>[]
+        >,
+    );
   }
 
   #cacheSchema<R extends { collection?: v1.Collection }>(response: R): R {
@@ -294,7 +310,7 @@ export class Collection<P extends object = Payload> {
   }
 
   /** Sends a request with the name of this collection, the request fields among `options`, and `more`. */
-  #call<M extends UnaryMethod, O extends CallOptions>(
+  async #call<M extends UnaryMethod, O extends CallOptions>(
     method: M,
     options: O,
     more: object = {},
@@ -303,7 +319,13 @@ export class Collection<P extends object = Payload> {
     const nameField = method.startsWith("collections/") ? "name" : "collection";
     const runsModel = this.#hasEmbedding && (method === "records/upsert" || method === "records/patch");
     const dispatcher = runsModel ? this.#dispatcher.withLongAttempts() : this.#dispatcher;
-    return dispatcher.call(method, { ...more, ...fields, [nameField]: this.name }, callOptions);
+    const response = await dispatcher.call(
+      method,
+      { ...more, ...fields, [nameField]: this.name },
+      callOptions,
+    );
+    markSelection(response as object, (fields as { fields?: readonly string[] }).fields);
+    return response;
   }
 }
 

@@ -4,6 +4,7 @@
 import { isInteger, parse as parseLossless } from "lossless-json";
 
 import { describe, invalid } from "./error.js";
+import { shortestFloat } from "./floats.js";
 
 const INTEGER_MIN = -(2n ** 63n);
 const INTEGER_MAX = 2n ** 64n - 1n;
@@ -11,10 +12,43 @@ const INTEGER_MAX = 2n ** 64n - 1n;
 const DEPTH_MAX = 256;
 /** 2^53 has 16 digits. A match within a string only selects the slower parser. */
 const LONG_INTEGER = /(?:^|[\s:,[-])\d{16}/;
+/** A float without a fraction, except for the score of a hit. */
+const WHOLE_FLOAT = /\d\.0(?:[\]}]|,(?!"highlights":\[))/;
 
-/** Parses JSON. Integers outside the safe range of `number` become `bigint`. */
+/** The names and positions at which parsed objects and lists had a float without a fraction. */
+const wholeFloats = new WeakMap<object, Set<string>>();
+
+/**
+ * Parses JSON. Integers outside the safe range of `number` become `bigint`. If the text contains records,
+ * `stringify` writes a float such as `1.0` as a float again, as long as it remains in its object or list.
+ */
 export function parse(text: string): unknown {
+  if (text.includes('"payload":') && WHOLE_FLOAT.test(text)) {
+    return unwrapFloats(parseExact(text));
+  }
   return LONG_INTEGER.test(text) ? parseLossless(text, null, parseNumber) : JSON.parse(text);
+}
+
+function unwrapFloats(value: unknown): unknown {
+  if (typeof value === "object" && value !== null) {
+    for (const [name, member] of Object.entries(value)) {
+      if (member instanceof RawJson) {
+        (value as Record<string, unknown>)[name] = Number(member.text);
+        wholeFloats.set(value, (wholeFloats.get(value) ?? new Set<string>()).add(name));
+      } else {
+        unwrapFloats(member);
+      }
+    }
+  }
+  return value;
+}
+
+/** Copies a member to another object, together with the information that it is a float. */
+export function copyMember(source: object, name: string, target: object): void {
+  Object.defineProperty(target, name, Object.getOwnPropertyDescriptor(source, name)!);
+  if (wholeFloats.get(source)?.has(name)) {
+    wholeFloats.set(target, (wholeFloats.get(target) ?? new Set<string>()).add(name));
+  }
 }
 
 function parseNumber(text: string): number | bigint {
@@ -76,12 +110,23 @@ function encodeObject(value: object, path: Path): string {
   if (path.length > DEPTH_MAX) {
     reject(path.slice(0, 4), `is circular, or has more than ${DEPTH_MAX} levels`);
   }
+  const floats = wholeFloats.get(value);
   if (Array.isArray(value) || (ArrayBuffer.isView(value) && "length" in value)) {
-    const items = Array.from(value as ArrayLike<unknown>, (item, index) => encodeChild(item, path, index));
+    const type = describe(value);
+    const hasFloats = /^Float\d+Array$/.test(type) && !isVector(path);
+    const items = Array.from(value as ArrayLike<unknown>, (item, index) =>
+      hasFloats
+        ? encodeChild(shortestFloat(item as number, type), path, index, true)
+        : encodeChild(item, path, index, floats?.has(String(index))),
+    );
     return `[${items.join(",")}]`;
   }
-  if (value instanceof Date && Number.isNaN(value.getTime())) {
-    reject(path, "must be a valid date, got Invalid Date");
+  if (value instanceof Date) {
+    if (Number.isNaN(value.getTime())) {
+      reject(path, "must be a valid date, got Invalid Date");
+    }
+    // Fields without a declaration compare as text, so all clients use one notation.
+    return `"${value.toISOString().replace(".000Z", "Z")}"`;
   }
   if ("toJSON" in value && typeof value.toJSON === "function") {
     return encode(value.toJSON(), path);
@@ -91,11 +136,20 @@ function encodeObject(value: object, path: Path): string {
   }
   const members = Object.entries(value)
     .filter(([, member]) => member !== undefined)
-    .map(([name, member]) => `${JSON.stringify(name)}:${encodeChild(member, path, name)}`);
+    .map(([name, member]) => `${JSON.stringify(name)}:${encodeChild(member, path, name, floats?.has(name))}`);
   return `{${members.join(",")}}`;
 }
 
-function encodeChild(value: unknown, path: Path, step: string | number): string {
+/** The components of vectors keep their binary value. Converting them would also slow down each search. */
+function isVector(path: Path): boolean {
+  const isInValue = path.some((step) => step === "payload" || step === "set" || step === "defaults");
+  return !isInValue && path.some((step) => step === "vector" || step === "vectors");
+}
+
+function encodeChild(value: unknown, path: Path, step: string | number, isFloat = false): string {
+  if (isFloat && Number.isSafeInteger(value)) {
+    return Object.is(value, -0) ? "-0.0" : `${value}.0`;
+  }
   path.push(step);
   const text = encode(value, path);
   path.pop();
