@@ -95,6 +95,13 @@ def single_server(settings=None, api_key=None):
         yield server
 
 
+def run_javascript(server, node_project, collection, code):
+    """Runs code in which `flotilla` is the npm package and `items` the collection. Returns its output."""
+    start = f"import * as flotilla from 'flotilla-db'; const items = flotilla.connect('{server.url}').collection('{collection}');"
+    options = {"cwd": node_project, "text": True, "timeout": TIMEOUT_S}
+    return subprocess.check_output(["node", "--input-type=module"], input=start + code, **options)
+
+
 @dataclass
 class Cluster:
     nodes: list[Server]

@@ -14,6 +14,7 @@ from pymilvus.client.prepare import Prepare
 from qdrant_client import QdrantClient, models
 
 import flotilla_db
+import values
 from databases import Chroma, LanceDB, Milvus, Qdrant
 from flotilla_db import InvalidArgumentError, MismatchError, SparseVector, migrate
 from flotilla_db._migration.milvus import decode_vector
@@ -199,7 +200,7 @@ def test_pgvector_types_and_indexes(db, connection):
         "t": "disks",
         "tags": ["a", "b"],
         "meta": {"a": [1, None]},
-        "at": "2025-01-31T08:00:00+00:00",
+        "at": "2025-01-31T08:00:00Z",
         "x": [0.1 + 0.2, 1e300],
         "third": 1 / 3,
         "raw": "\\x61",
@@ -254,6 +255,14 @@ def test_pgvector_view_with_cosine_vectors_of_both_widths(db, connection):
     assert migrate(connection, "waves", db, key="id", distances=distances, batch_size=64).records == 200
 
 
+def test_lancedb_stores_the_table_of_values(db):
+    client = LanceDB().client
+    # Lance has no maps in its default file format.
+    client.create_table("items", values.arrow_table("a").drop_columns("map"))
+    payload, _ = stored(migrate(client, "items", db, key="key"), "a")
+    assert values.exact({**payload, "map": values.STORED["map"]}) == values.exact({**values.STORED, "key": "a"})
+
+
 def test_lancedb_types_and_indexes(db):
     client = LanceDB().client
     columns = {
@@ -277,7 +286,7 @@ def test_lancedb_types_and_indexes(db):
     report = migrate(client, "items", db, exclude=["image"], **options)
     assert shapes(report) == {"h": "dense 2 f16 dot", "b": "dense 8 bit hamming", "m": "multi 2 f32 cosine"}
     assert stored(report, "a") == (
-        {"name": "a", "price": 0.1, "at": "2025-01-31T00:00:00", "tags": ["x"], "body": "résumés"},
+        {"name": "a", "price": 0.1, "at": "2025-01-31T00:00:00Z", "tags": ["x"], "body": "résumés"},
         {"h": [0.5, 3], "b": [1, 1, 0, 0, 0, 0, 0, 1], "m": [[1, 0], [0, 1]]},
     )
     fields = {"price": "float", "at": "datetime", "tags": "keyword", "body": "text_ignore_accents"}

@@ -1,0 +1,189 @@
+"""Sends the table in `values.py` through each way into a collection, and then through each reader."""
+
+import csv
+import json
+import subprocess
+
+import flotilla_db
+import numpy
+import pandas
+import polars
+import pyarrow
+import pyarrow.parquet
+import pytest
+import requests
+from flotilla_db import F, Patch, Record, agg, stage
+from servers import BINARY, TIMEOUT_S, run_javascript
+from values import STORED, VALUES, arrow_table, exact
+
+OBJECTS = {name: value.python for name, value in VALUES.items()}
+
+
+class Ways:
+    """Each method writes one record with all values, and with its own name as the key."""
+
+    def __init__(self, server, collection, folder, node_project):
+        self._server = server
+        self._collection = collection
+        self._folder = folder
+        self._node_project = node_project
+
+    def _import(self, path):
+        command = [BINARY, "import", "--to", self._server.url, "--collection", self._collection.name]
+        subprocess.run([*command, "--records", path, "--key", "id"], check=True, timeout=TIMEOUT_S)
+
+    def rows(self, key):
+        self._collection.upsert([{"key": key, **OBJECTS}])
+
+    def columns(self, key):
+        self._collection.upsert({"key": [key], **{name: [value] for name, value in OBJECTS.items()}})
+
+    def patch(self, key):
+        self._collection.upsert([Record(key)])
+        self._collection.patch(Patch(key, set=OBJECTS))
+
+    def numpy(self, key):
+        self._collection.upsert({name: numpy.array([value]) for name, value in OBJECTS.items()}, keys=[key])
+
+    def pandas(self, key):
+        self._collection.upsert(pandas.DataFrame([OBJECTS]), keys=[key])
+
+    def pandas_nullable(self, key):
+        frame = pandas.DataFrame([OBJECTS])
+        self._collection.upsert(frame.astype({"f32": "Float32", "f32_tie": "category", "u64": "UInt64"}), keys=[key])
+
+    def pandas_arrow(self, key):
+        self._collection.upsert(arrow_table(key).to_pandas(types_mapper=pandas.ArrowDtype))
+
+    def arrow(self, key):
+        self._collection.upsert(arrow_table(key))
+
+    def arrow_stream(self, key):
+        table = arrow_table(key)
+        encoded = table.drop_columns("f32").append_column("f32", table["f32"].dictionary_encode())
+        self._collection.upsert(encoded.to_reader())
+
+    def polars(self, key):
+        # polars has no type for UUIDs.
+        frame = polars.DataFrame(arrow_table(key)).with_columns(uuid=polars.Series([STORED["uuid"], None]))
+        self._collection.upsert(frame)
+
+    def parquet(self, key):
+        pyarrow.parquet.write_table(arrow_table(key).rename_columns({"key": "id"}), self._folder / "f.parquet")
+        self._import(self._folder / "f.parquet")
+
+    def jsonl(self, key):
+        (self._folder / "f.jsonl").write_text(json.dumps({"id": key, **STORED}))
+        self._import(self._folder / "f.jsonl")
+
+    def csv(self, key):
+        row = pandas.json_normalize({"id": key, **STORED}).to_dict("records")[0]
+        with (self._folder / "f.csv").open("w", newline="", encoding="utf-8") as file:
+            cells = [value if isinstance(value, str) else json.dumps(value) for value in row.values()]
+            csv.writer(file).writerows([row, cells])
+        self._import(self._folder / "f.csv")
+
+    def http(self, key):
+        records = [{"key": key, "payload": STORED}]
+        self._server.call("records/upsert", {"collection": self._collection.name, "records": records})
+
+    def typescript(self, key):
+        def source(value):
+            return value.javascript or f"flotilla.parseExactJson({json.dumps(json.dumps(value.stored))})"
+
+        payload = ", ".join(f"{name}: {source(value)}" for name, value in VALUES.items())
+        code = f"await items.upsert([{{ key: '{key}', payload: {{ {payload} }} }}]);"
+        run_javascript(self._server, self._node_project, self._collection.name, code)
+
+
+WAYS = sorted(name for name in vars(Ways) if not name.startswith("_"))
+ORDERED = [name for name, value in VALUES.items() if value.field_type]
+NUMBERS = [name for name in ORDERED if type(STORED[name]) in (int, float)]
+
+
+@pytest.fixture(scope="module")
+def db(server):
+    with flotilla_db.connect(server.url) as client:
+        yield client
+
+
+@pytest.fixture(scope="module", params=["undeclared", "declared"])
+def filled(request, db, server, node_project, tmp_path_factory):
+    # Without a declaration, the text 42 in a CSV file of another program is a number.
+    names = ORDERED if request.param == "declared" else ["digits"]
+    collection = db.create_collection(request.param, fields={name: VALUES[name].field_type for name in names})
+    ways = Ways(server, collection, tmp_path_factory.mktemp("files"), node_project)
+    for way in WAYS:
+        getattr(ways, way)(way)
+        for record in collection.get(["empty"]):
+            assert record.payload.keys() <= {"id"}, f"{way}: a null in a column omits the field"
+        collection.delete(["empty"])
+    return collection
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_each_way_stores_the_same_values(filled, way):
+    (record,) = filled.get([way])
+    record.payload.pop("id", None)
+    assert exact(record.payload) == exact(STORED)
+
+
+@pytest.mark.parametrize("name", ORDERED)
+def test_filters_order_and_groups_see_one_value(filled, name):
+    is_list = isinstance(STORED[name], list)
+    least = min(STORED[name]) if is_list else STORED[name]
+    typed = OBJECTS[name]
+    assert filled.count(f"`{name}` = {json.dumps(least, ensure_ascii=False)}") == len(WAYS)
+    assert filled.count(F[name].is_in(typed) if is_list else F[name] == typed) == len(WAYS)
+    if VALUES[name].field_type != "bool":
+        assert filled.delete(filter=F[name] < least).removed == 0
+    # Records with equal values are sorted by key.
+    assert [record.key for record in filled.scan(order_by=name)] == WAYS
+    assert {bucket.count for bucket in filled.aggregate({"all": agg.terms(name)})["all"]} == {len(WAYS)}
+
+
+@pytest.mark.parametrize("name", NUMBERS)
+def test_metrics_and_formulas_see_one_value(filled, name):
+    stats = filled.aggregate({"stats": agg.stats(name)})["stats"]
+    assert (stats.min, stats.max) == (STORED[name], STORED[name])
+    difference = stage.formula(f"`{name}` - ({float(STORED[name])!r})", stage.scan()).limit(100)
+    assert [hit.score for hit in filled.query(difference)] == [0] * len(WAYS)
+
+
+@pytest.mark.parametrize("dtype", [numpy.float16, numpy.float32])
+def test_each_implementation_finds_the_same_shortest_decimals(db, server, node_project, tmp_path, dtype):
+    if dtype == numpy.float16:
+        floats = numpy.arange(0x7C00, dtype="u2").view(dtype)
+    else:
+        random = numpy.random.default_rng(1).integers(0x7F80_0000, size=5000, dtype="u4").view(dtype)
+        floats = numpy.concatenate([random, 2.0 ** numpy.arange(-149, 128), 2**21 + numpy.arange(40) / 4], dtype=dtype)
+    collection = db.create_collection(dtype.__name__)
+    collection.upsert([Record("python", {"x": floats})])
+    pyarrow.parquet.write_table(pyarrow.table({"id": ["parquet"], "x": [floats]}), tmp_path / "f.parquet")
+    Ways(server, collection, tmp_path, node_project)._import(tmp_path / "f.parquet")
+    if dtype == numpy.float32:
+        code = f"await items.upsert([{{ key: 'typescript', payload: {{ x: Float32Array.from({floats.tolist()}) }} }}]);"
+        run_javascript(server, node_project, collection.name, code)
+    expected = [float(str(each)) for each in floats]
+    for record in collection.scan():
+        assert [pair for pair in zip(record.payload["x"], expected, strict=True) if pair[0] != pair[1]] == [], (
+            record.key
+        )
+
+
+def test_narrow_vectors_keep_their_binary_value(db, server, tmp_path):
+    collection = db.create_collection("vectors", dims=2, distance="dot")
+    vector = numpy.array([4.7, 0.1], numpy.float16)
+    collection.upsert(pyarrow.table({"key": [1, 2], "vector": [vector, None]}))
+    pyarrow.parquet.write_table(pyarrow.table({"id": [2], "v": [vector]}), tmp_path / "f.parquet")
+    command = [BINARY, "import", "--to", server.url, "--collection", "vectors", "--key", "id", "--vector-field", "v"]
+    subprocess.run([*command, "--records", tmp_path / "f.parquet"], check=True, timeout=TIMEOUT_S)
+    assert collection.scan(with_vectors=True).to_numpy().tolist() == [vector.tolist()] * 2
+
+
+def test_http_rejects_an_integer_that_it_would_round(db, server):
+    db.create_collection("long")
+    request = {"collection": "long", "records": [{"key": 1, "payload": {"n": 2**64 + 1}}]}
+    response = requests.post(f"{server.url}/v1/records/upsert", json=request, timeout=TIMEOUT_S)
+    assert response.status_code == 400
+    assert f"the integer {2**64 + 1} needs more than 64 bits" in response.json()["error"]["message"]
