@@ -210,9 +210,12 @@ fn only_segments_with_several_parts_have_the_newer_format() {
     let record = Record::new(1).vector("v", vector_of(1));
     store.upsert(1, vec![StoredRow::from_domain(&record, &store.spec()).unwrap()]).unwrap();
     seal(&store, 1);
-    format_of_first_release.read(&part_paths(&store)[0].with_file_name(HEADER)).unwrap();
+    format_of_first_release
+        .read_since(&part_paths(&store)[0].with_file_name(HEADER), format_of_first_release.version)
+        .unwrap();
     let store = merged(&dir.path().join("several"), IndexKind::Flat);
-    let result = format_of_first_release.read(&part_paths(&store)[0].with_file_name(HEADER));
+    let result = format_of_first_release
+        .read_since(&part_paths(&store)[0].with_file_name(HEADER), format_of_first_release.version);
     assert!(matches!(result, Err(Fault::OtherFormat { .. })));
 }
 
