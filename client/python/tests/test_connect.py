@@ -47,7 +47,7 @@ def secure(tmp_path_factory):
 def write_blocking(**arguments):
     with flotilla_db.connect(**arguments) as db:
         items = db.create_collection("c", exist_ok=True)
-        return items.replace("true", {"key": range(2000), "text": "x" * 500}).written
+        return items.replace("true", {"key": range(2000), "text": "y" * 500}).written
 
 
 def write_async(**arguments):

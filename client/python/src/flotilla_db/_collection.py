@@ -64,6 +64,8 @@ from .stage import Stage
 _BATCH_HITS_MAX = 10_000
 _COMPACT_INTERVAL_S = 0.2
 _FILL_INTERVAL_S = 1
+# The server applies a replacement at least at this rate.
+_REPLACED_RECORDS_PER_S = 20_000
 
 
 def _selection(fields: Sequence[str] | None, with_vectors: bool) -> dict[str, Any]:
@@ -285,9 +287,9 @@ class AsyncCollection:
                 yield {"records": batch.encoded}
                 count = batch.rows.stop
             sent_rows.append(range(count))
+            request.call.extra_wait = count / _REPLACED_RECORDS_PER_S
 
-        # The server can wait for a model or a slot move, and needs time to apply a large set.
-        caller = self._caller.with_long_timeout()
+        caller = self._caller.with_long_timeout() if source.has_embedding else self._caller
         request = caller.prepare("records/replace", messages())
         try:
             return add_response(WriteResult(), await caller.finish(request))

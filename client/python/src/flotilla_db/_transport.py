@@ -45,6 +45,8 @@ class Call:
     preference: ReadPreference
     has_binary_vectors: bool = False
     has_response_stream: bool = False
+    # Seconds that the response may take in addition to the timeout.
+    extra_wait: float = 0
     in_flight: tuple[Host, Connection] | None = None
     # The number of attempts that reached a connection, and that the server has not rejected.
     possible_effects: int = 0
@@ -152,7 +154,7 @@ class Transport:
                 return {}
             if not isinstance(call.body, bytes):
                 started = time.monotonic()
-            response = await connection.read_response(started + timeout + _GRACE_S)
+            response = await connection.read_response(started + timeout + call.extra_wait + _GRACE_S)
         except BaseException as error:
             if call.in_flight and isinstance(error, InvalidArgumentError | NotFoundError | AccessDeniedError):
                 call.possible_effects -= 1
