@@ -97,6 +97,7 @@ pub fn configure(node: &mut flotilla_node::server::Options, config: &Config) {
     node.log.lanes = config.log.lanes;
     node.log.segment_bytes = config.log.segment_bytes;
     node.store.seal_rows = to_usize(config.storage.seal_rows);
+    node.store.stage_rows = node.store.seal_rows.saturating_mul(16);
     node.store.seal_bytes = to_usize(config.storage.seal_bytes);
     node.store.compression = config.storage.compression();
     node.store.backlog_max = to_usize(config.index.backlog_max);

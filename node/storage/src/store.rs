@@ -65,7 +65,9 @@ const IDLE_SEAL_ROWS_MIN: u32 = 128;
 pub struct Options {
     /// Number of rows at which the growing segment is sealed.
     pub seal_rows: usize,
-    /// Size in bytes at which the growing segment is sealed.
+    /// Number of rows of a staged segment. It is high, because they are not merged, and each lookup of a key visits all of them.
+    pub stage_rows: usize,
+    /// Size in bytes at which the growing segment is sealed, and size of a staged segment.
     pub seal_bytes: usize,
     /// Minimum number of vectors in a segment for a graph; smaller segments are scanned.
     pub graph_rows_min: usize,
@@ -95,6 +97,7 @@ impl Default for Options {
     fn default() -> Options {
         Options {
             seal_rows: 10_000,
+            stage_rows: 160_000,
             seal_bytes: 32 << 20,
             graph_rows_min: 1_000,
             graph_vectors_max: 200_000,

@@ -214,6 +214,8 @@ impl NodeSettings {
         options.log.segment_bytes = self.log_segment_bytes;
         options.log.segments_max = 3;
         options.store.seal_rows = self.seal_rows;
+        // Most replacements then stage segments, and some stay in memory.
+        options.store.stage_rows = self.seal_rows / 16;
         options.store.graph_rows_min = self.seal_rows / 2;
         // Collections start with graphs, and get clusters when they grow.
         options.store.graph_vectors_max = 2 * self.seal_rows as u64;

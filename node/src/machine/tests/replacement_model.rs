@@ -227,7 +227,7 @@ impl Model {
 
 /// Opens the replica and replays the log.
 fn restart(dir: &Path, log: &[Bytes]) -> TestMachine {
-    let options = Options { seal_rows: 1, fan_in: 2, ..Options::default() };
+    let options = Options { seal_rows: 8, stage_rows: 16, fan_in: 2, ..Options::default() };
     let mut replica = open_with(dir, spec(), options);
     let durable = replica.store.durable_index();
     for (index, command) in (1..).zip(log).skip(durable as usize) {

@@ -22,10 +22,6 @@ use crate::manifest::SegmentOrigin;
 use crate::sealed::{Draft, SealedSegment, Source};
 use crate::{Fault, StoredRow, digest};
 
-/// A staged segment has at most this multiple of [`Options::seal_rows`](super::Options::seal_rows). Staged segments are not
-/// merged, and each lookup of a key visits all of them.
-const STAGED_SEALS: usize = 16;
-
 pub(super) struct StagedSegment {
     segment: Arc<SealedSegment>,
     set: u64,
@@ -47,7 +43,7 @@ impl StagedSegment {
 impl Store {
     /// Whether this number of rows, or their size in bytes, is sufficient for [`Store::stage`].
     pub fn is_worth_staging(&self, rows: usize, bytes: u64) -> bool {
-        rows >= self.options.seal_rows.saturating_mul(STAGED_SEALS) || bytes >= self.options.seal_bytes as u64
+        rows >= self.options.stage_rows || bytes >= self.options.seal_bytes as u64
     }
 
     /// Writes the rows as a segment of `set`, by the command at `index`. Their keys must be distinct, and new in the set.
