@@ -243,6 +243,39 @@ async def test_aggregations(owner):
         assert (best["in_other_groups"], best["without_value"], len(best["cut"])) == (2, 1, 1)
         intervals = await agent.call("aggregate", collection="notes", group_by=["stars:5"])
         assert intervals["groups"] == [{"value": 0, "count": 2}, {"value": 5, "count": 1}]
+        rest = await agent.call("aggregate", collection="notes", group_by=["team", "at:month"], **order, offset=best["next_offset"])
+        assert [(team["value"], len(team["groups"])) for team in rest["groups"]] == [("core", 1)] and "next_offset" not in rest
+        first = await agent.call("aggregate", collection="notes", group_by=["team"], limit=1)
+        second = await agent.call("aggregate", collection="notes", group_by=["team"], limit=1, offset=first["next_offset"])
+        assert [group["value"] for group in first["groups"] + second["groups"]] == ["core", "web"] and "next_offset" not in second
+
+
+async def test_arguments_are_converted_to_the_types_of_the_schema(owner):
+    calls = {
+        "list_collections": {"offset": 1},
+        "search": {"collection": "notes", "query": "disk", "limit": 2, "fields": ["team"]},
+        "find_records": {"collection": "notes", "limit": 2, "offset": 1, "descending": True},
+        "get_records": {"collection": "notes", "keys": [1, 3], "text_offset": 2},
+        "aggregate": {"collection": "notes", "group_by": ["team"], "metrics": ["sum(stars)"], "limit": 1},
+    }
+    async with owner.connect() as agent:
+        tools = await agent.tools()
+        for name, arguments in calls.items():
+            expected = await agent.call(name, **arguments)
+            floats = json.loads(json.dumps(arguments), parse_int=float)
+            for typed in arguments, floats:
+                texts = {key: value if isinstance(value, str) else json.dumps(value) for key, value in typed.items()}
+                unused = dict.fromkeys(tools[name].input_schema["properties"], "")
+                assert await agent.call(name, **typed) == await agent.call(name, **unused | texts) == expected
+        payload = {"body": "404", "empty": "", "list": "[1]", "none": None, "inner": {"n": "2", "empty": ""}}
+        records = json.dumps([{"key": "[1]", "payload": json.dumps(payload)}])
+        assert await agent.call("upsert_records", collection="notes", records=records, overwrite="false") == {"upserted": 1}
+        target = {"collection": "notes", "keys": '["[1]"]'}
+        assert await agent.call("patch_records", **target, set='{"a": "true", "b": ""}', unset="") == {"patched": 1}
+        for query in "404", 404:
+            [hit] = (await agent.call("search", collection="notes", query=query, mode="words"))["hits"]
+            assert (hit["key"], hit["payload"]) == ("[1]", payload | {"a": "true", "b": ""})
+        assert await agent.call("delete_records", **target) == {"deleted": 1}
 
 
 @both_transports
@@ -271,6 +304,8 @@ async def test_mistakes_are_explained(owner, transport):
             ("find_records", {"collection": "absent"}, "list_collections"),
             ("find_records", {"limit": 101}, "limit: must be 1 to 100, got 101"),
             ("find_records", {"limit": "many"}, "limit: invalid type"),
+            ("find_records", {"limit": 2.5}, "limit: invalid type"),
+            ("get_records", {"keys": [2.0**53]}, "keys: a key must be"),
             ("find_records", {"offset": 2**40}, "offset: "),
             ("find_records", {"where": "a = 1"}, "`filter`"),
             ("find_records", {"filter": "stars >"}, "filter"),

@@ -65,7 +65,7 @@ impl ServerHandler for ToolServer {
             Err(Status::permission_denied("this connection is read-only"))
         } else {
             tokio::select! {
-                outcome = (tool.run)(&self.api, request.arguments.unwrap_or_default()) => outcome,
+                outcome = tool.call(&self.api, request.arguments.unwrap_or_default()) => outcome,
                 () = context.ct.cancelled() => Err(Status::cancelled("the client cancelled the call")),
             }
         };

@@ -2,6 +2,7 @@
 
 mod aggregate;
 mod arguments;
+mod coercion;
 mod collections;
 mod read;
 mod tool;

@@ -1,5 +1,6 @@
 //! The tool for counts and statistics. It has a flat form of the nested aggregations of the API.
 
+use flotilla_model::limits::LIMIT_MAX;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -42,24 +43,39 @@ pub struct Aggregate {
     /// Maximum number of groups of each field. It applies to intervals only with `order_by`.
     #[serde(default)]
     limit: Limit,
+    /// `next_offset` of the previous result, to skip groups of the first field. Offset plus limit is at most 10,000.
+    #[serde(default)]
+    offset: usize,
 }
 
 impl Tool for Aggregate {
     async fn run(self, api: &Api) -> Result<Output, Status> {
         let aggregations = self.aggregations()?;
         let mut request = json!({"collection": self.collection, "filter": self.filter.expression()});
-        let response = if aggregations.is_empty() {
+        let mut response = if aggregations.is_empty() {
             api.call("records/count", &request).await?
         } else {
             request["aggregations"] = aggregations.into();
             api.call("records/aggregate", &request).await?
         };
         let mut output = Output::with_warnings_of(&response);
+        // The skipped groups must not cause notes in the output.
+        let mut group_count = 0;
+        if let Some(Value::Array(buckets)) = response.pointer_mut("/results/groups/buckets/buckets") {
+            group_count = buckets.len();
+            buckets.drain(..self.offset.min(group_count));
+        }
+        let mut end = self.offset;
         for (name, value) in summarize(&response, &mut output) {
             match value {
-                Value::Array(groups) => _ = output.set_list(&name, groups),
+                Value::Array(groups) => end += output.set_list(&name, groups),
                 value => output.set(&name, value),
             }
+        }
+        // Records that form no group count as `other_count` too, so an empty page is the last one.
+        let has_others = response["results"][GROUPS]["buckets"]["other_count"].as_u64() > Some(0);
+        if end < group_count || has_others && end > self.offset {
+            output.set("next_offset", end);
         }
         Ok(output)
     }
@@ -84,16 +100,20 @@ impl Aggregate {
             metrics.insert(text.clone(), metric);
         }
         let mut level = metrics.clone();
-        for text in self.group_by.iter().rev() {
-            let mut groups = self.groups(text)?;
+        for (depth, text) in self.group_by.iter().enumerate().rev() {
+            let mut groups = self.groups(text, if depth == 0 { self.offset } else { 0 })?;
             groups["aggregations"] = std::mem::replace(&mut level, metrics.clone()).into();
             level.insert(GROUPS.to_owned(), groups);
         }
         Ok(level)
     }
 
-    fn groups(&self, text: &str) -> Result<Value, Status> {
-        let limit = self.limit.checked()?;
+    fn groups(&self, text: &str, offset: usize) -> Result<Value, Status> {
+        let limit = self.limit.checked()?.saturating_add(offset);
+        if limit > LIMIT_MAX as usize {
+            let reason = format!("offset + limit: must be 1 to {LIMIT_MAX}, got {limit}");
+            return Err(Status::invalid_argument(reason));
+        }
         let intervals = parse_intervals(text);
         let has_terms = intervals.is_none();
         let mut groups = intervals.unwrap_or_else(|| json!({"field": text, "terms": {"size": limit}}));
@@ -170,7 +190,7 @@ fn add_groups(summary: &mut Map<String, Value>, buckets: &Value, output: &mut Ou
     }
     if buckets["other_count"] != 0 {
         summary.insert("in_other_groups".to_owned(), buckets["other_count"].clone());
-        output.cut("there are further groups: raise `limit`, or narrow the filter; texts over 1,024 bytes form no group");
+        output.cut("there are further groups: use `next_offset`, raise `limit`, or narrow the filter; texts over 1,024 bytes form no group");
     }
     if buckets["count_error_max"] != 0 {
         output.warn(format!("the count of a group can be too low by up to {}", buckets["count_error_max"]));

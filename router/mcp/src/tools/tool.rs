@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tonic::Status;
 
+use super::coercion::coerce_fields;
 use crate::api::Api;
 use crate::output::Output;
 
@@ -24,7 +25,7 @@ pub trait Tool: DeserializeOwned + JsonSchema + Send + 'static {
 pub struct ToolEntry {
     pub definition: rmcp::model::Tool,
     pub writes: bool,
-    pub run: fn(&Api, JsonObject) -> BoxFuture<'_, Result<Output, Status>>,
+    run: fn(&Api, JsonObject) -> BoxFuture<'_, Result<Output, Status>>,
 }
 
 impl ToolEntry {
@@ -45,8 +46,13 @@ impl ToolEntry {
         ToolEntry {
             definition: definition.with_title(title).with_annotations(annotations),
             writes: T::WRITES,
-            run: |api, arguments| Box::pin(async move { parse::<T>(arguments)?.run(api).await }),
+            run: |api, arguments| Box::pin(async move { parse::<T>(&arguments)?.run(api).await }),
         }
+    }
+
+    pub async fn call(&self, api: &Api, mut arguments: JsonObject) -> Result<Output, Status> {
+        coerce_fields(&mut arguments, &self.definition.input_schema);
+        (self.run)(api, arguments).await
     }
 }
 
@@ -58,10 +64,8 @@ fn simplify(schema: &mut Schema) {
     }
 }
 
-fn parse<T: Tool>(mut arguments: JsonObject) -> Result<T, Status> {
-    // Some models send null for each argument that they do not need.
-    arguments.retain(|_, value| !value.is_null());
-    T::deserialize(&arguments).map_err(|error| {
+fn parse<T: Tool>(arguments: &JsonObject) -> Result<T, Status> {
+    T::deserialize(arguments).map_err(|error| {
         let reason = error.to_string();
         // The error of serde lacks the name. The invalid argument alone causes the same error.
         let invalid =
