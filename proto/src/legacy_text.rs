@@ -4,7 +4,7 @@
 //! [rejects](is_rejection). It then repeats the query with both forms, if the older one can express the query. Older nodes round
 //! the lengths of texts and weigh edits differently, so their scores can differ slightly.
 
-use flotilla_model::fulltext::{Role, TermQuery, bm25, edit_factor};
+use flotilla_model::fulltext::{Pattern, Role, TermQuery, bm25, edit_factor};
 use flotilla_model::limits::{FUZZY_EDITS_MAX, TEXT_EXPANSIONS_MAX, TEXT_WORDS_MAX};
 use tonic::{Code, Status};
 
@@ -33,7 +33,7 @@ pub fn upgrade_search(text: &v1::TextQuery, scoring: &shard::TextScoring) -> sha
                 (!words.is_empty()).then_some(wire::Slot { words })
             });
             let patterns = vec![wire::Pattern { field: 0, slots: slots.collect::<Option<_>>()? }];
-            Some(wire::Variant { factor: edit_factor(edits as u8), is_synonym: false, patterns })
+            Some(wire::Variant { factor: edit_factor(edits as u8), is_substitute: false, patterns })
         });
         let weight: f64 = adjacent.iter().map(|clause| clause.weight).sum();
         let boost = weight / (bm25::weight(RECORDS, 0) * slot_count as f64);
@@ -65,11 +65,15 @@ pub fn downgrade_search(query: &TermQuery) -> Option<(v1::TextQuery, shard::Text
     let [field] = query.fields.as_slice() else { return None };
     let role = query.clauses.first()?.role;
     let phrase = query.patterns().any(|pattern| pattern.slots.len() > 1);
+    // The older form has one phrase. Its completions differ only in the last slot, and then score like the typed word.
+    let (_, first_slots) = query.patterns().next()?.slots.split_last()?;
+    let has_first_slots =
+        |pattern: &Pattern| pattern.slots.split_last().is_some_and(|(_, slots)| slots == first_slots);
     let is_expressible = [field.weight, field.k1, field.b] == [1.0, bm25::K1, bm25::B]
         && query.matches_min <= 1
         && query.clauses.iter().all(|clause| clause.role == role)
         && query.words(0).count() <= TEXT_WORDS_MAX + TEXT_EXPANSIONS_MAX
-        && (!phrase || query.patterns().count() == 1);
+        && (!phrase || query.clauses.len() == 1 && query.patterns().all(has_first_slots));
     if !is_expressible {
         return None;
     }
@@ -80,9 +84,10 @@ pub fn downgrade_search(query: &TermQuery) -> Option<(v1::TextQuery, shard::Text
         let weight = query.weight(clause, typed) / slot_count as f64;
         for slot in 0..slot_count {
             let mut older = shard::TextClause { weight, ..Default::default() };
-            for variant in &clause.variants {
-                let edits =
-                    (0..=FUZZY_EDITS_MAX).find(|edits| edit_factor(*edits as u8) == variant.factor)?;
+            let variant_count = if slot + 1 == slot_count { clause.variants.len() } else { 1 };
+            for variant in &clause.variants[..variant_count] {
+                let edits_max = if phrase { 0 } else { FUZZY_EDITS_MAX };
+                let edits = (0..=edits_max).rfind(|edits| edit_factor(*edits as u8) >= variant.factor)?;
                 for word in variant.patterns.first()?.slots.get(slot)? {
                     let list = if word.is_form { &mut older.forms } else { &mut older.terms };
                     list.push(shard::TextTerm { word: word.text.clone(), edits });

@@ -21,6 +21,7 @@ mod query;
 mod term_expansion;
 mod term_query;
 mod tokenizer;
+mod unfinished_word;
 mod word_lists;
 mod words;
 
@@ -33,6 +34,8 @@ pub use self::term_query::{
     Clause, FieldCombination, FieldTotals, Pattern, QueryField, Role, TermQuery, Variant, Word,
 };
 pub use self::tokenizer::Tokenizer;
+pub(crate) use self::unfinished_word::{UnfinishedWord, words_after_elision};
+pub(crate) use self::word_lists::LookupWord;
 pub use self::word_lists::{StopWords, Synonyms};
 pub(crate) use self::words::is_run_part;
 pub use self::words::{QueryToken, RunPart, Token, fold_part, hides_parts, without_long_words};

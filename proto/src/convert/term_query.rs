@@ -14,8 +14,8 @@ use super::fulltext::{checked_edits, checked_number, combination_from_wire};
 use crate::shard::term_query as wire;
 use crate::{shard, v1};
 
-/// The typed words in each field, and all words that a router adds.
-const WORDS_MAX: usize = TEXT_WORDS_MAX * TEXT_FIELDS_MAX + TEXT_SYNONYM_WORDS_MAX + TEXT_EXPANSIONS_MAX;
+/// The typed words in each field, again for the completions of a phrase, and all words that a router adds.
+const WORDS_MAX: usize = 2 * TEXT_WORDS_MAX * TEXT_FIELDS_MAX + TEXT_SYNONYM_WORDS_MAX + TEXT_EXPANSIONS_MAX;
 
 /// Converts and checks a query. Each part contains at least one word, so the limit on words bounds all parts.
 pub fn term_query_from_wire(query: shard::TermQuery, spec: &CollectionSpec) -> Result<TermQuery, Violation> {
@@ -98,7 +98,7 @@ fn variant_from_wire(variant: wire::Variant, field_count: usize) -> Result<Varia
     })?;
     Ok(Variant {
         factor: checked_number("terms.factor", variant.factor, (f64::EPSILON, 1.0))?,
-        is_synonym: variant.is_synonym,
+        is_substitute: variant.is_substitute,
         patterns,
     })
 }
@@ -145,7 +145,7 @@ fn clause_to_wire(clause: &Clause) -> wire::Clause {
     };
     let variants = clause.variants.iter().map(|variant| wire::Variant {
         factor: variant.factor,
-        is_synonym: variant.is_synonym,
+        is_substitute: variant.is_substitute,
         patterns: variant.patterns.iter().map(pattern_to_wire).collect(),
     });
     wire::Clause {
@@ -172,16 +172,17 @@ pub fn expansions_from_wire(
     location: &str,
     expansions: Vec<shard::TextExpansion>,
 ) -> Result<Vec<TermExpansion>, Violation> {
-    // A word can match both terms and forms.
-    check_max(location, "expansions", 2 * TEXT_WORDS_MAX, expansions.len())?;
+    // A word can match both terms and forms, and an elision has several expansions.
+    check_max(location, "expansions", 3 * TEXT_WORDS_MAX, expansions.len())?;
     let expansions = expansions.into_iter().map(|expansion| {
         check_max(location, "bytes of a word", TEXT_QUERY_BYTES_MAX, expansion.word.len())?;
         let edits = checked_edits(location, expansion.edits)?;
-        Ok(if expansion.forms {
+        let converted = if expansion.forms {
             TermExpansion::of_forms(&expansion.word, expansion.prefix, edits)
         } else {
             TermExpansion::new(&expansion.word, expansion.prefix, edits)
-        })
+        };
+        Ok(converted.with_last_char_max(char::from_u32(expansion.last_char_max)))
     });
     expansions.collect()
 }
@@ -193,6 +194,7 @@ pub fn expansion_to_wire(expansion: &TermExpansion) -> shard::TextExpansion {
         prefix: expansion.is_prefix(),
         edits: expansion.edits_max().into(),
         forms: expansion.matches_forms(),
+        last_char_max: expansion.last_char_max().map_or(0, u32::from),
     }
 }
 
@@ -237,7 +239,10 @@ mod tests {
 
     #[test]
     fn expansions_survive_conversion() {
-        for expansion in [TermExpansion::new("disk", true, 2), TermExpansion::of_forms("disks", false, 1)] {
+        for expansion in [
+            TermExpansion::new("disk", true, 2).with_last_char_max(Some('m')),
+            TermExpansion::of_forms("disks", false, 1),
+        ] {
             assert_eq!(expansions_from_wire("k", vec![expansion_to_wire(&expansion)]), Ok(vec![expansion]));
         }
         assert!(

@@ -348,8 +348,9 @@ pub mod term_query {
         pub factor: f64,
         #[prost(message, repeated, tag = "2")]
         pub patterns: ::prost::alloc::vec::Vec<Pattern>,
+        /// scores below the first variant of its clause in every record
         #[prost(bool, tag = "3")]
-        pub is_synonym: bool,
+        pub is_substitute: bool,
     }
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Pattern {
@@ -523,6 +524,9 @@ pub struct TextExpansion {
     /// compare and list words before stemming
     #[prost(bool, tag = "4")]
     pub forms: bool,
+    /// with `prefix`: a word may have a later character, up to this one, for the last of `word`
+    #[prost(uint32, tag = "5")]
+    pub last_char_max: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TextStatsResponse {

@@ -88,6 +88,20 @@ async fn hits_and_totals_agree_for_all_options() {
 }
 
 #[tokio::test]
+async fn rare_completion_is_found_after_other_words() {
+    let frequent: String = (0..1_100).map(|n| format!("r{n} ")).collect();
+    let notes = [("Lord of the rings", ""), ("Lord of the flies", ""), (&frequent, ""), (&frequent, "")];
+    let mut harness = with_notes(2, &notes).await;
+    for (operator, phrase) in [(2, false), (0, true)] {
+        let text =
+            v1::TextQuery { operator, phrase, prefix_last: true, syntax: false, ..typed("lord of the r") };
+        let response = run(&mut harness, request(text)).await;
+        assert_eq!(keys(&response), [0]);
+        assert!(response.coverage.unwrap().warnings.is_empty());
+    }
+}
+
+#[tokio::test]
 async fn weights_decide_between_fields() {
     let mut harness = with_notes(2, &NOTES).await;
     for combination in [1, 2] {

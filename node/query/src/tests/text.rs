@@ -3,6 +3,7 @@
 
 mod exhaustive;
 mod pruning;
+mod search_box;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -394,8 +395,12 @@ fn check_beginnings(kind: &FieldType, words: &[&str]) {
     for word in words {
         for beginning in word.char_indices().map(|(end, char)| &word[..end + char.len_utf8()]) {
             assert!(starts_with(word, beginning), "{kind:?}: {beginning}");
+            // Each record could start with an elision such as `d'7`, or contain one after the `7`.
+            let may_be_elided =
+                analyzer.language() == Some(Language::French) && ["c", "d"].contains(&beginning);
             let is_hit = |other: &str| {
-                starts_with(other, beginning)
+                may_be_elided
+                    || starts_with(other, beginning)
                     || analyzer.term_of_form(&form(other)) == analyzer.term_of_form(&form(beginning))
             };
             let expected: BTreeSet<Key> =

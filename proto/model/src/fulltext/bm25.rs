@@ -10,12 +10,12 @@
 //! `N` is the number of records with at least one word in the field, and `n` the number of those with the word. With one field,
 //! this is the usual formula. If the fields differ in `k1`, the first line uses their mean.
 //!
-//! **Synonyms.** This score approaches 0 in long texts, so no factor keeps a synonym below the typed word.
-//! The two therefore get separate ranges. A synonym has at most half the weight of the typed word, and:
+//! **Substitutes** are synonyms and completions. This score approaches 0 in long texts, so no factor keeps them below the typed
+//! word. The two therefore get separate ranges. A substitute has at most half the weight of the typed word, and:
 //!
 //! ```text
-//! word with synonyms = weight / 2 * (1 + (k1 + 1) * x / (x + 1))    above half its weight
-//! synonym            = weight / 2 * (1 + x / (x + 1))               below its weight
+//! word with substitutes = weight / 2 * (1 + (k1 + 1) * x / (x + 1))    above half its weight
+//! substitute            = weight / 2 * (1 + x / (x + 1))               below its weight
 //! ```
 //!
 //! One occurrence of the typed word in a text of mean length keeps its score. Both scores grow with `x`,
@@ -83,9 +83,9 @@ impl Saturation {
             weight *= fields.clone().map(|field| field.weight).sum::<f64>() / field_count;
         }
         let range = weight * (fields.map(|field| field.k1 + 1.0).sum::<f64>() / field_count);
-        if variant.is_synonym {
+        if variant.is_substitute {
             Saturation { floor: weight / 2.0, range: weight / 2.0 }
-        } else if variant.factor == 1.0 && clause.has_synonyms() {
+        } else if variant.factor == 1.0 && clause.has_substitutes() {
             Saturation { floor: weight / 2.0, range: range / 2.0 }
         } else {
             Saturation { floor: 0.0, range }
@@ -110,7 +110,7 @@ mod tests {
         let norm = LengthNorm::new(&field, FieldCombination::Bm25f);
         let slots = vec![vec![Word { records: containing, ..Word::term("a") }]];
         let variants =
-            vec![Variant { factor: 1.0, is_synonym: false, patterns: vec![Pattern { field: 0, slots }] }];
+            vec![Variant { factor: 1.0, is_substitute: false, patterns: vec![Pattern { field: 0, slots }] }];
         let clause = Clause { role: Role::Optional, boost: 1.0, names_field: false, variants };
         let query = TermQuery { fields: vec![field], ..TermQuery::default() };
         Saturation::new(&query, &clause, &clause.variants[0]).score(norm.frequency(count, length))

@@ -23,6 +23,7 @@ pub struct TermExpansion {
     word: String,
     chars: Vec<char>,
     is_prefix: bool,
+    last_char_max: Option<char>,
     edits_max: u8,
     matches_forms: bool,
 }
@@ -43,12 +44,47 @@ impl TermExpansion {
     pub fn new(word: &str, is_prefix: bool, edits: u8) -> TermExpansion {
         debug_assert!(edits < FAR, "{edits} edits exceed the limit");
         let chars = word.chars().collect();
-        TermExpansion { word: word.to_owned(), chars, is_prefix, edits_max: edits, matches_forms: false }
+        TermExpansion {
+            word: word.to_owned(),
+            chars,
+            is_prefix,
+            last_char_max: None,
+            edits_max: edits,
+            matches_forms: false,
+        }
     }
 
     /// Like [`TermExpansion::new`], but `form` is a form, and matches the forms of words instead of their terms.
     pub fn of_forms(form: &str, is_prefix: bool, edits: u8) -> TermExpansion {
         TermExpansion { matches_forms: true, ..TermExpansion::new(form, is_prefix, edits) }
+    }
+
+    /// Lets a prefix also end in each later character up to `max`. Ignores a character that is not later.
+    pub fn with_last_char_max(self, max: Option<char>) -> TermExpansion {
+        let last_char_max = max.filter(|max| self.chars.last().is_some_and(|last| max > last));
+        TermExpansion { last_char_max, ..self }
+    }
+
+    /// See [`TermExpansion::with_last_char_max`].
+    pub fn last_char_max(&self) -> Option<char> {
+        self.last_char_max
+    }
+
+    /// Returns whether `other` matches by its beginning. In sorted words, all such matches directly follow the word of the query.
+    pub fn is_completed_by(&self, other: &str) -> bool {
+        let Some((offset, last)) = self.word.char_indices().next_back() else { return self.is_prefix };
+        let next = other.strip_prefix(&self.word[..offset]).and_then(|rest| rest.chars().next());
+        self.is_prefix && next.is_some_and(|next| (last..=self.last_char_max.unwrap_or(last)).contains(&next))
+    }
+
+    /// Returns a beginning of `other` that no matching word has, if there is one.
+    pub(super) fn failing_start<'a>(&self, other: &'a str) -> Option<&'a str> {
+        let mut row = self.first_row();
+        let (offset, char) = other.char_indices().find(|(_, char)| {
+            row = self.next_row(&row, *char);
+            !self.can_match(&row)
+        })?;
+        Some(&other[..offset + char.len_utf8()]).filter(|start| !self.is_completed_by(start))
     }
 
     /// Returns the word of the query.
@@ -78,7 +114,7 @@ impl TermExpansion {
 
     /// Returns the edit distance to `other`, or 0 for a prefix match. Returns `None` if `other` does not match.
     pub fn edits_to(&self, other: &str) -> Option<u8> {
-        if self.is_prefix && other.starts_with(&self.word) || other == self.word {
+        if self.is_completed_by(other) || other == self.word {
             return Some(0);
         }
         if self.edits_max == 0 {

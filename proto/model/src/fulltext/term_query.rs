@@ -89,13 +89,13 @@ pub enum Role {
     Excluded,
 }
 
-/// One way to write a clause: as typed, as a synonym, or with typing errors.
+/// One way to write a clause: as typed, as a synonym, completed, or with typing errors.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Variant {
     /// Multiplies its score; above 0 and at most 1. Below 1, the variant never counts as rarer than the first one of its clause.
     pub factor: f64,
     /// Whether it scores below the first variant of its clause in every record: see [`bm25`].
-    pub is_synonym: bool,
+    pub is_substitute: bool,
     /// At most one for each field.
     pub patterns: Vec<Pattern>,
 }
@@ -122,8 +122,8 @@ pub struct Word {
 }
 
 impl Clause {
-    pub(super) fn has_synonyms(&self) -> bool {
-        self.variants.iter().any(|variant| variant.is_synonym)
+    pub(super) fn has_substitutes(&self) -> bool {
+        self.variants.iter().any(|variant| variant.is_substitute)
     }
 }
 
@@ -184,11 +184,11 @@ impl TermQuery {
         let clauses =
             query.clauses.iter_mut().filter(|clause| !clause.names_field && clause.role != Role::Excluded);
         for clause in clauses {
-            // A synonym must also score below the typed word in each other field.
-            if clause.has_synonyms() {
-                let share = self.weakest_field_share(&clause.variants[0], field);
-                let synonyms = clause.variants.iter_mut().filter(|variant| variant.is_synonym);
-                synonyms.for_each(|variant| variant.factor *= share);
+            // A substitute must also score below the typed word in each other field.
+            if clause.has_substitutes() {
+                let share = self.weakest_field_share(&clause.variants[0]);
+                let substitutes = clause.variants.iter_mut().filter(|variant| variant.is_substitute);
+                substitutes.for_each(|variant| variant.factor *= share);
             }
             for variant in &mut clause.variants {
                 variant.patterns.retain(|pattern| pattern.field == field);
@@ -197,14 +197,15 @@ impl TermQuery {
         query
     }
 
-    /// Returns the lowest weight of a variant in any single field, divided by its weight in `field`.
-    fn weakest_field_share(&self, variant: &Variant, field: usize) -> f64 {
-        let mut weights = variant.patterns.iter().filter_map(|pattern| {
+    /// Returns the lowest weight of a variant in any single field, divided by the highest. One share for all fields keeps the
+    /// effect of their weights on substitutes.
+    fn weakest_field_share(&self, variant: &Variant) -> f64 {
+        let weights = variant.patterns.iter().filter_map(|pattern| {
             let searched = self.fields.get(pattern.field)?;
-            Some((pattern.field, searched.weight * pattern.rarity(searched.totals.records)))
+            Some(searched.weight * pattern.rarity(searched.totals.records))
         });
-        let lowest = weights.clone().map(|(_, weight)| weight).fold(f64::INFINITY, f64::min);
-        weights.find(|(other, _)| *other == field).map_or(1.0, |(_, weight)| lowest / weight)
+        let lowest = weights.clone().fold(f64::INFINITY, f64::min);
+        weights.reduce(f64::max).map_or(1.0, |highest| lowest / highest)
     }
 
     /// Returns the weight of a variant of `clause`: its inverse document frequency with all factors.

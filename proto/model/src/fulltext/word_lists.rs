@@ -1,10 +1,10 @@
-//! The stop words and the synonyms of a text field. Both are hash tables, so the cost of a query does not depend on their size.
+//! The stop words and the synonyms of a text field. A query looks up its words in them, and never reads a whole list.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use super::query::word_tokens;
-use super::{Analyzer, Language, stop_list};
+use super::{Analyzer, Language, TermExpansion, stop_list};
 use crate::limits::{LIST_ENTRY_WORDS_MAX, TEXT_WORD_BYTES_MAX};
 
 /// NLTK's English list contains these pieces of contractions. Alone, they have a meaning: `vitamin D`, `T cell`, `who won`.
@@ -77,11 +77,33 @@ impl StopWords {
 }
 
 /// Words and phrases that a ranked search also finds for the typed ones.
+///
+/// The entries form a trie of terms. Its nodes are numbered from [`ROOT`].
 #[derive(Clone, Debug, Default)]
 pub struct Synonyms {
-    /// For the terms of an entry, each followed by a space: the entries that each of its lines adds. Each start of an entry is a
-    /// key too, so that a lookup ends at the first unknown word.
-    lines: HashMap<String, Vec<Arc<[String]>>>,
+    /// For a node and a term: the next node.
+    terms: BTreeMap<(usize, String), usize>,
+    /// The same for the words before stemming. Empty without a stemmer.
+    forms: BTreeMap<(usize, String), usize>,
+    /// For the last node of an entry: the entries that each of its lines adds.
+    lines: HashMap<usize, Vec<Arc<[String]>>>,
+}
+
+const ROOT: usize = 0;
+
+/// A word of a query, with the other words that it matches.
+pub(crate) struct LookupWord<'a> {
+    pub term: &'a str,
+    pub expansions: Vec<TermExpansion>,
+}
+
+/// An entry that some words match only by edits or by a prefix.
+pub(crate) struct SimilarEntry {
+    /// The number of these words.
+    pub len: usize,
+    /// The sum of their edits.
+    pub edits: u8,
+    node: usize,
 }
 
 impl Synonyms {
@@ -109,12 +131,14 @@ impl Synonyms {
     fn insert(&mut self, typed: &[String], added: &[String], analyzer: &Analyzer) -> Result<(), String> {
         let added: Arc<[String]> = added.into();
         for entry in typed {
-            let mut key = String::new();
+            let mut node = ROOT;
             for form in entry_forms(entry, analyzer)? {
-                key.extend([&analyzer.term_of_form(&form), " "]);
-                self.lines.entry(key.clone()).or_default();
+                let unused = self.terms.len() + 1;
+                let next = *self.terms.entry((node, analyzer.term_of_form(&form))).or_insert(unused);
+                self.forms.extend(analyzer.has_forms().then_some(((node, form), next)));
+                node = next;
             }
-            self.lines.entry(key).or_default().push(added.clone());
+            self.lines.entry(node).or_default().push(added.clone());
         }
         Ok(())
     }
@@ -124,13 +148,80 @@ impl Synonyms {
         &self,
         terms: impl Iterator<Item = &'a str>,
     ) -> Option<(usize, impl Iterator<Item = &String>)> {
-        let mut key = String::new();
-        let starts = terms.map_while(|term| {
-            key.extend([term, " "]);
-            self.lines.get(&key)
+        let nodes = terms.scan(ROOT, |node, term| {
+            *node = self.next(*node, term)?;
+            Some(*node)
         });
-        let (len, lines) = (1..).zip(starts).filter(|(_, lines)| !lines.is_empty()).last()?;
-        Some((len, lines.iter().flat_map(|entries| entries.iter())))
+        let (len, node) = (1..).zip(nodes).filter(|(_, node)| self.lines.contains_key(node)).last()?;
+        Some((len, self.added_at(node)))
+    }
+
+    /// Finds the entries at the start of `words` that are not written exactly so. An entry can continue after a prefix.
+    pub(crate) fn similar_entries(&self, words: &[LookupWord<'_>]) -> Vec<SimilarEntry> {
+        let mut entries = Vec::new();
+        let mut exact = Some(ROOT);
+        let mut nodes = vec![(ROOT, 0)];
+        for (len, word) in (1..).zip(words) {
+            exact = exact.and_then(|node| self.next(node, word.term));
+            nodes = self.next_nodes(&nodes, word);
+            if nodes.is_empty() {
+                break;
+            }
+            let mut ends = nodes.clone();
+            let is_prefix = word.expansions.iter().any(TermExpansion::is_prefix);
+            while let Some((node, edits)) = ends.pop() {
+                if Some(node) != exact && self.lines.contains_key(&node) {
+                    entries.push(SimilarEntry { len, edits, node });
+                }
+                if is_prefix {
+                    let children = self.terms.range((node, String::new())..(node + 1, String::new()));
+                    ends.extend(children.map(|(_, child)| (*child, edits)));
+                }
+            }
+        }
+        entries
+    }
+
+    /// Returns the synonyms of an entry, which can include itself.
+    pub(crate) fn of_entry(&self, entry: &SimilarEntry) -> impl Iterator<Item = &String> {
+        self.added_at(entry.node)
+    }
+
+    fn added_at(&self, node: usize) -> impl Iterator<Item = &String> {
+        self.lines.get(&node).into_iter().flatten().flat_map(|entries| entries.iter())
+    }
+
+    fn next(&self, node: usize, term: &str) -> Option<usize> {
+        self.terms.get(&(node, term.to_owned())).copied()
+    }
+
+    /// Returns the children of `nodes` that a word matches, each once and with the fewest edits since the root.
+    fn next_nodes(&self, nodes: &[(usize, u8)], word: &LookupWord<'_>) -> Vec<(usize, u8)> {
+        let mut children = Vec::new();
+        for &(node, edits) in nodes {
+            children.extend(self.next(node, word.term).map(|child| (child, edits)));
+            for expansion in &word.expansions {
+                children.extend(
+                    self.expand(node, expansion).into_iter().map(|(child, more)| (child, edits + more)),
+                );
+            }
+        }
+        children.sort_unstable();
+        children.dedup_by_key(|(child, _)| *child);
+        children
+    }
+
+    /// Returns the children of a node that match, with their edits. Skips all words with a beginning that cannot match.
+    fn expand(&self, node: usize, expansion: &TermExpansion) -> Vec<(usize, u8)> {
+        let words = if expansion.matches_forms() { &self.forms } else { &self.terms };
+        let mut children = Vec::new();
+        let mut from = String::new();
+        while let Some(((_, word), child)) = words.range((node, from)..(node + 1, String::new())).next() {
+            children.extend(expansion.edits_to(word).map(|edits| (*child, edits)));
+            let skipped = expansion.failing_start(word).map(|start| format!("{start}{}", char::MAX));
+            from = skipped.unwrap_or_default().max(format!("{word}\0"));
+        }
+        children
     }
 }
 

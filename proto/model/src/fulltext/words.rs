@@ -23,7 +23,7 @@ use crate::limits::TEXT_WORD_BYTES_MAX;
 const SHORT_WORD_CHARS_MAX: usize = 39;
 /// Maximum size of a short word in bytes, with its marks.
 const SHORT_WORD_BYTES_MAX: usize = SHORT_WORD_CHARS_MAX * 16;
-const APOSTROPHES: [char; 3] = ['\'', '’', '＇'];
+pub(super) const APOSTROPHES: [char; 3] = ['\'', '’', '＇'];
 
 /// A word in the text of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -194,7 +194,7 @@ pub(super) fn is_unspaced(char: char) -> bool {
 }
 
 /// Returns the words that the language omits before an apostrophe.
-fn elisions(rules: NativeRules) -> &'static [&'static str] {
+pub(super) fn elisions(rules: NativeRules) -> &'static [&'static str] {
     const FRENCH: &[&str] = &["c", "d", "j", "l", "m", "n", "qu", "s", "t"];
     const ITALIAN: &[&str] =
         &["all", "c", "d", "dall", "dell", "l", "m", "nell", "s", "sull", "t", "un", "v"];

@@ -1,7 +1,7 @@
 //! Full-text queries: from the input of a user to a [`TermQuery`].
 //!
 //! 1. `syntax` splits the input into parts: words, phrases and exclusions.
-//! 2. `clauses` analyzes each part for each field, omits stop words and adds synonyms.
+//! 2. `clauses` analyzes each part for each field, omits stop words and adds synonyms, also of similar words.
 //! 3. `statistics` adds the counts of the partitions, and the words that match by a prefix or by edits.
 //!
 //! `to_filter` describes the same records by a filter, for totals and aggregations.
@@ -150,8 +150,18 @@ pub struct TextQuery {
 struct ClauseSource {
     /// For each variant, the text of each pattern.
     spellings: Vec<Vec<String>>,
-    /// The further words that the last typed word matches, each with the position of its field. Terms precede forms.
-    expansions: Vec<(usize, TermExpansion)>,
+    /// The further words that the last typed word matches. Terms precede forms.
+    expansions: Vec<FieldExpansion>,
+}
+
+/// The words to look up in the dictionary of one field.
+#[derive(Clone, Debug, PartialEq)]
+struct FieldExpansion {
+    /// The position of the field.
+    field: usize,
+    words: TermExpansion,
+    /// The words rank as if they had this number of further edits.
+    penalty: u8,
 }
 
 impl TextQuery {

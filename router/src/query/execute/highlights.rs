@@ -383,7 +383,7 @@ mod tests {
             slots.chunks(if match_mode == MatchMode::Phrase { slots.len() } else { 1 }).map(|slots| {
                 let variants = vec![Variant {
                     factor: 1.0,
-                    is_synonym: false,
+                    is_substitute: false,
                     patterns: vec![Pattern { field: 0, slots: slots.to_vec() }],
                 }];
                 Clause { role: Role::Optional, boost: 1.0, names_field: false, variants }

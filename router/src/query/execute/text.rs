@@ -31,8 +31,18 @@ pub(super) async fn count_words(
         expand: query.expansions(position).map(expansion_to_wire).collect(),
         ..Default::default()
     });
-    let (counts, has_cut_list) =
-        call_partitions(views, sources.collect(), text.statistics_filter.as_deref()).await?;
+    let sources: Vec<_> = sources.collect();
+    let (mut counts, has_cut_list) =
+        call_partitions(views, sources.clone(), text.statistics_filter.as_deref()).await?;
+    let (terms, is_cut) = query.with_counts(counts.clone());
+    let is_cut = is_cut || has_cut_list;
+    let Some(filter) = (is_cut && !views.has_older_node).then(|| query.filter_of_complete_words()).flatten()
+    else {
+        return Ok((terms, is_cut));
+    };
+    // `lord of the r` needs only the few words with `r` in the records with `lord`, however rare they are.
+    let (selected, has_cut_list) = call_partitions(views, sources, Some(&filter)).await?;
+    counts.iter_mut().zip(selected).for_each(|(counts, selected)| counts.narrow_expansions(selected));
     let (terms, is_cut) = query.with_counts(counts);
     Ok((terms, is_cut || has_cut_list))
 }

@@ -86,10 +86,11 @@ impl<'a> Dictionary<'a> {
     pub(super) fn expand(self, expansion: &TermExpansion, visit: &mut WordCallback<'_>) -> Result<(), Fault> {
         let prefix = expansion.word().as_bytes();
         let start = self.partition_point(0..self.len(), |word| word < prefix);
-        let end = if expansion.is_prefix() { self.end_of_prefix(start, prefix) } else { start };
-        for ordinal in start..end {
+        let mut end = start;
+        while end < self.len() && expansion.is_completed_by(self.text(end)) {
             cancellation::check()?;
-            visit(self.text(ordinal), self.value(ordinal))?;
+            visit(self.text(end), self.value(end))?;
+            end += 1;
         }
         if expansion.edits_max() > 0 {
             self.visit_similar(0..start, expansion, visit)?;

@@ -8,15 +8,15 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use super::syntax::InputPart;
-use super::{ClauseSource, SearchedField, TextOptions, TextWarning};
+use super::{ClauseSource, FieldExpansion, SearchedField, TextOptions, TextWarning};
 use crate::fulltext::{
-    Analyzer, Clause, MatchMode, Pattern, QueryToken, Role, RunPart, TermExpansion, Variant, Word,
-    is_run_part, word_tokens,
+    Analyzer, Clause, LookupWord, MatchMode, Pattern, QueryToken, Role, RunPart, TermExpansion,
+    UnfinishedWord, Variant, Word, edit_factor, is_run_part, word_tokens, words_after_elision,
 };
 use crate::limits::{TEXT_SYNONYM_WORDS_MAX, TEXT_WORDS_MAX};
 
-/// The weight of a synonym relative to that of the typed word. With more, their ranges of scores would overlap.
-const SYNONYM_FACTOR: f64 = 0.5;
+/// The highest weight of a substitute relative to that of the typed word. With more, their ranges of scores would overlap.
+pub(super) const SUBSTITUTE_FACTOR: f64 = 0.5;
 
 /// Collects the clauses of a query within its limits.
 #[derive(Default)]
@@ -29,6 +29,16 @@ pub(super) struct ClauseBuilder<'a> {
     /// The typed words in the clauses, including each word of a phrase.
     word_count: usize,
     synonym_word_count: usize,
+    /// The synonyms of similar words are added last, so that those of the typed words have priority within the limit.
+    similar_synonyms: Vec<SimilarSynonym<'a>>,
+}
+
+/// A synonym of a word that a clause matches by edits or by a prefix.
+struct SimilarSynonym<'a> {
+    clause: usize,
+    field: usize,
+    text: &'a String,
+    edits: u8,
 }
 
 /// A word of the input.
@@ -56,7 +66,9 @@ struct ListEffect {
 struct ClauseDraft {
     patterns: Vec<Pattern>,
     spellings: Vec<String>,
-    expansions: Vec<(usize, TermExpansion)>,
+    expansions: Vec<FieldExpansion>,
+    /// Other texts that an unfinished word can stand for, each with the position of its field.
+    shortened: Vec<(usize, String)>,
 }
 
 impl<'a> ClauseBuilder<'a> {
@@ -72,6 +84,9 @@ impl<'a> ClauseBuilder<'a> {
             if part.is_phrase { builder.add_phrase(part, role) } else { builder.add_words(part, role) }
         }
         parts.iter().filter(|part| !part.is_phrase).for_each(|part| builder.add_identifiers(part));
+        for SimilarSynonym { clause, field, text, edits } in std::mem::take(&mut builder.similar_synonyms) {
+            builder.add_substitute(clause, field, SUBSTITUTE_FACTOR * edit_factor(edits), text);
+        }
         builder
     }
 
@@ -109,11 +124,34 @@ impl<'a> ClauseBuilder<'a> {
         let mut draft = ClauseDraft::default();
         let analyzed = self.analyze(part, |analyzer| word_tokens(part.text, analyzer, true));
         for &FieldWords { field, ref words } in &analyzed {
-            let kept = &words[..words.len().min(TEXT_WORDS_MAX - self.word_count)];
+            let mut kept = &words[..words.len().min(TEXT_WORDS_MAX - self.word_count)];
             self.warnings.extend((kept.len() < words.len()).then_some(TextWarning::ManyWords));
+            // The last pair contains the last character, and only the last slot can have completions.
+            if let [first @ .., last] = kept
+                && part.is_last_prefix
+                && matches!(last.token.part, RunPart::Character { .. })
+                && !self.unfinished(field, last, part).is_complete_term()
+            {
+                kept = first;
+            }
             let Some(last) = kept.last() else { continue };
             draft.add(field, kept, part.text);
-            draft.expansions.extend(self.expansions(field, last, part, part.is_last_prefix));
+            draft.add_expansions(
+                field,
+                self.dictionary_expansions(field, last, part, part.is_last_prefix),
+                0,
+            );
+            if part.is_last_prefix && role != Role::Excluded {
+                let word = self.unfinished(field, last, part);
+                let start = &part.text[..last.token.range.start];
+                if !word.may_be_elided() {
+                    draft.shortened.extend(word.shortened().map(|end| (field, format!("{start}{end}"))));
+                } else if kept.len() > 1 {
+                    draft.shortened.push((field, start.to_owned()));
+                } else {
+                    draft.add_expansions(field, words_after_elision(), 1);
+                }
+            }
         }
         if let Some(clause) = self.add_clause(draft, part, role) {
             analyzed
@@ -126,29 +164,93 @@ impl<'a> ClauseBuilder<'a> {
         let analyzed = self.analyze(part, |analyzer| word_tokens(part.text, analyzer, false));
         let effects: Vec<_> = analyzed.iter().map(|words| self.list_effects(words, part)).collect();
         let ranges = finest_ranges(&analyzed);
+        let prefix_end = ranges.last().filter(|_| part.is_last_prefix).map_or(usize::MAX, |last| last.end);
+        // For each field and each of its words, the clauses that contain the word.
+        let mut word_clauses: Vec<_> =
+            analyzed.iter().map(|typed| vec![Vec::new(); typed.words.len()]).collect();
         for range in &ranges {
-            let is_prefix = part.is_last_prefix && ranges.last() == Some(range);
             let mut draft = ClauseDraft::default();
             let mut role = role;
-            let mut entries = Vec::new();
-            let mut runs = Vec::new();
-            for (FieldWords { field, words }, effects) in analyzed.iter().zip(&effects) {
-                let Some(position) = covering(words, range) else { continue };
-                if effects[position].is_stop_word && !is_prefix {
-                    // A record that has all words in this field must match, so the other fields cannot require the word.
+            let mut positions = Vec::new();
+            for (number, &FieldWords { field, ref words }) in analyzed.iter().enumerate() {
+                // A record that has all words in this field must match. So if the field omits the word, as an elision or as a
+                // stop word, the other fields cannot require it.
+                let Some(position) = covering(words, range) else {
+                    if self.analyzer(field).qdrant().is_none() {
+                        role = Role::Bonus;
+                    }
+                    continue;
+                };
+                let word = &words[position];
+                let is_prefix = word.token.range.end >= prefix_end;
+                if effects[number][position].is_stop_word && !is_prefix {
                     role = Role::Bonus;
                     continue;
                 }
-                draft.add(*field, &words[position..=position], part.text);
-                draft.expansions.extend(self.expansions(*field, &words[position], part, is_prefix));
-                entries.extend(effects[position].entry.clone().map(|entry| (*field, &words[entry])));
-                runs.push((*field, adjoining(words, position)));
+                draft.add(field, std::slice::from_ref(word), part.text);
+                draft.add_expansions(field, self.dictionary_expansions(field, word, part, is_prefix), 0);
+                positions.push((number, position));
+                if !is_prefix {
+                    continue;
+                }
+                let word = self.unfinished(field, word, part);
+                if !word.may_be_elided() {
+                    draft.shortened.extend(word.shortened().map(|text| (field, text)));
+                } else if position > 0 || self.has_searched_word() {
+                    role = Role::Bonus;
+                } else {
+                    draft.add_expansions(field, words_after_elision(), 1);
+                }
             }
             if let Some(clause) = self.add_clause(draft, part, role) {
-                entries.into_iter().for_each(|(field, entry)| self.add_synonyms(clause, field, entry));
-                runs.into_iter().for_each(|(field, run)| self.add_lower_case(clause, field, run, part.text));
+                for &(number, position) in &positions {
+                    let FieldWords { field, words } = &analyzed[number];
+                    if let Some(entry) = effects[number][position].entry.clone() {
+                        self.add_synonyms(clause, *field, &words[entry]);
+                    }
+                    self.add_lower_case(clause, *field, adjoining(words, position), part.text);
+                    word_clauses[number][position].push(clause);
+                }
             } else if self.warnings.contains(&TextWarning::ManyWords) {
-                return;
+                break;
+            }
+        }
+        if part.is_last_prefix || self.options.fuzziness.is_some() {
+            for (words, clauses) in analyzed.iter().zip(&word_clauses) {
+                self.find_similar_synonyms(words, clauses, part, prefix_end);
+            }
+        }
+    }
+
+    /// Looks up the words in the list of synonyms itself, because no record needs to contain the correct or finished word.
+    /// `clauses` has a list for each word.
+    fn find_similar_synonyms(
+        &mut self,
+        &FieldWords { field, ref words }: &FieldWords,
+        clauses: &[Vec<usize>],
+        part: &InputPart<'_>,
+        prefix_end: usize,
+    ) {
+        let Some(synonyms) = &self.fields[field].rules.synonyms else { return };
+        // A query can repeat its words, so the limit on clauses does not bound the time.
+        let lookups = words.iter().take(2 * TEXT_WORDS_MAX).map(|word| LookupWord {
+            term: &word.term,
+            expansions: self.expansions(field, word, part, word.token.range.end >= prefix_end),
+        });
+        let lookups: Vec<_> = lookups.collect();
+        for start in 0..lookups.len() {
+            let mut entries = synonyms.similar_entries(&lookups[start..]);
+            entries.sort_by_key(|entry| entry.edits);
+            for entry in entries {
+                // A completion ranks like an edit.
+                let edits = entry.edits.max(1);
+                for &clause in clauses[start..start + entry.len].iter().flatten() {
+                    let found =
+                        synonyms.of_entry(&entry).map(|text| SimilarSynonym { clause, field, text, edits });
+                    // One synonym above the limit causes the warning.
+                    let room = TEXT_SYNONYM_WORDS_MAX + 1 - self.similar_synonyms.len();
+                    self.similar_synonyms.extend(found.take(room));
+                }
             }
         }
     }
@@ -215,6 +317,13 @@ impl<'a> ClauseBuilder<'a> {
         effects
     }
 
+    fn unfinished<'b>(&self, field: usize, word: &'b TypedWord, part: &InputPart<'b>) -> UnfinishedWord<'b>
+    where
+        'a: 'b,
+    {
+        UnfinishedWord { text: part.text, token: &word.token, analyzer: self.analyzer(field) }
+    }
+
     /// Returns the ways in which a word matches other words. A stem need not start like its words, so prefixes refer to forms.
     fn expansions(
         &self,
@@ -222,26 +331,47 @@ impl<'a> ClauseBuilder<'a> {
         word: &TypedWord,
         part: &InputPart<'_>,
         is_prefix: bool,
-    ) -> Vec<(usize, TermExpansion)> {
+    ) -> Vec<TermExpansion> {
         let form = &word.token.form;
-        let fuzziness = self.options.fuzziness.filter(|_| !part.is_phrase);
-        // Pairs of characters match within longer words anyway, and are too short for edits.
-        if !is_prefix && fuzziness.is_none() || is_run_part(form) {
+        // Pairs of characters are too short for edits.
+        let fuzziness = self.options.fuzziness.filter(|_| !part.is_phrase && !is_run_part(form));
+        if !is_prefix && fuzziness.is_none() {
             return Vec::new();
         }
         let [term_edits, form_edits] =
             [&word.term, form].map(|text| fuzziness.map_or(0, |fuzziness| fuzziness.edits(text)));
         let has_forms = self.analyzer(field).has_forms();
-        let mut expansions =
-            vec![(field, TermExpansion::new(&word.term, is_prefix && !has_forms, term_edits))];
-        expansions.extend(has_forms.then(|| (field, TermExpansion::of_forms(form, is_prefix, form_edits))));
-        expansions.retain(|(_, expansion)| expansion.has_expansions());
+        let mut expansions = Vec::new();
         expansions
+            .extend((has_forms || !is_prefix).then(|| TermExpansion::new(&word.term, false, term_edits)));
+        if is_prefix {
+            expansions.push(self.unfinished(field, word, part).completions(form_edits));
+        } else if has_forms {
+            expansions.push(TermExpansion::of_forms(form, false, form_edits));
+        }
+        expansions.retain(TermExpansion::has_expansions);
+        expansions
+    }
+
+    /// Like [`ClauseBuilder::expansions`], but returns none if they would find no further records.
+    fn dictionary_expansions(
+        &self,
+        field: usize,
+        word: &TypedWord,
+        part: &InputPart<'_>,
+        is_prefix: bool,
+    ) -> Vec<TermExpansion> {
+        self.expansions(
+            field,
+            word,
+            part,
+            is_prefix && !self.unfinished(field, word, part).is_complete_term(),
+        )
     }
 
     /// Returns the position of the clause, or of an earlier one for the same word. Returns `None` if it is empty or does not fit.
     fn add_clause(&mut self, draft: ClauseDraft, part: &InputPart<'_>, role: Role) -> Option<usize> {
-        let ClauseDraft { patterns, spellings, expansions } = draft;
+        let ClauseDraft { patterns, spellings, expansions, shortened } = draft;
         let words = patterns.iter().map(|pattern| pattern.slots.len()).max()?;
         let repeated = self.clauses.iter().zip(&self.sources).position(|(clause, source)| {
             let covers_role = clause.role == role || clause.role == Role::Required || role == Role::Bonus;
@@ -257,19 +387,29 @@ impl<'a> ClauseBuilder<'a> {
             return None;
         }
         self.word_count += words;
-        let variants = vec![Variant { factor: 1.0, is_synonym: false, patterns }];
+        let variants = vec![Variant { factor: 1.0, is_substitute: false, patterns }];
         self.clauses.push(Clause { role, boost: 1.0, names_field: part.field.is_some(), variants });
         self.sources.push(ClauseSource { spellings: vec![spellings], expansions });
-        Some(self.clauses.len() - 1)
+        let clause = self.clauses.len() - 1;
+        for (field, text) in &shortened {
+            self.add_substitute(clause, *field, SUBSTITUTE_FACTOR * edit_factor(1), text);
+        }
+        Some(clause)
     }
 
     /// Adds the synonyms of an entry to the clause of one of its words. A record with a synonym thus matches each of the words.
     fn add_synonyms(&mut self, clause: usize, field: usize, entry: &[TypedWord]) {
         let rules = &self.fields[field].rules;
         let found = rules.synonyms.as_ref().and_then(|synonyms| synonyms.longest_match(terms_of(entry)));
-        let added =
-            self.add_variants(clause, field, entry, found.into_iter().flat_map(|(_, synonyms)| synonyms));
-        added.iter_mut().for_each(|variant| variant.is_synonym = true);
+        let synonyms = found.into_iter().flat_map(|(_, synonyms)| synonyms);
+        let added = self.add_variants(clause, field, entry, SUBSTITUTE_FACTOR, synonyms);
+        added.iter_mut().for_each(|variant| variant.is_substitute = true);
+    }
+
+    /// Adds a text that scores below the typed one.
+    fn add_substitute(&mut self, clause: usize, field: usize, factor: f64, text: &String) {
+        let added = self.add_variants(clause, field, &[], factor, std::iter::once(text));
+        added.iter_mut().for_each(|variant| variant.is_substitute = true);
     }
 
     /// In code, the case splits words: `JavaScript` has two, and `javascript` one. The latter is a variant, so that the
@@ -279,7 +419,7 @@ impl<'a> ClauseBuilder<'a> {
         let is_code = matches!(self.analyzer(field), Analyzer::Native(rules) if rules.splits_identifiers);
         if is_code && words.len() <= TEXT_WORDS_MAX {
             let lower_case = text[first.token.range.start..last.token.range.end].to_lowercase();
-            self.add_variants(clause, field, words, std::iter::once(&lower_case));
+            self.add_variants(clause, field, words, SUBSTITUTE_FACTOR, std::iter::once(&lower_case));
         }
     }
 
@@ -289,6 +429,7 @@ impl<'a> ClauseBuilder<'a> {
         clause: usize,
         field: usize,
         entry: &[TypedWord],
+        factor: f64,
         synonyms: impl Iterator<Item = &'b String>,
     ) -> &mut [Variant] {
         let rules = &self.fields[field].rules;
@@ -312,16 +453,13 @@ impl<'a> ClauseBuilder<'a> {
                 continue;
             }
             // All fields with this synonym share a variant.
-            let position =
-                (1..variants.len()).find(|other| spellings[*other][0] == *synonym).unwrap_or_else(|| {
-                    variants.push(Variant {
-                        factor: SYNONYM_FACTOR,
-                        is_synonym: false,
-                        patterns: Vec::new(),
-                    });
-                    spellings.push(Vec::new());
-                    variants.len() - 1
-                });
+            let shared = (1..variants.len())
+                .find(|other| spellings[*other][0] == *synonym && variants[*other].factor == factor);
+            let position = shared.unwrap_or_else(|| {
+                variants.push(Variant { factor, is_substitute: false, patterns: Vec::new() });
+                spellings.push(Vec::new());
+                variants.len() - 1
+            });
             variants[position].patterns.push(pattern);
             spellings[position].push(synonym.clone());
         }
@@ -335,6 +473,15 @@ impl ClauseDraft {
         self.patterns.push(pattern_of(field, words));
         self.spellings
             .push(text[words[0].token.range.start..words[words.len() - 1].token.range.end].to_owned());
+    }
+
+    fn add_expansions(
+        &mut self,
+        field: usize,
+        expansions: impl IntoIterator<Item = TermExpansion>,
+        penalty: u8,
+    ) {
+        self.expansions.extend(expansions.into_iter().map(|words| FieldExpansion { field, words, penalty }));
     }
 }
 
@@ -350,8 +497,8 @@ fn pattern_of(field: usize, words: &[TypedWord]) -> Pattern {
     Pattern { field, slots: terms_of(words).map(|term| vec![Word::term(term)]).collect() }
 }
 
-fn prefixes(expansions: &[(usize, TermExpansion)]) -> impl Iterator<Item = &str> {
-    expansions.iter().filter(|(_, expansion)| expansion.is_prefix()).map(|(_, expansion)| expansion.word())
+fn prefixes(expansions: &[FieldExpansion]) -> impl Iterator<Item = &str> {
+    expansions.iter().filter(|expansion| expansion.words.is_prefix()).map(|expansion| expansion.words.word())
 }
 
 /// Returns the byte ranges of the words that contain no shorter word of another field, in order.

@@ -143,7 +143,7 @@ fn expanded(field: &str, input: &str, lists: &[&[(&str, u64)]]) -> (TermQuery, b
 fn expansions_omit_covered_forms_and_stop_words() {
     let forms = [("connected", 5), ("connectome", 1), ("connectomics", 2), ("convect", 1)];
     let (query, is_cut) = expanded("en", "connect*", &[&[("connect", 9), ("convect", 1)], &forms]);
-    assert_eq!(show(&query), "connect,connectomics,connectome|convect");
+    assert_eq!(show(&query), "connect|connectomics,connectome|convect");
     assert!(!is_cut);
     assert_eq!(show(&expanded("en", "form", &[&[("farm", 1), ("from", 9)]]).0), "form|farm");
 }
@@ -153,7 +153,7 @@ fn limit_keeps_the_most_frequent_expansions() {
     let words: Vec<String> = (0..TEXT_EXPANSIONS_MAX).map(|n| format!("a{n}")).collect();
     let list: Vec<_> = words.iter().map(String::as_str).zip(0..).collect();
     let (query, is_cut) = expanded("t", "a* b*", &[&list, &[("be", 1)]]);
-    assert!(is_cut && show(&query).starts_with("a,a999,") && show(&query).ends_with(",a1 b,be"));
+    assert!(is_cut && show(&query).starts_with("a|a999,") && show(&query).ends_with(",a1 b,be"));
 }
 
 proptest! {

@@ -26,6 +26,29 @@ impl TextQuery {
         (condition_count(&filter) <= CONDITIONS_MAX).then_some(filter)
     }
 
+    /// Returns a filter that each match passes, by the required words without expansions. Returns `None` if there are none.
+    pub fn filter_of_complete_words(&self) -> Option<Filter> {
+        let complete =
+            self.clauses(Role::Required).filter(|clause| self.sources[*clause].expansions.is_empty());
+        let mut conditions: Vec<_> = complete.filter_map(|clause| self.any_of([clause], None)).collect();
+        conditions.extend(self.start_of_only_phrase());
+        let filter = Some(conditions).filter(|conditions| !conditions.is_empty()).map(Filter::All);
+        filter.filter(|filter| condition_count(filter) <= CONDITIONS_MAX)
+    }
+
+    /// If the query is one phrase, returns the filter for its words before the last space.
+    fn start_of_only_phrase(&self) -> Option<Filter> {
+        let ([clause], [source]) = (&self.terms.clauses[..], &self.sources[..]) else { return None };
+        let starts =
+            clause.variants[0].patterns.iter().zip(&source.spellings[0]).map(|(pattern, spelling)| {
+                let field = &self.terms.fields[pattern.field];
+                let (start, _) = spelling.rsplit_once(char::is_whitespace)?;
+                query_words("", start, &field.analyzer, MatchMode::Phrase, true).ok()?;
+                Some(Filter::Phrase(field.name.clone(), start.to_owned()))
+            });
+        starts.collect::<Option<_>>().map(Filter::Any)
+    }
+
     /// Returns the filter for the query in one field, or in all together.
     fn filter_in(&self, field: Option<usize>) -> Option<Filter> {
         let mut conditions = self.each_of(Role::Required, field)?;
