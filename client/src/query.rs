@@ -227,16 +227,24 @@ impl Query {
         }
     }
 
-    /// Skips this number of hits. Replaces [`Query::group_by`].
+    /// Skips this number of hits, or of groups with [`Query::group_by`].
     pub fn offset(mut self, offset: u32) -> Query {
-        self.wire.page = Some(v1::query_request::Page::Offset(offset));
+        match &mut self.wire.page {
+            Some(v1::query_request::Page::Group(grouping)) => grouping.offset = offset,
+            page => *page = Some(v1::query_request::Page::Offset(offset)),
+        }
         self
     }
 
     /// Groups the hits by the value of `field`, with at most `size` hits each. The limit of the last stage then counts groups, and the
-    /// limits of all other stages are multiplied by `size`. Replaces [`Query::offset`].
+    /// limits of all other stages are multiplied by `size`.
     pub fn group_by(mut self, field: &str, size: u32) -> Query {
-        let grouping = v1::Grouping { field: field.to_owned(), size, ..Default::default() };
+        let offset = match &self.wire.page {
+            Some(v1::query_request::Page::Offset(offset)) => *offset,
+            Some(v1::query_request::Page::Group(grouping)) => grouping.offset,
+            None => 0,
+        };
+        let grouping = v1::Grouping { field: field.to_owned(), size, offset, ..Default::default() };
         self.wire.page = Some(v1::query_request::Page::Group(grouping));
         self
     }

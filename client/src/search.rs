@@ -350,8 +350,8 @@ impl Search {
     }
 
     /// Groups the hits by the value of `field`, with at most `size` hits each. The response then contains
-    /// [`SearchResult::groups`] instead of [`SearchResult::hits`], and the limit counts groups. Limit times size may be at most 10,000.
-    /// Cannot be combined with an offset.
+    /// [`SearchResult::groups`] instead of [`SearchResult::hits`]. The limit and the offset count groups, and their
+    /// sum times `size` may be at most 10,000.
     pub fn group_by(mut self, field: &str, size: u32) -> Search {
         self.wire.group_by = field.to_owned();
         self.wire.group_size = size;
@@ -383,7 +383,7 @@ impl Search {
         self
     }
 
-    /// Skips this many hits; offset + limit may be at most 10,000. All pages of a query need the same limit.
+    /// Skips this many hits or groups; offset + limit may be at most 10,000. All pages of a query need the same limit.
     pub fn offset(mut self, offset: u32) -> Search {
         self.wire.offset = offset;
         self

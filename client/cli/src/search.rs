@@ -74,6 +74,9 @@ pub struct SearchArgs {
     /// Maximum number of hits, or of groups with --group-by
     #[arg(long, value_name = "N", default_value_t = 10)]
     limit: u32,
+    /// Number of hits or groups to skip. All pages of a search need the same --limit
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    offset: u32,
     /// Filter for the hits, such as 'cpu >= 8'
     #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
     filter: Option<Filter>,
@@ -253,7 +256,11 @@ impl SearchArgs {
     }
 
     fn request(&self, query: Search) -> Search {
-        let request = query.vector_name(&self.vector_name).limit(self.limit).ef(self.ef.unwrap_or(0));
+        let request = query
+            .vector_name(&self.vector_name)
+            .limit(self.limit)
+            .offset(self.offset)
+            .ef(self.ef.unwrap_or(0));
         let request = match &self.filter {
             Some(filter) => request.filter(filter.clone()),
             None => request,

@@ -121,6 +121,8 @@ def test_search_options(shop):
     assert ([hit.payload for hit in hits], hits.total, hits.aggregations) == ([{}], 2, {"sum": 15})
     for hits in shop.search([1, 0], group_by="sale"), shop.query(EAST, group_by="sale"):
         assert [(value, keys(group)) for value, group in hits.groups] == [(True, [1, 2]), (False, [3])]
+    for hits in shop.search([1, 0], group_by="sale", offset=1), shop.query(EAST, group_by="sale", offset=1):
+        assert [(value, keys(group)) for value, group in hits.groups] == [(False, [3])]
     assert [hits[0].key for hits in shop.search_batch(numpy.eye(2), limit=6000)] == [1, 3]
 
 

@@ -58,6 +58,8 @@ pub struct Grouping {
     pub by: GroupBy,
     /// Maximum number of hits in a group.
     pub size: usize,
+    /// Number of groups to skip.
+    pub offset: usize,
     /// Whether booleans and floats form no groups.
     pub only_texts_and_integers: bool,
 }

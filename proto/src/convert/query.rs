@@ -392,10 +392,17 @@ pub(super) fn grouped_page(
     limit: usize,
     spec: &CollectionSpec,
 ) -> Result<Page, Violation> {
+    let by = GroupBy::new(&wire.field, spec)?;
+    let size = group_size(wire.size, limit as u32)?;
+    let hits = (u64::from(wire.offset) + limit as u64) * u64::from(size);
+    if hits > u64::from(LIMIT_MAX) {
+        return Err(Violation::range("(offset + limit) * group_size", 1, LIMIT_MAX, hits));
+    }
     Ok(Page::Groups(Grouping {
         field: wire.field.clone(),
-        by: GroupBy::new(&wire.field, spec)?,
-        size: group_size(wire.size, limit as u32)? as usize,
+        by,
+        size: size as usize,
+        offset: wire.offset as usize,
         only_texts_and_integers: wire.only_texts_and_integers,
     }))
 }

@@ -78,7 +78,8 @@ pub fn query_from_search(request: &v1::SearchRequest, spec: &CollectionSpec) -> 
     let mut query = reader.finish(with_reranking(root, request, spec)?, page, request.highlight.as_ref())?;
     if request.offset > 0
         && request.rerank_candidates == 0
-        && query.root.reranked_hits() > RERANKED_HITS_DEFAULT
+        && request.rerank.is_some()
+        && request.offset as usize + limit > RERANKED_HITS_DEFAULT
     {
         query.warnings.push(SHIFTED_PAGE.to_owned());
     }
@@ -151,10 +152,10 @@ fn page_of(request: &v1::SearchRequest, limit: usize, spec: &CollectionSpec) -> 
     match (request.group_by.as_str(), request.group_size, request.offset) {
         ("", 0, offset) => offset_page(offset, limit),
         ("", size, _) => Err(Violation::new("group_size", format!("is {size}, but requires group_by"))),
-        (field, size, 0) => {
-            grouped_page(&v1::Grouping { field: field.to_owned(), size, ..Default::default() }, limit, spec)
+        (field, size, offset) => {
+            let grouping = v1::Grouping { field: field.to_owned(), size, offset, ..Default::default() };
+            grouped_page(&grouping, limit, spec)
         }
-        (_, _, offset) => Err(Violation::new("offset", format!("is {offset}, but must be 0 with group_by"))),
     }
 }
 

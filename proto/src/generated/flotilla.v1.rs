@@ -2924,7 +2924,7 @@ pub struct SearchRequest {
     /// number of hits: 1 to 10,000; absent: 10
     #[prost(uint32, optional, tag = "5")]
     pub limit: ::core::option::Option<u32>,
-    /// Number of hits to skip; offset + limit is at most 10,000. All pages of a query need the same limit.
+    /// Number of hits or groups to skip; offset + limit is at most 10,000. All pages of a query need the same limit.
     #[prost(uint32, tag = "6")]
     pub offset: u32,
     /// return the whole payload of each hit
@@ -2950,10 +2950,11 @@ pub struct SearchRequest {
     /// instead of vector: examples of wanted and unwanted records
     #[prost(message, optional, tag = "14")]
     pub recommend: ::core::option::Option<Recommend>,
-    /// Dotted path of a field: return groups of hits with the same value instead of single hits. Not with offset.
+    /// Dotted path of a field: return groups of hits with the same value instead of single hits.
     #[prost(string, tag = "15")]
     pub group_by: ::prost::alloc::string::String,
-    /// Hits per group, 1 to 100; 0: 3. With group_by, `limit` is the number of groups, and limit * group_size is at most 10,000.
+    /// Hits per group, 1 to 100; 0: 3. With group_by, `limit` and `offset` count groups, and (offset + limit) * group_size is at
+    /// most 10,000.
     #[prost(uint32, tag = "16")]
     pub group_size: u32,
     /// Share of the true nearest records to find, above 0 and at most 1. The server chooses the search effort accordingly. Not with
@@ -3636,12 +3637,15 @@ pub struct Grouping {
     /// dotted path
     #[prost(string, tag = "1")]
     pub field: ::prost::alloc::string::String,
-    /// hits per group, 1 to 100; 0: 3. stage.limit * size is at most 10,000
+    /// hits per group, 1 to 100; 0: 3. (offset + stage.limit) * size is at most 10,000
     #[prost(uint32, tag = "2")]
     pub size: u32,
     /// booleans and floats form no groups
     #[prost(bool, tag = "3")]
     pub only_texts_and_integers: bool,
+    /// number of groups to skip. All pages of a query need the same stage.limit
+    #[prost(uint32, tag = "4")]
+    pub offset: u32,
 }
 /// A record is a match of a query if it would be a hit without any limit. A search by dense vector matches all records with that
 /// vector that pass the filter and the score threshold.

@@ -88,6 +88,19 @@ async fn grouped_search_matches_reference() {
 }
 
 #[tokio::test]
+async fn pages_contain_each_group_once() {
+    let mut harness = new_harness(400).await;
+    for (limit, exact) in [(1, false), (2, false), (2, true)] {
+        let mut groups = Vec::new();
+        for offset in (0..8).step_by(limit as usize) {
+            let request = v1::SearchRequest { offset, exact, ..grouped(22.0, limit, 3) };
+            groups.extend(groups_of(&harness.search.search(request).await.unwrap().into_inner()));
+        }
+        assert_eq!(groups, expected_groups(400, 22.0, 8, 3), "{limit} {exact}");
+    }
+}
+
+#[tokio::test]
 async fn record_in_two_groups_is_fetched_once() {
     let mut harness = new_harness(60).await;
     let request = v1::SearchRequest { with_payload: true, explain: true, ..grouped(22.0, 3, 2) };
@@ -114,7 +127,10 @@ async fn invalid_grouping_is_rejected() {
         (grouped_by(&"x".repeat(256)), "group_by: 256 bytes, the limit is 255"),
         (grouped(1.0, 5, 101), "group_size: must be 1 to 100, got 101"),
         (grouped(1.0, 101, 100), "limit * group_size: must be 1 to 10000, got 10100"),
-        (v1::SearchRequest { offset: 3, ..grouped(1.0, 5, 1) }, "offset: is 3, but must be 0 with group_by"),
+        (
+            v1::SearchRequest { offset: 96, ..grouped(1.0, 5, 100) },
+            "(offset + limit) * group_size: must be 1 to 10000, got 10100",
+        ),
         (v1::SearchRequest { group_size: 2, ..nearest(1.0, 5) }, "group_size: is 2, but requires group_by"),
     ];
     for (request, message) in invalid_requests {

@@ -455,6 +455,14 @@ async fn pages_groups_and_total_of_examples_agree() {
     assert_eq!(found, (2_999..3_099).chain(2_333..2_433).collect::<Vec<_>>());
     let groups = run(&mut harness, grouped(stage.clone(), "file", 1)).await.groups;
     assert_eq!(groups.iter().flat_map(|group| keys(&group.hits)).collect::<Vec<_>>(), found[..50]);
+    let mut files = std::collections::BTreeSet::new();
+    for offset in (0..600).step_by(50) {
+        let page =
+            Some(Page::Group(v1::Grouping { field: "file".into(), size: 1, offset, ..Default::default() }));
+        let groups = run(&mut harness, v1::QueryRequest { page, ..query(stage.clone()) }).await.groups;
+        files.extend(groups.iter().flat_map(|group| keys(&group.hits)));
+    }
+    assert_eq!(files.len(), 600, "a group is on two pages");
     let stage = v1::QueryStage { score_threshold: Some(0.0), ..stage };
     let response = run(&mut harness, v1::QueryRequest { with_total: true, ..query(stage) }).await;
     assert_eq!((response.total, response.matches_truncated), (Some(1_666), true));

@@ -202,7 +202,7 @@ fn groups() -> Vec<InvalidCase> {
         search(|s| (s.group_by, s.group_size, s.limit) = (field.to_owned(), size, Some(limit)))
     };
     let strict = search(|s| (s.collection, s.group_by) = (STRICT.to_owned(), "other".to_owned()));
-    let paged = search(|s| (s.group_by, s.offset) = ("n".to_owned(), 1));
+    let paged = search(|s| (s.group_by, s.offset) = ("n".to_owned(), 3_324));
     let size_only = search(|s| s.group_size = 3);
     vec![
         invalid("groups by a float", grouped_by("x", 3, 10), &["group_by", "`x`", "float"]),
@@ -221,7 +221,7 @@ fn groups() -> Vec<InvalidCase> {
             &["limit * group_size", "10000", "10100"],
         ),
         invalid("too many groups", grouped_by("n", 1, 10_001), &["limit", "1 to 10000", "10001"]),
-        invalid("a page of groups", paged, &["offset", "is 1", "group_by"]),
+        invalid("a late page of groups", paged, &["(offset + limit) * group_size", "10000", "10002"]),
         invalid("a size without groups", size_only, &["group_size", "is 3", "group_by"]),
     ]
 }

@@ -445,6 +445,7 @@ class AsyncCollection:
             rerank: A model that scores the best `rerank_candidates` hits again (default: 50).
             statistics_filter: Only these records count for the weights of words. It does not restrict hits.
             group_by: Returns `Hits.groups` by this field, with `group_size` hits each (default: 3).
+                `offset` then skips groups.
             aggregations: Computed over all matches, or with `aggregation_scope` only over the hits.
             target_recall: The share of the true nearest records to find, above 0 and at most 1.
             ef: Instead of `target_recall`, the number of candidates in the index.
@@ -547,9 +548,9 @@ class AsyncCollection:
         """Runs a tree of stages from the module `stage`. The other arguments are those of `search`."""
         request = self._request(
             stage=stage,
-            offset=offset,
+            offset=None if group_by else offset,
             highlight=Highlight() if highlight is True else highlight or None,
-            group=present(field=group_by, size=group_size) or None,
+            group=present(field=group_by, size=group_size, offset=offset if group_by else None) or None,
             aggregations=aggregations,
             aggregation_scope=aggregation_scope,
             with_total=with_total,

@@ -1475,10 +1475,14 @@ export type Group = {
 export type Grouping = {
   /** dotted path */
   field?: string;
+  /**
+   * number of groups to skip. All pages of a query need the same stage.limit
+   */
+  offset?: number;
   /** booleans and floats form no groups */
   only_texts_and_integers?: boolean;
   /**
-   * hits per group, 1 to 100; 0: 3. stage.limit * size is at most 10,000
+   * hits per group, 1 to 100; 0: 3. (offset + stage.limit) * size is at most 10,000
    */
   size?: number;
 };
@@ -2972,10 +2976,11 @@ export type SearchRequest = {
   filter?: Filter;
   /** hybrid search: how to merge the hits by vector and by text; absent: the defaults */
   fusion?: Fusion;
-  /** Dotted path of a field: return groups of hits with the same value instead of single hits. Not with offset. */
+  /** Dotted path of a field: return groups of hits with the same value instead of single hits. */
   group_by?: string;
   /**
-   * Hits per group, 1 to 100; 0: 3. With group_by, `limit` is the number of groups, and limit * group_size is at most 10,000.
+   * Hits per group, 1 to 100; 0: 3. With group_by, `limit` and `offset` count groups, and (offset + limit) * group_size is at
+   * most 10,000.
    */
   group_size?: number;
   /** return passages that contain the words found */
@@ -2987,7 +2992,7 @@ export type SearchRequest = {
   /** instead of vector: see Nearest.text */
   near_text?: string;
   /**
-   * Number of hits to skip; offset + limit is at most 10,000. All pages of a query need the same limit.
+   * Number of hits or groups to skip; offset + limit is at most 10,000. All pages of a query need the same limit.
    */
   offset?: number;
   /**

@@ -50,7 +50,7 @@ pub(super) async fn answer(
     let limit = stage.wire.limit.unwrap_or(0);
     let size = group_size(size, limit).map_err(Failure::bad_input)?;
     // Clients reject groups of other values.
-    let grouping = v1::Grouping { field, size, only_texts_and_integers: true };
+    let grouping = v1::Grouping { field, size, only_texts_and_integers: true, offset: 0 };
     let reader = RecordReader { backend: &call.backend, collection };
     let mut groups =
         if limit == 0 { Vec::new() } else { best_groups(reader, stage, grouping, &selection).await? };

@@ -6,8 +6,11 @@
 //! each partition that may have more groups a second time, for the winning groups that it did not return.
 //!
 //! **By the router** otherwise. It reads the field of the stage's hits in their order, until the groups are full.
+//!
+//! **Pages.** An approximate search for more groups can order the first ones differently. So the pages are parts of one ranking of
+//! groups, which grows like the [ranking of hits](super::ranking).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::Violation;
 use flotilla_model::group::GroupKey;
@@ -20,6 +23,7 @@ use flotilla_proto::{shard, v1};
 use super::examples::estimated_candidates;
 use super::execution::Execution;
 use super::node_search::{NodeSearch, call_partitions, partition_hits};
+use super::page::is_approximate;
 use super::ranking::next_count;
 use super::records::{decode, read_hits};
 use super::stage::{self, is_node_search};
@@ -32,20 +36,58 @@ pub(super) struct HitGroup {
     pub(super) hits: Vec<Candidate>,
 }
 
-/// Returns the best groups of the last stage.
-pub(super) async fn find<'a>(
-    execution: &mut Execution<'a>,
+/// Returns the requested page of the groups of the last stage.
+pub(super) async fn find(
+    execution: &mut Execution<'_>,
     grouping: &Grouping,
+) -> Result<Vec<HitGroup>, Interruption> {
+    let root = &execution.query.root;
+    let end = grouping.offset + root.limit;
+    let mut count = if has_stable_order(root) { end } else { root.limit };
+    let mut ranking = Vec::new();
+    let mut keys = BTreeSet::new();
+    loop {
+        let groups = best_groups(execution, grouping, count).await?;
+        let is_complete = groups.len() < count;
+        for group in groups {
+            let key = group_key(grouping, &group.value).map_err(invalid_response)?;
+            if ranking.len() < count && keys.insert(key) {
+                ranking.push(group);
+            }
+        }
+        if is_complete || count >= end {
+            break;
+        }
+        count = next_count(count).min(LIMIT_MAX as usize / grouping.size);
+    }
+    Ok(ranking.into_iter().take(end).skip(grouping.offset).collect())
+}
+
+/// Whether a search for more groups begins with the groups of a search for fewer.
+fn has_stable_order(root: &Stage) -> bool {
+    match &root.operation {
+        Operation::Source(source) | Operation::Rescore(source, _) => {
+            is_node_search(source) && !is_approximate(source)
+        }
+        Operation::Fuse(_) | Operation::Formula(_) | Operation::Rerank(_) => true,
+        Operation::Diversify(_) => false,
+    }
+}
+
+async fn best_groups(
+    execution: &mut Execution<'_>,
+    grouping: &Grouping,
+    group_count: usize,
 ) -> Result<Vec<HitGroup>, Interruption> {
     let root = &execution.query.root;
     let timer = execution.begin_stage("group");
     let mut groups = None;
     if root.source().is_some_and(is_node_search) {
-        groups = Some(group_in_nodes(execution, root, grouping).await?);
+        groups = Some(group_in_nodes(execution, root, grouping, group_count).await?);
     }
     let groups = match groups.filter(|groups| groups.iter().all(|group| is_allowed(grouping, &group.value))) {
         Some(groups) => groups,
-        None => group_in_router(execution, root, grouping).await?,
+        None => group_in_router(execution, root, grouping, group_count).await?,
     };
     execution.end_stage(timer, groups.len());
     Ok(groups)
@@ -59,19 +101,20 @@ async fn group_in_nodes<'a>(
     execution: &mut Execution<'a>,
     root: &'a Stage,
     grouping: &Grouping,
+    group_count: usize,
 ) -> Result<Vec<HitGroup>, Interruption> {
     let timer = execution.begin_stage(root.kind());
     let scope = stage::scope_of(execution, root).await?;
-    let mut search = stage::prepare(execution, root, scope, root.limit).await?;
+    let mut search = stage::prepare(execution, root, scope, group_count).await?;
     search.search.group_by.clone_from(&grouping.field);
     search.search.group_size = grouping.size as u32;
     let mut requests = execution.views.for_each_partition(&search);
     requests.retain(|(partition, _)| search.scope.includes(*partition));
     let mut lists = search_groups(execution, &requests, grouping).await?;
     let winners =
-        merge::groups(lists.iter().map(|list| list.groups.clone()).collect(), root.limit, grouping.size);
+        merge::groups(lists.iter().map(|list| list.groups.clone()).collect(), group_count, grouping.size);
     let mut second_searches = Vec::new();
-    for list in lists.iter().filter(|list| list.groups.len() >= root.limit || list.is_cut) {
+    for list in lists.iter().filter(|list| list.groups.len() >= group_count || list.is_cut) {
         let others = winners.iter().filter(|winner| list.groups.iter().all(|group| group.key != winner.key));
         let mut second_search = search.clone();
         second_search.groups = others.map(|winner| winner.value.clone()).collect();
@@ -85,7 +128,7 @@ async fn group_in_nodes<'a>(
     lists.retain(|list| execution.views.is_available(list.partition));
     execution.response.groups_truncated = lists.iter().any(|list| list.is_cut);
     let groups =
-        merge::groups(lists.into_iter().map(|list| list.groups).collect(), root.limit, grouping.size);
+        merge::groups(lists.into_iter().map(|list| list.groups).collect(), group_count, grouping.size);
     execution.end_stage(timer, groups.iter().map(|group| group.hits.len()).sum());
     Ok(groups
         .into_iter()
@@ -128,8 +171,9 @@ async fn group_in_router<'a>(
     execution: &mut Execution<'a>,
     root: &'a Stage,
     grouping: &Grouping,
+    group_count: usize,
 ) -> Result<Vec<HitGroup>, Interruption> {
-    let result_hits = root.limit * grouping.size;
+    let result_hits = group_count * grouping.size;
     let (mut count, can_grow) = match &root.operation {
         Operation::Fuse(fusion) if fusion.can_grow => (result_hits.max(root.inputs[0].limit), true),
         Operation::Fuse(_) | Operation::Formula(_) | Operation::Rerank(_) => (usize::MAX, false),
@@ -139,7 +183,7 @@ async fn group_in_router<'a>(
     };
     let parts =
         shard::GetRequest { with_payload: true, fields: vec![grouping.field.clone()], ..Default::default() };
-    let mut collector = GroupCollector::new(root.limit, grouping.size);
+    let mut collector = GroupCollector::new(group_count, grouping.size);
     let mut collected = 0;
     loop {
         let hits = match &root.operation {
@@ -170,7 +214,7 @@ async fn group_in_router<'a>(
             }
             chunk_len = BATCH_MAX;
         }
-        let lacks_groups = hits.len() >= count && collector.groups.len() < root.limit;
+        let lacks_groups = hits.len() >= count && collector.groups.len() < group_count;
         if !(lacks_groups && can_grow && count < LIMIT_MAX as usize) {
             let has_more_hits = hits.len() >= count && !matches!(root.operation, Operation::Diversify(_));
             execution.response.groups_truncated = has_more_hits && !collector.is_complete();

@@ -52,7 +52,7 @@ fn skip(mut hits: Vec<Candidate>, offset: usize) -> Vec<Candidate> {
     hits
 }
 
-fn is_approximate(source: &Source) -> bool {
+pub(super) fn is_approximate(source: &Source) -> bool {
     source
         .nearest_field()
         .is_some_and(|field| field.effort != Effort::Exact && field.spec.index != IndexKind::Flat)
