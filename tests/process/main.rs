@@ -38,6 +38,7 @@ mod http_api;
 mod index_backlog;
 mod invalid_input;
 mod kill9;
+mod large_replacement;
 mod large_results;
 mod logs;
 mod monitoring;
