@@ -96,8 +96,9 @@ def test_typescript(server, node_project, items, options):
           items.scan(options),
         ];
         for (const result of results) console.log((await items.upsert(result)).upserted);
+        console.log((await items.replace("true", items.scan(options))).unchanged);
     """
-    assert run_javascript(server, node_project, items.name, code).split() == ["3"] * 4
+    assert run_javascript(server, node_project, items.name, code).split() == ["3"] * 5
     assert contents(server, items) == before
 
 

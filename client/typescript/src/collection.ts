@@ -174,9 +174,10 @@ export class Collection<P extends object = Payload> {
     checkItems("records", records);
     const collection = this.name;
     const isEmbedded = () => this.#isEmbedded(options);
+    const whole = this.#whole(records, options);
     async function* messages() {
       yield { collection, filter };
-      for await (const batch of batches("records", records, isEmbedded)) {
+      for await (const batch of batches("records", whole, isEmbedded)) {
         yield { records: batch.rows };
       }
     }
