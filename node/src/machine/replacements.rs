@@ -7,7 +7,7 @@
 //!
 //! * **Staged** records are not visible to reads, digests or counts. The newest ones are buffered in the machine's state, and the
 //!   store writes full buffers as [staged segments](flotilla_storage::Store::stage). Manifests and Raft snapshots contain both.
-//! * **Unchanged** records are staged as their keys. Such a key stands for the stored record, so the machine stages a copy of that
+//! * **Unchanged** records are staged as their keys. Such a key represents the stored record, so the machine stages a copy of that
 //!   record before another write or delete removes it.
 //! * **The placement map decides.** Only the map shows whether a replacement was committed. `Settle` transfers this result to
 //!   the partition. The partition applies committed replacements in order, with one log entry each, so that reads never see
@@ -31,7 +31,7 @@ pub use flotilla_raft::machine::ReplaceRejection;
 use flotilla_storage::row::StoredRow;
 use serde::{Deserialize, Serialize};
 
-/// The version of a staged row that stands for the stored record of its key.
+/// The version of a staged row that represents the stored record of its key.
 pub(super) const UNCHANGED: u64 = u64::MAX;
 
 /// A step of a replacement; see the module documentation.
@@ -54,7 +54,7 @@ pub enum ReplacementStep {
         id: ReplacementId,
         /// Sequence number of the parts for this partition, from 1.
         sequence: u64,
-        /// The records. A row with a version contains only a key, and stands for the stored record with that version.
+        /// The records. A row with a version contains only a key, and represents the stored record with that version.
         rows: Vec<StoredRow>,
     },
     /// Applies a committed replacement, which begins this generation. Replacements are applied one at a time, in order.
