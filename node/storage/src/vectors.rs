@@ -169,13 +169,23 @@ fn unpack_components(datatype: Datatype, words: &[f32], dims: usize, norm: f32) 
 
 /// Returns the vector normalized to length 1, and its original length. A vector of unit length, or without a direction, is
 /// returned unchanged with the length 1.
+///
+/// [`unpack`] multiplies both, which can change the last bits. If a neighbouring length restores the vector exactly, this function
+/// chooses it. One always does for a result of [`unpack`], so a vector that is read and written again stays the same.
 pub fn normalized(values: &[f32]) -> (Vec<f32>, f32) {
     let length = schema::squared_length(values).sqrt();
     if (length - 1.0).abs() <= UNIT_LENGTH_TOLERANCE || length == 0.0 || !length.is_finite() {
         return (values.to_vec(), 1.0);
     }
-    let scaled = values.iter().map(|v| (f64::from(*v) / length) as f32).collect();
-    (scaled, (length as f32).max(f32::MIN_POSITIVE))
+    let norm = (length as f32).max(f32::MIN_POSITIVE);
+    let neighbours = [0, 1, -1, 2, -2].map(|steps| f32::from_bits(norm.to_bits().wrapping_add_signed(steps)));
+    // For other vectors, each test usually ends after a few components.
+    let exact = [length].into_iter().chain(neighbours.map(f64::from)).find(|divisor| {
+        values.iter().all(|value| (f64::from(*value) / divisor) as f32 * *divisor as f32 == *value)
+    });
+    let divisor = exact.filter(|_| length >= f64::from(f32::MIN_POSITIVE)).unwrap_or(length);
+    let scaled = values.iter().map(|value| (f64::from(*value) / divisor) as f32).collect();
+    (scaled, (divisor as f32).max(f32::MIN_POSITIVE))
 }
 
 #[cfg(test)]
@@ -192,6 +202,25 @@ mod tests {
         let (tiny, norm) = normalized(&[1e-30, 0.0]);
         assert_eq!(tiny, [1.0, 0.0]);
         assert!(norm > 0.0);
+    }
+
+    #[test]
+    fn vector_that_is_read_and_written_again_stays_the_same() {
+        let mut random = crate::test_data::TestRandom::new(5);
+        for (dims, scale) in
+            [2, 3, 8, 384, 1_536].into_iter().flat_map(|dims| [(dims, 1e-3), (dims, 1.0), (dims, 70.0)])
+        {
+            let spec = VectorSpec::new(dims, schema::Distance::Cosine, IndexKind::Flat);
+            let round_trip = |vector: &Vector| {
+                let (words, norm) = pack(&spec, vector);
+                unpack(&spec, &words, norm)
+            };
+            for _ in 0..200 {
+                let values = random.floats(dims as usize).into_iter().map(|value| value * scale).collect();
+                let read = round_trip(&Vector::Dense(values));
+                assert_eq!(round_trip(&read), read);
+            }
+        }
     }
 
     #[test]
