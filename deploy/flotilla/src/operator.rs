@@ -52,7 +52,7 @@ pub struct OperatorArgs {
     /// Grow volumes that are more than 70 % full up to this size, such as 500Gi
     #[arg(long, value_name = "SIZE")]
     volume_size_max: Option<String>,
-    /// Become ready only after the rollout of the StatefulSet with this annotation flotilla/revision
+    /// Roll out only the StatefulSet with this annotation flotilla/revision, and become ready afterwards
     #[arg(long, value_name = "TEXT")]
     revision: Option<String>,
     /// Address of /livez and /readyz

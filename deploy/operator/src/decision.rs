@@ -125,6 +125,7 @@ pub fn decide(observation: &Observation, spec: &Spec) -> Decision {
 pub fn is_rolled_out(observation: &Observation, spec: &Spec) -> bool {
     spec.size.limits().is_some_and(|(min, _)| observation.set.replicas >= min)
         && !observation.set.is_status_stale
+        && !observation.set.has_other_revision
         && rollout::outdated_pods(observation).next().is_none()
         && rollout::unavailable_pod(observation).is_none()
 }

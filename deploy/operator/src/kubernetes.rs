@@ -52,8 +52,8 @@ pub struct Operator {
 }
 
 impl Operator {
-    /// Returns an operator. It becomes ready when the StatefulSet has `revision` in its annotation `flotilla/revision`, and its
-    /// rollout has finished.
+    /// Returns an operator. It restarts pods only while the StatefulSet has `revision` in its annotation
+    /// `flotilla/revision`, and becomes ready when that rollout has finished.
     pub fn new(
         api: ShardSetApi,
         database: Client,
@@ -126,10 +126,10 @@ impl Operator {
         }
         let objects = self.api.objects().await?;
         self.set_uid.clone_from(&objects.set.metadata.uid);
-        let observation = self.observe(&objects).await;
-        let has_revision =
-            self.revision.as_deref().is_none_or(|revision| objects.revision() == Some(revision));
-        if has_revision && crate::is_rolled_out(&observation, &self.spec) {
+        let mut observation = self.observe(&objects).await;
+        observation.set.has_other_revision =
+            self.revision.as_deref().is_some_and(|revision| objects.revision() != Some(revision));
+        if crate::is_rolled_out(&observation, &self.spec) {
             self.is_ready.store(true, Ordering::Relaxed);
         }
         let decision = crate::decide(&observation, &self.spec);

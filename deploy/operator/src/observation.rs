@@ -44,6 +44,8 @@ pub struct ShardSet {
     pub volume_bytes: u64,
     /// Whether Kubernetes has not processed the latest change yet. [`ShardPod::is_outdated`] is then unreliable.
     pub is_status_stale: bool,
+    /// Whether the pod template belongs to another Helm revision than the operator, for example after a rejected rollback.
+    pub has_other_revision: bool,
 }
 
 /// A pod of the StatefulSet.

@@ -9,6 +9,12 @@ pub(super) fn propose(observation: &Observation) -> Option<Decision> {
     if observation.set.is_status_stale {
         return None;
     }
+    // The start of the operator's own pod shows that the image of its revision works. Another template may have a missing image.
+    if observation.set.has_other_revision {
+        let explanation =
+            "not restarting pods: the StatefulSet and the operator belong to different Helm revisions";
+        return Some(Decision::wait(Reason::RolloutWaiting, explanation.to_owned()));
+    }
     let candidates: Vec<_> = outdated_pods(observation).filter(|pod| !pod.is_terminating).collect();
     // The new template may be the repair, so broken pods do not wait for a healthy cluster.
     if let Some(pod) = candidates.iter().find(|pod| !pod.is_ready && is_dispensable(observation, pod)) {

@@ -30,7 +30,7 @@ fn healthy(nodes: u32) -> Observation {
     let member =
         |ordinal| Member { node: u64::from(ordinal) + 100, ordinal, responds: true, ..Member::default() };
     Observation {
-        set: ShardSet { replicas: nodes, volume_bytes: 2 * GIB, is_status_stale: false },
+        set: ShardSet { replicas: nodes, volume_bytes: 2 * GIB, ..ShardSet::default() },
         pods: (0..nodes).map(pod).collect(),
         claims: (0..nodes).map(claim).collect(),
         database: Some(DatabaseState {
@@ -206,6 +206,18 @@ fn rollout_restarts_one_pod_with_the_permission_of_the_database() {
     }
     cluster.set.is_status_stale = true;
     assert_eq!(decide(&cluster, &fixed(3)).step, None);
+}
+
+#[test]
+fn template_of_another_revision_restarts_no_pod() {
+    let mut cluster = outdated(3);
+    cluster.set.has_other_revision = true;
+    assert_eq!(cluster.next(&fixed(3)), Err(Reason::RolloutWaiting));
+
+    let mut cluster = healthy(3);
+    assert!(is_rolled_out(&cluster, &fixed(3)));
+    cluster.set.has_other_revision = true;
+    assert!(!is_rolled_out(&cluster, &fixed(3)));
 }
 
 #[test]

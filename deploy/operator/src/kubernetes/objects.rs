@@ -60,6 +60,7 @@ impl Objects {
                 replicas: u32::try_from(replicas).unwrap_or(0),
                 volume_bytes: claim_template(&self.set).map_or(0, requested_bytes),
                 is_status_stale: observed_generation < self.set.metadata.generation,
+                ..ShardSet::default()
             },
             pods: self
                 .pods
@@ -204,6 +205,9 @@ mod tests {
             predates_operator: true,
         };
         assert_eq!(observation.pods, [old, ShardPod { ordinal: 10, ..ShardPod::default() }]);
-        assert_eq!(observation.set, ShardSet { replicas: 3, volume_bytes: 2 << 30, is_status_stale: true });
+        assert_eq!(
+            observation.set,
+            ShardSet { replicas: 3, volume_bytes: 2 << 30, is_status_stale: true, has_other_revision: false }
+        );
     }
 }
