@@ -17,6 +17,9 @@ image:
   tag: ""
   # sha256:...; overrides the tag.
   digest: ""
+  # The chart refuses an older image than the one that has opened the data. This number forces the downgrade in one revision of the
+  # release. The error contains the number.
+  forceDowngradeInRevision: 0
   pullPolicy: IfNotPresent
   # Names of secrets for the registry.
   pullSecrets: []
@@ -173,6 +176,7 @@ shard:
     # The API server rejects a number of shard nodes with which data would be lost. Creates a ValidatingAdmissionPolicy, its binding
     # and a ClusterRole, so the installation needs the permission to create cluster-wide objects. The shard nodes update the policy
     # with the token of their service account. Use serviceAccount.create or a separate account, so that no other pod can do so.
+    # A second policy rejects a `helm rollback` to an older image.
     policy: true
     # For clusters with Grafana's rollout-operator: its webhook calls /prepare-downscale on port 15002 of the pods to be removed, and
     # rejects the change while one of them stores data. It sends no credentials, so it is not available with config.security.

@@ -7,6 +7,7 @@ metadata:
   name: {{ include "flotilla.fullname" . }}-node
   labels: {{- include "flotilla.labels" . | nindent 4 }}
     app.kubernetes.io/component: node
+  annotations: {{- include "flotilla.versionAnnotations" $at | nindent 4 }}
 spec:
   # Only one process can use a data folder.
   replicas: 1

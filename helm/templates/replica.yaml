@@ -9,6 +9,7 @@ metadata:
   name: {{ $full }}-replica
   labels: {{- include "flotilla.labels" . | nindent 4 }}
     app.kubernetes.io/component: replica
+  annotations: {{- include "flotilla.versionAnnotations" $at | nindent 4 }}
 spec:
   {{- if not .Values.replica.autoscaling.enabled }}
   replicas: {{ .Values.replica.replicas }}

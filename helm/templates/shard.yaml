@@ -30,7 +30,7 @@ metadata:
     {{- end }}
     grafana.com/prepare-downscale: "true"
     {{- end }}
-  annotations:
+  annotations: {{- include "flotilla.versionAnnotations" $at | nindent 4 }}
     flotilla/revision: {{ include "flotilla.shardRevision" . | quote }}
     {{- if not $replicas }}
     flotilla/replicas-owner: operator

@@ -63,6 +63,7 @@ class Release:
         self.name = name
         self.namespace = f"{name.replace('_', '-')}-{secrets.token_hex(2)}"
         self.folder = Path(tempfile.mkdtemp(prefix="flotilla-release-"))
+        self.programs = [self.folder]
         self.variables = {"KUBECONFIG": self.folder / "kubeconfig"}
 
     def __enter__(self):
@@ -108,7 +109,7 @@ class Release:
 
     def command(self, line):
         variables = (f"{name}={value}" for name, value in self.variables.items())
-        return "env", *variables, "bash", "-c", f'PATH={self.folder}:$PATH; cd {self.folder}; {line}'
+        return "env", *variables, "bash", "-c", f"PATH={':'.join(map(str, self.programs))}:$PATH; cd {self.folder}; {line}"
 
     def attempt(self, line, **options):
         """Runs a shell command. Returns the exit code, the output and the error output."""

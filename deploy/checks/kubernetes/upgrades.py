@@ -1,6 +1,8 @@
-"""Rolling upgrades under load."""
+"""Rolling upgrades under load, and downgrades."""
 
+import json
 import os
+import re
 import subprocess
 import time
 from pathlib import Path
@@ -8,7 +10,7 @@ from pathlib import Path
 from kubernetes.load import WRITE_MS_MAX, steady_load
 from kubernetes.release import SHARDS, is_ready, until
 from report import Skip
-from tools import CHART, HOME, ROOT, quiet
+from tools import CHART, HOME, ROOT, helms, quiet
 
 # A version without the operator. The first upgrade starts from its program and its chart.
 PREVIOUS = "a94f00c7"
@@ -74,3 +76,93 @@ def rollout_with_dead_node(release):
         release.settle(3)
         assert all(pod["metadata"]["annotations"]["v"] == "2" for pod in release.pods().values())
     return f"Helm reports a failure, no other pod restarts ({reason}), and the rollout ends after the node's return; {load}"
+
+
+def versions(release, component="shard"):
+    """Returns the tags of the pods, with None for a pod that is not ready."""
+    return {pod["spec"]["containers"][0]["image"].split(":")[-1] if is_ready(pod) else None for pod in release.pods(component).values()}
+
+
+def refused_downgrade(release, flags):
+    """Checks that an upgrade fails before it changes the release. Returns the revision that forces it."""
+    before = release.run("helm history flotilla")
+    error = release.rejected(f"helm upgrade flotilla ./helm --reset-then-reuse-values {flags}")
+    assert "refusing the downgrade" in error, error
+    assert release.run("helm history flotilla") == before, "a refused downgrade has created a revision"
+    return re.search(r"forceDowngradeInRevision=(\d+)", error)[1]
+
+
+def upgrade_with_timeout(release, tag):
+    release.rejected(f"helm upgrade flotilla ./helm --reset-then-reuse-values --set image.tag={tag} --wait --timeout 1s")
+    assert json.loads(release.run("helm status flotilla -o json"))["info"]["status"] == "failed"
+
+
+def downgrades(release):
+    """The numbers of the tags have another order than their texts."""
+    old, new = "0.9.0", "0.10.0"
+    for tag in (old, new):
+        release.kubernetes.copy_image(release.tag, tag)
+    release.install({"image": {"tag": old}})
+    release.fill(100, partitions=1)
+
+    pods = release.pod_ids()
+    upgrade_with_timeout(release, "0.11.0")
+    release.documented("helm rollback flotilla --wait")
+    assert release.pod_ids() == pods, "an image that does not exist has restarted shard nodes"
+
+    upgrade_with_timeout(release, new)
+    until(600, "the rollout finishes", lambda: versions(release) == {new})
+    pods = release.pod_ids()
+    refused_downgrade(release, "--set shard.replicas=3")
+    error = release.rejected("helm rollback flotilla 1")
+    assert "refusing the downgrade" in error, error
+    release.upgrade(f"--set image.tag={new} --wait --timeout 10m")
+    # The present version never starts, but the target is older than the one that runs.
+    upgrade_with_timeout(release, "0.11.0")
+    assert "refusing the downgrade" in release.rejected("helm rollback flotilla 1")
+    release.event("RolloutWaiting", "different Helm revisions")
+    release.upgrade("--wait --timeout 10m")
+    assert release.pod_ids() == pods, "a refused downgrade has restarted shard nodes"
+
+    # No pod has run this version.
+    refused_downgrade(release, "--set image.tag=0.8.0")
+    release.variables |= {"VERSION": old, "REVISION": refused_downgrade(release, f"--set image.tag={old}")}
+    release.documented('helm upgrade flotilla ./helm --reset-then-reuse-values --set image.tag="$VERSION",image.forceDowngradeInRevision="$REVISION" --wait --timeout 30m')
+    assert versions(release) == {old}, versions(release)
+    # The reused value forces no second downgrade.
+    refused_downgrade(release, "--set image.tag=0.8.0")
+    release.verify()
+    return f"Helm {release.run('helm version --short').split('+')[0].strip()}: a downgrade needs force, unless the newer image has never started"
+
+
+def downgrades_with_helm_3(release):
+    there, missing = helms()
+    helm = next((path for version, path in there if version.startswith("v3")), None)
+    if not helm:
+        raise Skip(missing[0])
+    (release.folder / "helm-3").mkdir()
+    (release.folder / "helm-3/helm").symlink_to(helm)
+    release.programs.insert(0, release.folder / "helm-3")
+    return downgrades(release)
+
+
+def downgrade_of_single_node(release):
+    """The tags have no numbers."""
+    old, new = release.tag, "a-later-build"
+    release.kubernetes.copy_image(old, new)
+    release.prepare({"tier": "embedded", "node": {"resources": {"requests": {"cpu": "10m", "memory": "128Mi"}},
+                                                  "storage": {"className": release.namespace, "size": "2Gi"}}})
+    release.documented("helm install flotilla ./helm -f my-values.yaml --wait")
+
+    upgrade_with_timeout(release, "missing")
+    until(120, "the pod has the missing image", lambda: "flotilla:missing" in release.run("kubectl get pods -o yaml"))
+    release.run("helm rollback flotilla && kubectl delete pod flotilla-node-0")
+    until(120, "the pod has the old image", lambda: versions(release, "node") == {old})
+
+    upgrade_with_timeout(release, new)
+    until(120, "the pod has the new image", lambda: versions(release, "node") == {new})
+    revision = refused_downgrade(release, "--set log=debug")
+    release.upgrade(f"--set image.forceDowngradeInRevision={revision} --wait")
+    until(120, "the pod has the old image", lambda: versions(release, "node") == {old})
+    release.upgrade(f"--set image.tag={new}")
+    return "the values from before a failed upgrade are refused, unless forced; the newer image can follow again"
