@@ -204,7 +204,7 @@ def foreign(names):
         if "router" not in pod:
             lines += [f"kubelet_volume_stats_available_bytes{{{claim}}} 8e10", f"kubelet_volume_stats_capacity_bytes{{{claim}}} 1e11"]
     for name, pods in (("shard", SHARDS), ("replica", 1)):
-        for metric in ("kube_statefulset_replicas", "kube_statefulset_status_replicas_ready"):
+        for metric in ("kube_statefulset_replicas", "kube_statefulset_status_replicas_ready", "kube_statefulset_status_replicas_updated"):
             lines.append(f'{metric}{{namespace="{NAMESPACE}",statefulset="{RELEASE}-{name}"}} {pods}')
     at = f'namespace="{NAMESPACE}",horizontalpodautoscaler="{RELEASE}-router"'
     lines += [f"kube_horizontalpodautoscaler_status_current_replicas{{{at}}} 3", f"kube_horizontalpodautoscaler_spec_max_replicas{{{at}}} 10"]

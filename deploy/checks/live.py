@@ -18,11 +18,11 @@ import yaml
 import rules
 from cluster import NAMESPACE, RELEASE, SHARDS, Cluster, ends_with_us, free_port, get, kubelet, within
 from report import raise_findings
-from tools import CHART, ROOT, binary, helms, prometheus, quiet
+from tools import CHART, ROOT, binary, helms, prometheus, prometheus_3, quiet
 
 
 class Prometheus:
-    def __init__(self, bin, folder, targets, kubelet_port):
+    def __init__(self, bin, folder, targets, kubelet_port, settings=None, flags=()):
         self.port = free_port()
         targets = list(targets)
         self.added_labels = {"__name__", "job", "instance"}.union(*(labels for _, labels in targets))
@@ -31,12 +31,13 @@ class Prometheus:
         scrapes = [{"job_name": "flotilla", "static_configs": [{"targets": [at], "labels": labels} for at, labels in targets]},
                    {"job_name": "kubelet", "honor_labels": True, "static_configs": [{"targets": [f"127.0.0.1:{kubelet_port}"]}]}]
         (folder / "prometheus.yaml").write_text(yaml.safe_dump({
-            "global": {"scrape_interval": "1s", "scrape_timeout": "1s", "evaluation_interval": "1s"},
+            "global": {"scrape_interval": "1s", "scrape_timeout": "1s", "evaluation_interval": "1s"} | (settings or {}),
             "rule_files": ["rules.yaml"], "scrape_configs": scrapes}))
         log = open(folder / "prometheus.log", "w")
         self.process = subprocess.Popen(
             [str(bin / "prometheus"), "--config.file=prometheus.yaml", f"--storage.tsdb.path={folder / 'tsdb'}",
-             f"--web.listen-address=127.0.0.1:{self.port}"], cwd=folder, stdout=log, stderr=log, start_new_session=True, preexec_fn=ends_with_us)
+             f"--web.listen-address=127.0.0.1:{self.port}", *flags],
+            cwd=folder, stdout=log, stderr=log, start_new_session=True, preexec_fn=ends_with_us)
         log.close()
         within(30, "Prometheus ready", lambda: "Ready" in get(f"http://127.0.0.1:{self.port}/-/ready"))
 
@@ -175,11 +176,45 @@ def check_expressions(server):
     return f"{len(all_of_them)} expressions, each with a result"
 
 
+def check_converted_histograms(cluster, kubelet_port):
+    """Checks that all expressions read native histograms, and that an alert reports a Prometheus that drops the histograms."""
+    convert = {"convert_classic_histograms_to_nhcb": True}
+    native = ["--enable-feature=native-histograms"]
+    variants = {"native": (convert, native), "both": (convert | {"always_scrape_classic_histograms": True}, native), "dropped": (convert, [])}
+    quantiles = [(where, expression) for where, expression in rules.expressions() if "_bucket" in expression]
+    alert = dict(quantiles)["FlotillaHistogramsMissing"]
+    quantiles.remove(("FlotillaHistogramsMissing", alert))
+
+    def has_all_quantiles(server):
+        cluster.search(0)
+        raise_findings(f"{where}: no duration" for where, expression in quantiles if not server.ask(f"({expression}) > 0"))
+        return True
+
+    bin = prometheus_3()
+    with contextlib.ExitStack() as stack:
+        servers = {}
+        for name, (settings, flags) in variants.items():
+            folder = stack.enter_context(tempfile.TemporaryDirectory())
+            servers[name] = Prometheus(bin, folder, cluster.targets(), kubelet_port, settings, flags)
+            stack.callback(servers[name].stop)
+        for name, server in servers.items():
+            within(60, f"{name}: Prometheus has scraped a router", lambda: server.ask(f'flotilla_request_queue_depth{{release="{RELEASE}"}}'))
+            # Without the flag, version 3.5 stores neither form. Later versions need no flag.
+            if name == "dropped" and not server.ask("flotilla_search_latency_seconds"):
+                assert server.ask(alert), "no alert reports the missing histograms"
+            else:
+                assert not server.ask(alert), f"{name}: FlotillaHistogramsMissing fires"
+                within(60, f"{name}: all quantiles have values", lambda: has_all_quantiles(server))
+        assert not servers["native"].ask("flotilla_search_latency_seconds_bucket"), "Prometheus has not converted the histograms"
+    version = quiet(str(bin / "prometheus"), "--version")[1].split()[2]
+    return f"Prometheus {version}: {len(quantiles)} expressions read native histograms, also beside classic ones; their loss is reported"
+
+
 def check_rules(server):
     all_rules = server.rules()
     raise_findings(f"{rule['name']}: {rule.get('lastError')}" for rule in all_rules if rule["health"] != "ok")
     fixed = {"FlotillaReplicaDiverged", "FlotillaLogLaneFailed", "FlotillaLogLaneFull", "FlotillaReplicaQuarantined",
-             "FlotillaDiskFull", "FlotillaMetricsMissing", "FlotillaBackupOld"}
+             "FlotillaDiskFull", "FlotillaMetricsMissing", "FlotillaHistogramsMissing", "FlotillaBackupOld"}
     raise_findings(f"{rule['name']} is {rule['state']} on a healthy cluster" for rule in all_rules
          if rule["name"] in fixed and rule["state"] != "inactive")
     return f"{len(all_rules)} rules evaluated without an error"
@@ -287,6 +322,7 @@ def run(report):
                 report.check("live: the metrics of the reference", check_exported_metrics, server)
                 report.check("live: every expression has a result", check_expressions, server)
                 report.check("live: Prometheus evaluates the rules", check_rules, server)
+                report.check("live: converted histograms", check_converted_histograms, cluster, port)
                 report.check("live: no alert fires for the small tiers", check_small_tier_alerts, cluster, server)
                 report.check("live: a node stops", check_stopped_node, cluster, server)
                 report.check("live: a volume is lost", check_lost_volume, cluster)

@@ -153,6 +153,79 @@ tests:
       - {expr: 'count by (pod, partition) (ALERTS{alertname="FlotillaReplicaLag",alertstate="firing",partition="3"})', eval_time: 10m, exp_samples: [{labels: '{pod="flotilla-shard-1",partition="3"}', value: 1}]}
       - {expr: 'count by (pod, partition) (ALERTS{alertname="FlotillaReplicaLagUnknown",alertstate="firing"})', eval_time: 15m, exp_samples: [{labels: '{pod="flotilla-shard-0",partition="2"}', value: 1}]}
 
+  # From minute 20, each node is down for one minute, and returns as a new target. The router opens its circuit 8 times per restart.
+  - name: a clean rollout of three nodes
+    interval: 1m
+    input_series:
+      - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-2",instance="old",figure="syncs"}', values: "9000+60x19 stale"}
+      - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-2",instance="new",figure="syncs"}', values: "_x21 0+60x40"}
+      - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-1",instance="old",figure="syncs"}', values: "9000+60x21 stale"}
+      - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-1",instance="new",figure="syncs"}', values: "_x23 0+60x40"}
+      - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-0",instance="old",figure="syncs"}', values: "9000+60x23 stale"}
+      - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-0",instance="new",figure="syncs"}', values: "_x25 0+60x40"}
+      - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-0",figure="lanes_full"}', values: "0x60"}
+      - {series: 'flotilla_router_circuit_opens_total{namespace="prod",release="flotilla",pod="flotilla-router-a"}', values: "0x19 6 8 14 16 22 24x35"}
+      - {series: 'flotilla_raft_term{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="1"}', values: "2x19 3 4 5 6 7 8x35"}
+      - {series: 'flotilla_replica_lag_seconds{namespace="prod",release="flotilla",pod="flotilla-shard-0",partition="1"}', values: "0.1x60"}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (count_over_time(ALERTS{alertstate="firing"}[60m]))', eval_time: 60m, exp_samples: []}
+
+  # From minute 16 to 34, a node starts every 2 minutes, in the same target. One pod is not ready in each sample.
+  - name: a long clean rollout
+    interval: 2m
+    input_series:
+      - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-9",figure="syncs"}', values: "9000+120x7 0+120x21"}
+      - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-8",figure="syncs"}', values: "9000+120x8 0+120x20"}
+      - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-7",figure="syncs"}', values: "9000+120x9 0+120x19"}
+      - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-6",figure="syncs"}', values: "9000+120x10 0+120x18"}
+      - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-5",figure="syncs"}', values: "9000+120x11 0+120x17"}
+      - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-4",figure="syncs"}', values: "9000+120x12 0+120x16"}
+      - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-3",figure="syncs"}', values: "9000+120x13 0+120x15"}
+      - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-2",figure="syncs"}', values: "9000+120x14 0+120x14"}
+      - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-1",figure="syncs"}', values: "9000+120x15 0+120x13"}
+      - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-0",figure="syncs"}', values: "9000+120x16 0+120x12"}
+      - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-0",figure="lanes_full"}', values: "0x30"}
+      - {series: 'flotilla_router_circuit_opens_total{namespace="prod",release="flotilla",pod="flotilla-router-a"}', values: "0x6 12+12x9 120x13"}
+      - {series: 'flotilla_backup_failures_total{namespace="prod",release="flotilla",pod="flotilla-shard-0"}', values: "0x6 1+1x9 10x13"}
+      - {series: 'kube_statefulset_replicas{namespace="prod",statefulset="flotilla-shard"}', values: "10x30"}
+      - {series: 'kube_statefulset_status_replicas_ready{namespace="prod",statefulset="flotilla-shard"}', values: "10x6 9x10 10x12"}
+      - {series: 'kube_statefulset_status_replicas_updated{namespace="prod",statefulset="flotilla-shard"}', values: "10x6 0+1x10 10x12"}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (count_over_time(ALERTS{alertstate="firing"}[58m]))', eval_time: 58m, exp_samples: []}
+
+  - name: a node does not return in a rollout
+    interval: 1m
+    input_series:
+      - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-2",figure="syncs"}', values: "9000+60x20 0+60x30"}
+      - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-1",figure="syncs"}', values: "9000+60x21 stale"}
+      # A failed scrape is no restart.
+      - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-0",figure="syncs"}', values: "9000+60x25 stale 10620 stale 10740+60x20"}
+      - {series: 'flotilla_router_circuit_opens_total{namespace="prod",release="flotilla",pod="flotilla-router-a"}', values: "0x19 6+6x30"}
+      - {series: 'kube_statefulset_replicas{namespace="prod",statefulset="flotilla-shard"}', values: "3x50"}
+      - {series: 'kube_statefulset_status_replicas_ready{namespace="prod",statefulset="flotilla-shard"}', values: "3x19 2x30"}
+      - {series: 'kube_statefulset_status_replicas_updated{namespace="prod",statefulset="flotilla-shard"}', values: "3x19 1 1 2x28"}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (ALERTS{alertname="FlotillaNodeUnreachable",alertstate="firing"})', eval_time: 31m, exp_samples: [{labels: '{alertname="FlotillaNodeUnreachable"}', value: 1}]}
+      - {expr: 'count by (alertname) (ALERTS{alertname="FlotillaNodesMissing",alertstate="firing"})', eval_time: 41m, exp_samples: [{labels: '{alertname="FlotillaNodesMissing"}', value: 1}]}
+
+  - name: a router cannot reach a node for one minute
+    interval: 1m
+    input_series:
+      - {series: 'flotilla_log{namespace="prod",release="flotilla",pod="flotilla-shard-0",figure="lanes_full"}', values: "0x40"}
+      - {series: 'flotilla_router_circuit_opens_total{namespace="prod",release="flotilla",pod="flotilla-router-a"}', values: "0x19 6 8x20"}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (count_over_time(ALERTS{alertstate="firing"}[40m]))', eval_time: 40m, exp_samples: []}
+
+  - name: Prometheus drops the buckets of the histograms
+    interval: 1m
+    input_series:
+      - {series: 'flotilla_request_queue_depth{namespace="prod",release="flotilla",pod="flotilla-router-a",class="read"}', values: "0x30"}
+      - {series: 'flotilla_search_latency_seconds_bucket{namespace="prod",release="flotilla",pod="flotilla-router-a",le="0.005"}', values: "0x9 stale"}
+      - {series: 'flotilla_search_latency_seconds_bucket{namespace="prod",release="flotilla",pod="flotilla-router-a",le="+Inf"}', values: "0x9 stale"}
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertname="FlotillaHistogramsMissing"})', eval_time: 9m, exp_samples: []}
+      - {expr: 'count by (alertname) (ALERTS{alertname="FlotillaHistogramsMissing",alertstate="firing"})', eval_time: 21m, exp_samples: [{labels: '{alertname="FlotillaHistogramsMissing"}', value: 1}]}
+
   - name: no process is scraped
     interval: 1m
     input_series:

@@ -6,19 +6,35 @@
 groups:
   - name: flotilla.recorded
     rules:
+      # Prometheus stores a histogram as series with the suffixes _bucket and _count, as one native histogram without a suffix, or as
+      # both. Each expression with a histogram, also in the dashboard, therefore reads both forms.
+      #
       # Metric of each pod for the autoscaler of the routers. It does not include the time of the shard nodes, which more routers
       # would not shorten. It is 0 without searches, because an autoscaler without a value never removes a pod.
       - record: flotilla_router_search_p99
         expr: |
-          (histogram_quantile(0.99, sum by (namespace, release, pod, le) (rate(flotilla_router_search_seconds_bucket{$own}[5m]))) >= 0)
-          or sum by (namespace, release, pod) (rate(flotilla_router_search_seconds_count{$own}[5m])) * 0
+          histogram_quantile(0.99, sum by (namespace, release, pod, le) (rate(flotilla_router_search_seconds_bucket{$own}[5m]))) >= 0
+          or histogram_quantile(0.99, sum by (namespace, release, pod) (rate(flotilla_router_search_seconds{$own}[5m]))) >= 0
+          or count by (namespace, release, pod) (flotilla_router_search_seconds_count{$own} or flotilla_router_search_seconds{$own}) * 0
       # The whole duration, including the shard nodes.
       - record: flotilla_search_latency_p99
         expr: |
-          (histogram_quantile(0.99, sum by (namespace, release, pod, le) (rate(flotilla_search_latency_seconds_bucket{$own}[5m]))) >= 0)
-          or sum by (namespace, release, pod) (rate(flotilla_search_latency_seconds_count{$own}[5m])) * 0
+          histogram_quantile(0.99, sum by (namespace, release, pod, le) (rate(flotilla_search_latency_seconds_bucket{$own}[5m]))) >= 0
+          or histogram_quantile(0.99, sum by (namespace, release, pod) (rate(flotilla_search_latency_seconds{$own}[5m]))) >= 0
+          or count by (namespace, release, pod) (flotilla_search_latency_seconds_count{$own} or flotilla_search_latency_seconds{$own}) * 0
       - record: flotilla:search_latency_seconds:p99
-        expr: histogram_quantile(0.99, sum by (namespace, release, le) (rate(flotilla_search_latency_seconds_bucket{$own}[5m]))) >= 0
+        expr: |
+          histogram_quantile(0.99, sum by (namespace, release, le) (rate(flotilla_search_latency_seconds_bucket{$own}[5m]))) >= 0
+          or histogram_quantile(0.99, sum by (namespace, release) (rate(flotilla_search_latency_seconds{$own}[5m]))) >= 0
+      # Nodes that have started in the last 2 minutes: their series are new, or their counters were reset. Alerts use it to ignore
+      # the effects of a rollout. FlotillaRestarts reports a node that restarts all the time.
+      - record: flotilla:nodes_started:count
+        expr: |
+          count by (namespace, release) (
+            flotilla_log{$own,figure="syncs"}
+            unless flotilla_log{$own,figure="syncs"} >= last_over_time(flotilla_log{$own,figure="syncs"}[10m] offset 2m)
+          )
+          or count by (namespace, release) (flotilla_log{$own,figure="syncs"}) * 0
       - record: flotilla:operations:rate5m
         expr: sum by (namespace, release, operation, code) (rate(flotilla_operations_total{$own}[5m]))
       # Share of calls that failed through no fault of their caller.
@@ -76,12 +92,15 @@ groups:
           summary: Responses do not include all partitions
           description: "Responses of {{ $labels.operation }} do not include all partitions, as allowed by the callers."
       - alert: FlotillaNodeUnreachable
-        expr: sum by (namespace, release, pod) (increase(flotilla_router_circuit_opens_total{$own}[10m])) > 5
+        # The window is shorter than `for`, so a short outage does not fire. In a rollout, each start of a node ends an outage.
+        expr: |
+          sum by (namespace, release, pod) (increase(flotilla_router_circuit_opens_total{$own}[3m])) > 0
+          unless on (namespace, release) max_over_time(flotilla:nodes_started:count{$own}[1m]) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: A router cannot reach a node
-          description: "{{ $labels.pod }} stopped preferring a node {{ $value | humanize }} times in 10 minutes, because it did not respond."
+          description: "{{ $labels.pod }} stopped preferring a node {{ $value | humanize }} times in 3 minutes, because it did not respond."
       - alert: FlotillaSecurityFileDamaged
         expr: sum by (namespace, release, pod, file) (increase(flotilla_security_reload_failures_total{$own}[1h])) > 0
         labels: {severity: warning}
@@ -120,6 +139,19 @@ groups:
         annotations:
           summary: No node exports metrics
           description: Prometheus does not scrape any node of the release, so no other alert can fire.
+      - alert: FlotillaHistogramsMissing
+        # Every router exports both metrics. The quantile has a result, NaN without searches, only if Prometheus stores the buckets.
+        expr: |
+          count by (namespace, release, pod) (flotilla_request_queue_depth{$own})
+          unless on (namespace, release, pod) (
+            histogram_quantile(0.99, flotilla_search_latency_seconds_bucket{$own})
+            or histogram_quantile(0.99, flotilla_search_latency_seconds{$own})
+          )
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Prometheus does not store the histograms
+          description: "Prometheus has no latency buckets of {{ $labels.pod }}, so FlotillaSearchSlow cannot fire."
       - alert: FlotillaNoLeader
         # Even the freshest replica of the partition lags by more than 10 s, or no replica knows its lag: no leader responds. A single
         # process (component node) has no lag, so the second condition excludes it.
@@ -135,7 +167,10 @@ groups:
           summary: A partition has no leader
           description: "Partition {{ $labels.partition }} has no leader. Its writes and linearizable reads wait or fail."
       - alert: FlotillaLeaderChanges
-        expr: max by (namespace, release, partition) (changes(flotilla_raft_term{$own}[15m])) > 4
+        # A node that restarts transfers its leaderships, and receives them back.
+        expr: |
+          max by (namespace, release, partition) (changes(flotilla_raft_term{$own}[15m])) > 4
+          unless on (namespace, release) max_over_time(flotilla:nodes_started:count{$own}[15m]) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -237,9 +272,11 @@ groups:
         annotations:
           summary: The newest backup is too old
           description: "The newest backup is {{ $value | humanizeDuration }} old, more than twice the interval."
-      # A single failure, for example during a restart, leaves the window before the alert fires.
+      # A single failure leaves the window before the alert fires. In a rollout, each restart can cause one.
       - alert: FlotillaBackupFailing
-        expr: sum by (namespace, release) (increase(flotilla_backup_failures_total{$own}[10m])) > 0
+        expr: |
+          sum by (namespace, release) (increase(flotilla_backup_failures_total{$own}[10m])) > 0
+          unless on (namespace, release) max_over_time(flotilla:nodes_started:count{$own}[1m]) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -280,9 +317,11 @@ groups:
           summary: A pod restarts often
           description: "{{ $labels.pod }} restarted {{ $value | humanize }} times in 30 minutes."
       - alert: FlotillaNodesMissing
+        # During a rollout, one pod after the other is not ready. The alert fires if the rollout makes no progress.
         expr: |
           kube_statefulset_replicas{$ns,statefulset=~"$full-(node|shard|replica)"}
           - kube_statefulset_status_replicas_ready{$ns,statefulset=~"$full-(node|shard|replica)"} > 0
+          unless changes(kube_statefulset_status_replicas_updated{$ns,statefulset=~"$full-(node|shard|replica)"}[3m]) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
