@@ -1,7 +1,8 @@
 // Compiles the documented examples and the type tests against the installed package, and runs the examples.
 
 import assert from "node:assert/strict";
-import { writeFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
+import { createRequire } from "node:module";
 import { join, resolve } from "node:path";
 import { test } from "node:test";
 
@@ -53,6 +54,31 @@ test("the examples of the guide compile and print the shown output", async (t) =
     assert.equal(output, examples[index].text);
   }
   assert.equal(await run(process.execPath, ["commonjs.cjs"]), "true\n");
+});
+
+test("the examples of the guide use only the syntax of the oldest supported Node.js", () => {
+  const { transformSync } = createRequire(join(SOURCE, "package.json"))("esbuild");
+  const { engines } = JSON.parse(readFileSync(join(SOURCE, "package.json"), "utf8"));
+  for (const { ts } of programs("docs/src/typescript.md")) {
+    const [oldest, newest] = [engines.node.replace(">=", "node"), "esnext"].map(
+      (target) => transformSync(ts, { loader: "ts", target }).code,
+    );
+    assert.equal(oldest, newest);
+  }
+});
+
+test("`await using` closes a client, if TypeScript compiles it", async () => {
+  const program = `import { type Client, open } from "flotilla-db";
+    let closed: Client;
+    {
+      await using db = await open("./data");
+      await db.createCollection("notes");
+      closed = db;
+    }
+    await closed.collection("notes").count().catch((error) => console.log(error.message));`;
+  writeFileSync("using.ts", program);
+  await compile("--module", "node16", "--lib", "es2022,dom,esnext.disposable", "using.ts");
+  assert.match(await run(process.execPath, [resolve("using.js")], { cwd: freshFolder() }), /closed/);
 });
 
 test("the README contains the first example, which has five lines", () => {
