@@ -5,6 +5,8 @@
 // Test helpers may panic like tests. Clippy exempts only functions marked as tests.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
+#[path = "tidy/claims.rs"]
+mod claims;
 #[path = "tidy/imports.rs"]
 mod imports;
 #[path = "tidy/language.rs"]
