@@ -5,6 +5,7 @@ import sys
 
 from kubernetes.load import steady_load
 from kubernetes.release import COLLECTION, SHARDS, is_ready, until
+from kubernetes.upgrades import refused_downgrade
 
 
 def lifecycle(release):
@@ -19,6 +20,7 @@ def lifecycle(release):
         release.settle(3)
         until(60, "the claim of shard 3 is deleted", lambda: len(release.claims()) == 3)
         release.upgrade_image(f"{release.tag}-next")
+    refused_downgrade(release, f"--set image.tag={release.tag}")
     assert "ScalingIn" in release.documented("kubectl events --for statefulset/flotilla-shard")
     note = release.ctl("status")["operator_note"]
     assert note and "operator" in release.documented("flotilla ctl status").lower(), "ctl status lacks the note of the operator"
