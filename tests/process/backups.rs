@@ -176,6 +176,28 @@ async fn start(parent: &Path, name: &str, settings: &str) -> (Server, Client) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn staged_segment_with_unchanged_records_is_restored() {
+    let dir = crate::folder();
+    let (server, client) = start(dir.path(), "source", "").await;
+    let repository = TestRepository::in_folder(dir.path());
+    // Without vectors and fields, the background has no reason to rewrite the segment.
+    let spec = CollectionSpec { name: "docs".into(), partitions: 1, ..Default::default() };
+    client.create_collection(&spec).await.unwrap();
+    client.upsert("docs", vec![Record::new(0)]).await.unwrap();
+    let batches = (0..4_u64).map(|batch| (batch * 1_000..(batch + 1) * 1_000).map(Record::new).collect());
+    let everything = flotilla_model::filter::Filter::All(Vec::new());
+    assert_eq!(
+        client.replace("docs", everything, futures::stream::iter(batches)).await.unwrap().unchanged,
+        1
+    );
+    repository.run(&server.url(), "backup create");
+    repository.run(&server.url(), "restore --collection docs --as copy");
+    assert_eq!(records(&client, "copy").await, records(&client, "docs").await);
+    client.upsert("copy", vec![Record::new(0)]).await.unwrap();
+    server.terminate().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn restore_has_the_same_records_in_any_shape() {
     let dir = crate::folder();

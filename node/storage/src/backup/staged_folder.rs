@@ -226,7 +226,7 @@ impl StagedFolder {
         while store.seal()?.is_some() {}
         let view = store.view();
         let versions =
-            view.segments().flat_map(|segment| (0..segment.rows()).map(|row| segment.version(row)));
+            view.segments().flat_map(|segment| segment.live_rows().map(move |row| segment.version(row)));
         let index = versions.fold(view.at, u64::max).saturating_add(1).max(index_min);
         if !store.freeze(index, machine(index, digest::recount(&view, &|| false)?)?) {
             return Err(Fault::damaged(store.manifest_path(), 0, "no log index is left"));
