@@ -134,7 +134,9 @@ pub struct ReplacementSummary {
     pub staged: Vec<(ReplacementId, Epoch, u64)>,
     /// See [`PartitionReplacements::applied`].
     pub done: Arc<[AppliedReplacement]>,
-    /// Total size of the staged records in memory, in bytes.
+    /// Number of the staged records in memory.
+    pub buffered_rows: usize,
+    /// Their total size in bytes.
     pub buffered_bytes: u64,
 }
 
@@ -143,7 +145,18 @@ impl PartitionReplacements {
     pub fn summary(&self) -> ReplacementSummary {
         let staged = self.staged.iter().map(|staged| (staged.id, staged.epoch, staged.sequence)).collect();
         let done = self.applied.as_slice().into();
-        ReplacementSummary { generation: self.generation, staged, done, buffered_bytes: self.bytes }
+        let buffered_rows = self.buffered_rows();
+        ReplacementSummary {
+            generation: self.generation,
+            staged,
+            done,
+            buffered_rows,
+            buffered_bytes: self.bytes,
+        }
+    }
+
+    pub(super) fn buffered_rows(&self) -> usize {
+        self.staged.iter().map(|staged| staged.buffer.len()).sum()
     }
 
     /// Whether a replacement is open.

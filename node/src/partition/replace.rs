@@ -50,13 +50,8 @@ impl Replica {
         self.wait_for_capacity().await?;
         let rows = match self.check_command_set(VERSIONS_COMMAND_SET) {
             Ok(()) => self.reduce_unchanged(rows).await?,
-            Err(error) => {
-                let buffered_bytes = self.published_state.replaces.borrow().buffered_bytes;
-                if buffered_bytes + size(&rows) >= OLDER_REPLICA_BYTES_MAX {
-                    return Err(error);
-                }
-                rows
-            }
+            Err(_) if self.fits_older_replicas(&rows) => rows,
+            Err(error) => return Err(error),
         };
         let mut reply = self.propose_part(id, sequence, rows).await?;
         if reply == Reply::Rejected(Rejection::Replace(ReplaceRejection::Changed)) {
@@ -64,6 +59,16 @@ impl Replica {
             reply = self.propose_part(id, sequence, records.rows(&self.store.spec(), ownership)?).await?;
         }
         self.step_result(reply)
+    }
+
+    /// Whether all staged records stay in memory with these rows. Older versions cannot open staged segments, and would reject the
+    /// later parts of a large set.
+    fn fits_older_replicas(&self, rows: &[StoredRow]) -> bool {
+        let staged = self.published_state.replaces.borrow().clone();
+        let bytes = staged.buffered_bytes + size(rows);
+        bytes < OLDER_REPLICA_BYTES_MAX
+            && !self.store.is_worth_staging(staged.buffered_rows + rows.len(), bytes)
+            && self.store.status().staged_bytes == 0
     }
 
     /// Reduces the rows that equal their stored records to key and version.

@@ -117,8 +117,7 @@ impl PartitionMachine {
     /// Writes the largest buffer to disk if the buffers are full. Returns false if the disk lacks the space; the rows then stay in
     /// memory, which changes no result, and the leader rejects further parts.
     fn write_full_buffer(&mut self, index: LogIndex) -> Result<bool, Fault> {
-        let rows = self.replaces.staged.iter().map(|staged| staged.buffer.len()).sum();
-        let is_full = self.store.is_worth_staging(rows, self.replaces.bytes);
+        let is_full = self.store.is_worth_staging(self.replaces.buffered_rows(), self.replaces.bytes);
         let Some(position) = is_full.then(|| self.replaces.largest_buffer()).flatten() else {
             return Ok(true);
         };
