@@ -29,7 +29,7 @@ use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::PartitionId;
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::schema::check_max;
-use flotilla_proto::api_error::{ApiError, invalid, rewrite_status};
+use flotilla_proto::api_error::{ApiError, invalid, rewrite_status, tenant_limit};
 use flotilla_proto::content_hash::{ReplacementHash, reused_id_error};
 use flotilla_proto::convert::record_from_encoded;
 use flotilla_proto::shard::replace_request::Turn;
@@ -417,6 +417,10 @@ impl Replacement {
         let responses =
             self.send_step_to_all(Step::Settle(shard::ReplaceSettle { is_retry }), extra_time).await;
         let responses = responses.map_err(|status| {
+            // For the client, this code means that nothing has changed.
+            let is_aborted = status.code() == Code::Aborted;
+            let status =
+                if is_aborted { ApiError::Unavailable(status.message().to_owned()).into() } else { status };
             let describe =
                 |text: &str| format!("the replacement is committed, but its result is unknown: {text}");
             rewrite_status(&status, describe, "", str::to_owned)
@@ -502,7 +506,7 @@ impl Replacement {
 
 /// Returns the delay after which a node can accept a step that it has rejected.
 fn overload_delay(status: &Status) -> Option<Duration> {
-    let is_overload = status.code() == Code::ResourceExhausted;
+    let is_overload = status.code() == Code::ResourceExhausted && tenant_limit(status).is_none();
     status.get_details_retry_info().filter(|_| is_overload)?.retry_delay
 }
 

@@ -296,7 +296,7 @@ class AsyncCollection:
         except FlotillaError as error:
             locate_row(error, 0)
             error.written = []
-            error.uncertain = sent_rows if request.call.possible_effects else []
+            error.uncertain = sent_rows if request.call.possible_effects and error.code != "aborted" else []
             raise
 
     async def patch(
