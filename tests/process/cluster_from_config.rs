@@ -12,6 +12,8 @@ use flotilla_tests::process::{Service, Signal, command};
 use flotilla_tests::wait::eventually;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// Longer than the 10 s after which version 0.1.0 created a cluster.
+const OUTAGE: Duration = Duration::from_secs(12);
 const SHARDS: u8 = 3;
 
 fn host(shard: u8) -> IpAddr {
@@ -138,6 +140,52 @@ async fn one_config_file_starts_a_cluster() {
         let (_, drain) = log.split_once("draining").expect("the member drains");
         assert!(!drain.contains("ERROR"), "a stop of all members logs no errors: {log}");
     }
+}
+
+async fn wait_for_log(service: &Service, text: &str) {
+    let logged = eventually(text, TIMEOUT, async || service.log().contains(text).then_some(())).await;
+    assert!(logged.is_ok(), "{text} is not in the log: {}", service.log());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn first_shard_without_its_folder_waits_for_the_cluster() {
+    let config = SharedConfig::new();
+    let mut shards = [0, 1, 2].map(|shard| config.shard(shard));
+    shards.iter_mut().for_each(|shard| drop(shard.ready_line().unwrap()));
+    let mut router =
+        config.start("none", &["--port", "0"], &[("FLOTILLA_CLUSTER_MODE", "router".to_owned())]);
+    let client =
+        Api::connect(&format!("http://{}", address_in(&router.ready_line().unwrap()))).await.unwrap();
+    let has_voters = async || client.placement().await.ok().filter(|map| map.meta.len() == shards.len());
+    eventually("all shards vote in the meta group", TIMEOUT, has_voters).await.unwrap();
+    // All three voters then know the membership.
+    client.create(v1::CreateCollectionRequest { spec: Some(api::collection("c", 4, vec![])) }).await.unwrap();
+    router.kill9();
+    for shard in shards {
+        shard.kill9();
+    }
+    std::fs::remove_dir_all(config.dir.path().join("shard-0")).unwrap();
+
+    let mut first = config.shard(0);
+    // The first shard of another cluster knows only its router, which is down too.
+    let data = config.dir.path().join("unlisted");
+    let mut unlisted =
+        command(crate::binary(), &["node", "--data", path_str(&data), "--port=0", "--peer-port=0"]);
+    unlisted.env("SHARD_ID", "0").env("FLOTILLA_CLUSTER_ROUTER_ADDRESS", "127.0.0.1:1");
+    let unlisted = Service::spawn(unlisted).unwrap();
+    wait_for_log(&first, "a seed has not answered").await;
+    wait_for_log(&unlisted, "requesting cluster members").await;
+    let has_cluster = async || {
+        let folders = [config.dir.path().join("shard-0"), data.clone()];
+        folders.into_iter().find(|folder| folder.join("meta").exists())
+    };
+    let created = eventually("a second cluster", OUTAGE, has_cluster).await;
+    assert!(created.is_err(), "{created:?} contains a second cluster");
+
+    let _others = [1, 2].map(|shard| config.shard(shard));
+    let line = first.ready_line().unwrap();
+    assert!(line.starts_with("flotilla node 4 ready"), "it replaces node 1: {line}");
 }
 
 #[test]

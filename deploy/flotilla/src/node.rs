@@ -29,7 +29,7 @@ use tokio::sync::watch;
 
 use self::port::Readiness;
 use self::scale_in::ScaleInPolicy;
-use crate::config::member::{self, BOOTSTRAP_AFTER, Member};
+use crate::config::member::{self, Member};
 use crate::config::reload::{WatchedConfig, reload_signal};
 use crate::models::ModelArgs;
 use crate::security::{self, MemberIdentity, Security};
@@ -46,6 +46,8 @@ const BACKLOG: u32 = 1_024;
 /// Timeout for the placement map from a router, and the pause before the next attempt.
 const ROUTER_TIMEOUT: Duration = Duration::from_secs(5);
 const ROUTER_RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How long a node that may create the cluster asks the router for members. A new cluster's router has none.
+const ROUTER_BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Arguments of `flotilla node` and `flotilla replica`.
 #[derive(Args, Debug)]
@@ -209,11 +211,11 @@ impl NodeArgs {
 }
 
 /// Adds the members that the router returns to the seeds. A node that may create the cluster stops trying after
-/// [`BOOTSTRAP_AFTER`].
+/// [`ROUTER_BOOTSTRAP_TIMEOUT`].
 async fn add_seeds_from_router(member: &mut Member) -> anyhow::Result<()> {
     let Some(url) = member.router.clone() else { return Ok(()) };
     let may_bootstrap = member.bootstrap != Bootstrap::Never;
-    let timeout = if may_bootstrap { BOOTSTRAP_AFTER } else { READY_TIMEOUT };
+    let timeout = if may_bootstrap { ROUTER_BOOTSTRAP_TIMEOUT } else { READY_TIMEOUT };
     let deadline = tokio::time::Instant::now() + timeout;
     loop {
         let request =
@@ -237,7 +239,11 @@ async fn add_seeds_from_router(member: &mut Member) -> anyhow::Result<()> {
             }
             anyhow::bail!("cluster.router_address: {url} did not return a cluster member: {error}");
         }
-        tracing::info!(url, error, "requesting cluster members from the router");
+        tracing::info!(
+            url,
+            error,
+            "requesting cluster members from the router; the first node of a new cluster needs --bootstrap"
+        );
         tokio::time::sleep(ROUTER_RETRY_PAUSE).await;
     }
 }

@@ -58,10 +58,9 @@ pub enum Bootstrap {
     /// It only joins.
     #[default]
     Never,
-    /// It creates a cluster once all seeds have answered that they belong to none.
+    /// It creates a cluster once all seeds have answered that they belong to none. There is no timeout, because a silent seed
+    /// may store the cluster of which this node has lost its part.
     AllSeedsNew,
-    /// The same. After this time, it also creates a cluster if some seeds have not answered and none belongs to a cluster.
-    After(Duration),
 }
 
 /// The cluster of the seeds, as far as they have answered. The answers of several seeds together give the greatest value.
@@ -73,18 +72,6 @@ pub(super) enum SeedCluster {
     Unknown,
     /// A seed belongs to a cluster, but did not add the node.
     Present,
-}
-
-impl SeedCluster {
-    /// Whether a node may create a cluster after it has called its seeds for `waited`.
-    fn allows(self, bootstrap: Bootstrap, waited: Duration) -> bool {
-        match (bootstrap, self) {
-            (Bootstrap::Never, _) | (_, SeedCluster::Present) => false,
-            (_, SeedCluster::Absent) => true,
-            (Bootstrap::AllSeedsNew, SeedCluster::Unknown) => false,
-            (Bootstrap::After(limit), SeedCluster::Unknown) => waited >= limit,
-        }
-    }
 }
 
 /// Why no member accepted the node.
@@ -252,7 +239,7 @@ pub(super) async fn join_cluster(node: &Node, options: &ClusterOptions) -> Resul
                 }
                 Err(JoinError::NoAnswer(no_answer)) => no_answer,
             };
-        if cluster.allows(options.bootstrap, started.elapsed()) {
+        if options.bootstrap == Bootstrap::AllSeedsNew && cluster == SeedCluster::Absent {
             tracing::info!(reason, "no seed belongs to a cluster: this node creates one");
             return Ok(None);
         }
@@ -480,25 +467,11 @@ mod tests {
     }
 
     #[test]
-    fn cluster_is_created_only_without_another_one() {
+    fn member_outweighs_silent_seed_which_outweighs_new_one() {
         let absent = SeedCluster::Absent;
         let unknown = SeedCluster::Unknown;
         let present = SeedCluster::Present;
         assert_eq!((absent.max(unknown), unknown.max(absent)), (unknown, unknown));
         assert_eq!((unknown.max(present), present.max(absent)), (present, present));
-        let limit = Duration::from_secs(10);
-        let long = Duration::from_secs(600);
-        for (bootstrap, cluster, waited, expected) in [
-            (Bootstrap::Never, absent, long, false),
-            (Bootstrap::AllSeedsNew, absent, Duration::ZERO, true),
-            (Bootstrap::AllSeedsNew, unknown, long, false),
-            (Bootstrap::AllSeedsNew, present, long, false),
-            (Bootstrap::After(limit), absent, Duration::ZERO, true),
-            (Bootstrap::After(limit), unknown, limit / 2, false),
-            (Bootstrap::After(limit), unknown, limit, true),
-            (Bootstrap::After(limit), present, long, false),
-        ] {
-            assert_eq!(cluster.allows(bootstrap, waited), expected, "{bootstrap:?}, {cluster:?}, {waited:?}");
-        }
     }
 }

@@ -3,19 +3,16 @@
 //! All members can share one file: `cluster.shards` lists the shards, `cluster.shard_id` selects the entry of this process, and
 //! `flotilla up --config FILE` starts the configured role. A shard with a new folder joins the cluster through
 //! `replication.master_address`, through the other shards, or through the members that the router at `cluster.router_address`
-//! returns. The first shard creates the cluster when all others have answered that they belong to none, or after
-//! [`BOOTSTRAP_AFTER`] if some do not answer. Flags override all of these keys.
+//! returns. The first shard creates the cluster when all others have answered that they belong to none. Flags override all of
+//! these keys.
 
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use flotilla_node::server::Bootstrap;
 
 use super::{ClusterMode, Config, ProblemList, ReplicationRole, Settings};
 
-/// How long the first shard looks for other members before it creates a cluster.
-pub const BOOTSTRAP_AFTER: Duration = Duration::from_secs(10);
 /// Default port for other nodes.
 pub const PEER_PORT: u16 = 15_003;
 /// Maximum number of shards in one file.
@@ -226,12 +223,11 @@ impl Member {
         let router = problems
             .record(optional_address("cluster.router_address", cluster.router_address, true))
             .flatten();
+        // Without the list, the first shard cannot ask the others. A router without a map also occurs in an outage.
+        let first_shard = shards.iter().map(|shard| shard.id).min();
         let is_first = kind == MemberRole::Shard
             && master.is_none()
-            && match shards.iter().map(|shard| shard.id).min() {
-                Some(first) => ordinal == Some(first),
-                None => ordinal == Some(0),
-            };
+            && first_shard.is_some_and(|id| ordinal == Some(id));
         problems.into_result()?;
         Ok(Member {
             kind,
@@ -242,7 +238,7 @@ impl Member {
             ordinal,
             host: own_shard.map(|shard| shard.host().trim_matches(['[', ']']).to_owned()),
             weight: own_shard.map_or(1.0, |shard| shard.weight),
-            bootstrap: if is_first { Bootstrap::After(BOOTSTRAP_AFTER) } else { Bootstrap::Never },
+            bootstrap: if is_first { Bootstrap::AllSeedsNew } else { Bootstrap::Never },
         })
     }
 }
@@ -273,7 +269,7 @@ mod tests {
         );
         let first = member(&format!("cluster:\n  enabled: true\n  shard_id: db-0\n{SHARDS}")).unwrap();
         assert_eq!((first.kind, first.ordinal), (MemberRole::Shard, Some(0)));
-        assert_eq!(first.bootstrap, Bootstrap::After(BOOTSTRAP_AFTER));
+        assert_eq!(first.bootstrap, Bootstrap::AllSeedsNew);
         assert_eq!((first.seeds, first.weight), (vec!["b:15003".to_owned()], 1.0));
         let second = member(&format!(
             "replication:\n  bind_address: 127.0.0.2:7\ncluster:\n  enabled: true\n  shard_id: 1\n{SHARDS}"
