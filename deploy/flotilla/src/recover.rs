@@ -24,7 +24,7 @@ const MISSING_WRITES: &str = "\
 Writes that may be missing: in each group, the writes after the highest last log index of its surviving replicas. Only the lost
 nodes had them, even if they were acknowledged. Deleted records can therefore return. Writes that failed or timed out may appear.";
 const OLD_COPY: &str = "\
-This folder is an old copy. The node will no longer wait for the lost nodes. Writes that only this node and the lost nodes had
+This folder may be an old copy. The node will no longer wait for the lost nodes. Writes that only this node and the lost nodes had
 acknowledged will be missing.";
 const MISSING_CHANGES: &str = "\
 The same applies to the meta group: the latest changes of collections, aliases and nodes may be missing.";

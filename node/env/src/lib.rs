@@ -13,6 +13,7 @@ pub mod clock;
 mod fault;
 #[cfg(any(test, feature = "faults"))]
 pub mod fault_injection;
+mod file_identity;
 mod file_op;
 pub mod fs;
 #[allow(missing_docs)]

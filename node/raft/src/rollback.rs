@@ -4,7 +4,8 @@
 //!
 //! **Detection.** A [`FolderMark`] identifies a state of a data folder. Nodes send their marks with their answers, and members and
 //! routers keep the latest mark of each node. The folder is an old copy if another process of this node has sent a later mark than
-//! this process has started from.
+//! this process has started from. The same applies to a mark of this process that is later than all that it remembers: then its
+//! memory was restored too, as with a snapshot of a running virtual machine.
 //!
 //! **Recovery.** The node neither votes nor accepts entries until all other shard nodes have returned the end of each of their logs.
 //! The highest vote and the highest log id of a group are its *floor*. From then on, the node acts as if its own replica had reached
@@ -50,6 +51,8 @@ struct GuardState {
     generation: u64,
     /// Generation and records of the folder at the start, or of the latest state that it was found to lack.
     known: (u64, u64),
+    /// Generation and records of the latest mark that this process has sent.
+    sent: (u64, u64),
     seen: BTreeMap<NodeId, FolderMark>,
     floors: BTreeMap<PartitionId, LogEnd>,
     is_catching_up: bool,
@@ -96,10 +99,13 @@ impl RollbackGuard {
 
     /// Returns the mark of this node. `records` is the number of records that its log has synced.
     pub fn own_mark(&self, records: u64) -> FolderMark {
-        FolderMark { node: self.node.0, generation: self.state.lock().generation, records, boot: self.boot }
+        let mut state = self.state.lock();
+        let mark = FolderMark { node: self.node.0, generation: state.generation, records, boot: self.boot };
+        state.sent = state.sent.max(mark.position());
+        mark
     }
 
-    /// Records a mark of any node. A later mark of this node from another process stops all its groups.
+    /// Records a mark of any node. A later mark of this node that this process has not sent stops all its groups.
     pub fn record(&self, mark: FolderMark) {
         let mut state = self.state.lock();
         if mark.node != self.node.0 {
@@ -107,7 +113,7 @@ impl RollbackGuard {
             if mark.position() > seen.position() {
                 *seen = mark;
             }
-        } else if mark.boot != self.boot && mark.position() > state.known {
+        } else if mark.position() > state.known && (mark.boot != self.boot || mark.position() > state.sent) {
             state.known = mark.position();
             state.folder = FolderState::OldCopy;
         }
@@ -233,6 +239,17 @@ mod tests {
         guard.set_floors(&[]).unwrap();
         guard.record(mark(1, 3, 5));
         assert_eq!(guard.folder_state(), FolderState::Usable, "the node has recovered from this mark");
+    }
+
+    #[test]
+    fn own_mark_that_the_process_has_forgotten_stops_the_node() {
+        let guard = RollbackGuard::new(NodeId(1));
+        guard.start(FolderState::Usable, 2, 100);
+        let sent = guard.own_mark(150);
+        guard.record(sent);
+        assert_eq!(guard.folder_state(), FolderState::Usable);
+        guard.record(FolderMark { records: 151, ..sent });
+        assert_eq!(guard.folder_state(), FolderState::OldCopy);
     }
 
     #[test]

@@ -1,11 +1,15 @@
 //! Recovers a node that has started from an old copy of its data folder, and stores the marks that detect this on other nodes.
 //! [`flotilla_raft::rollback`] describes the protocol.
+//!
+//! The file with the marks contains its own [`FileIdentity`]. So a node detects without any witness that its folder was copied or
+//! restored file by file. It cannot determine the age of such a copy, and recovers as from an old one.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_env::fs::FileIdentity;
 use flotilla_env::{clock, fs, task};
 use flotilla_model::ids::NodeId;
 use flotilla_model::placement::{NodeKind, PlacementMap};
@@ -18,7 +22,8 @@ use serde::{Deserialize, Serialize};
 
 use super::contacts::ContactCaller;
 
-/// File in the data folder: a CRC-32, then [`StoredMarks`].
+/// File in the data folder: a CRC-32, [`StoredMarks`], then the inode and the creation time of this file. Older versions
+/// neither write nor read the last part.
 const MARKS_FILE: &str = "MARKS";
 /// Minimum time between two writes of new marks. A crash loses the marks of this time.
 const STORE_INTERVAL: Duration = Duration::from_secs(2);
@@ -31,10 +36,14 @@ pub(super) struct StoredMarks {
     pub is_recovering: bool,
     /// Node, generation, records and process of the latest mark of each other node.
     seen: Vec<(u64, u64, u64, u64)>,
+    /// Whether the file exists and contains its identity.
+    #[serde(skip)]
+    has_identity: bool,
 }
 
 impl StoredMarks {
     /// Reads the file of a data folder. A damaged file requires a recovery, because it may have recorded an incomplete one.
+    /// So does a copied file.
     pub fn read(folder: &Path) -> Result<StoredMarks, Fault> {
         let file = folder.join(MARKS_FILE);
         if !fs::exists(&file).map_err(|error| Fault::io(&file, &error))? {
@@ -44,8 +53,23 @@ impl StoredMarks {
         let intact = bytes
             .split_first_chunk()
             .filter(|(crc, body)| crc32fast::hash(body) == u32::from_le_bytes(**crc));
-        let stored = intact.and_then(|(_, body)| postcard::from_bytes(body).ok());
-        Ok(stored.unwrap_or(StoredMarks { is_recovering: true, ..StoredMarks::default() }))
+        let Some((mut marks, rest)) =
+            intact.and_then(|(_, body)| postcard::take_from_bytes::<StoredMarks>(body).ok())
+        else {
+            return Ok(StoredMarks { is_recovering: true, ..StoredMarks::default() });
+        };
+        if let Ok((inode, created)) = postcard::from_bytes(rest) {
+            let present = fs::open(&file).and_then(|file| file.identity());
+            let present = present.map_err(|error| Fault::io(&file, &error))?;
+            marks.has_identity = true;
+            if !present.is_same_file(FileIdentity { inode, created }) {
+                tracing::warn!(
+                    "the files of the data folder are copies, so they may lack acknowledged writes"
+                );
+                marks.is_recovering = true;
+            }
+        }
+        Ok(marks)
     }
 
     /// Prepares the guard of a member that restarts. `records` is the number of records in its log.
@@ -58,11 +82,11 @@ impl StoredMarks {
     }
 
     fn write(&self, folder: &Path) -> std::io::Result<()> {
-        let body = postcard::to_stdvec(self).map_err(std::io::Error::other)?;
-        fs::write_atomic(
-            &folder.join(MARKS_FILE),
-            &[&crc32fast::hash(&body).to_le_bytes()[..], &body].concat(),
-        )
+        fs::write_atomic_with(&folder.join(MARKS_FILE), |file| {
+            let FileIdentity { inode, created } = file.identity()?;
+            let body = postcard::to_stdvec(&(self, inode, created)).map_err(std::io::Error::other)?;
+            file.write_at(&[&crc32fast::hash(&body).to_le_bytes()[..], &body].concat(), 0)
+        })
     }
 }
 
@@ -85,6 +109,8 @@ impl RollbackRecovery {
 
     /// Runs until the task is aborted.
     pub async fn run(self: Arc<Self>) {
+        // From now on, a copy of the folder is detectable.
+        self.store_progress().await;
         let mut stored_at = clock::now();
         loop {
             if self.guard().folder_state() == FolderState::OldCopy {
@@ -127,7 +153,7 @@ impl RollbackRecovery {
             .all_seen()
             .into_iter()
             .map(|mark| (mark.node, mark.generation, mark.records, mark.boot));
-        let mut next = StoredMarks { seen: seen.collect(), ..stored.clone() };
+        let mut next = StoredMarks { seen: seen.collect(), has_identity: true, ..stored.clone() };
         change(&mut next);
         // A restart must not end the wait, also if the node that has detected the copy is down then.
         next.is_recovering |= self.guard().folder_state() == FolderState::OldCopy;
@@ -150,7 +176,7 @@ impl RollbackRecovery {
     /// Returns when the guard has its floors.
     async fn recover(&self) {
         tracing::error!(
-            "this node has started from an old copy of its data folder. It keeps its files, and does not vote until all other shard \
+            "this node may have started from an old copy of its data folder. It keeps its files, and does not vote until all other shard \
              nodes have answered. If some of them are lost for good, see `flotilla ctl recover --help`"
         );
         let mut answers: BTreeMap<NodeId, Vec<peer::LogEnd>> = BTreeMap::new();
@@ -204,6 +230,10 @@ impl RollbackRecovery {
 
     fn is_complete(&self, answers: &BTreeMap<NodeId, Vec<peer::LogEnd>>, map: &PlacementMap) -> bool {
         let peers = &self.caller.peers;
+        if map.nodes.is_empty() {
+            // The first node of a cluster applies its first map only after an election.
+            return self.caller.meta.group().members().is_only_voter(peers.node());
+        }
         let mut shard_nodes =
             map.nodes.iter().filter(|node| node.role == NodeKind::Shard).map(|node| node.id);
         map.node(peers.node()).is_some()
@@ -220,12 +250,48 @@ mod tests {
     fn damaged_file_requires_a_recovery() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(StoredMarks::read(dir.path()).unwrap(), StoredMarks::default());
-        let marks = StoredMarks { generation: 3, is_recovering: false, seen: vec![(2, 0, 99, 7)] };
+        let marks = StoredMarks {
+            generation: 3,
+            is_recovering: false,
+            seen: vec![(2, 0, 99, 7)],
+            has_identity: true,
+        };
         marks.write(dir.path()).unwrap();
         assert_eq!(StoredMarks::read(dir.path()).unwrap(), marks);
         let mut bytes = std::fs::read(dir.path().join(MARKS_FILE)).unwrap();
         bytes[4] ^= 1;
         std::fs::write(dir.path().join(MARKS_FILE), bytes).unwrap();
         assert!(StoredMarks::read(dir.path()).unwrap().is_recovering);
+    }
+
+    #[test]
+    fn copied_file_requires_a_recovery_and_a_renamed_one_does_not() {
+        let dir = tempfile::tempdir().unwrap();
+        let [original, copy, renamed] = ["original", "copy", "renamed"].map(|name| dir.path().join(name));
+        std::fs::create_dir(&original).unwrap();
+        std::fs::create_dir(&copy).unwrap();
+        StoredMarks::default().write(&original).unwrap();
+        std::fs::copy(original.join(MARKS_FILE), copy.join(MARKS_FILE)).unwrap();
+        assert!(StoredMarks::read(&copy).unwrap().is_recovering);
+
+        StoredMarks::default().write(&original).unwrap();
+        std::fs::rename(&original, &renamed).unwrap();
+        assert!(!StoredMarks::read(&renamed).unwrap().is_recovering);
+        // A restore in place keeps the inode of the newer file.
+        std::fs::copy(copy.join(MARKS_FILE), renamed.join(MARKS_FILE)).unwrap();
+        assert!(StoredMarks::read(&renamed).unwrap().is_recovering);
+    }
+
+    #[test]
+    fn file_without_an_identity_is_usable() {
+        let dir = tempfile::tempdir().unwrap();
+        let body = [3, 0, 1, 2, 0, 99, 7];
+        std::fs::write(
+            dir.path().join(MARKS_FILE),
+            [&crc32fast::hash(&body).to_le_bytes()[..], &body].concat(),
+        )
+        .unwrap();
+        let expected = StoredMarks { generation: 3, seen: vec![(2, 0, 99, 7)], ..StoredMarks::default() };
+        assert_eq!(StoredMarks::read(dir.path()).unwrap(), expected);
     }
 }

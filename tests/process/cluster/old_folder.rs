@@ -27,10 +27,18 @@ impl ClusterTest {
         self.cluster.node(index).data().with_extension("snapshot")
     }
 
-    /// Stops a node, and copies its folder.
-    async fn take_snapshot(&mut self, index: usize) {
+    /// Stops a node, and copies its folder file by file.
+    async fn copy_files(&mut self, index: usize) {
         self.cluster.terminate(index).await.unwrap();
         copy_folder(self.cluster.node(index).data(), &self.snapshot_path(index));
+    }
+
+    /// Like [`ClusterTest::copy_files`], but the marks keep their inode, as in the snapshot of a volume.
+    async fn take_snapshot(&mut self, index: usize) {
+        self.copy_files(index).await;
+        let marks = self.snapshot_path(index).join("MARKS");
+        std::fs::remove_file(&marks).unwrap();
+        std::fs::hard_link(self.cluster.node(index).data().join("MARKS"), marks).unwrap();
     }
 
     fn restore_snapshot(&self, index: usize) {
@@ -75,6 +83,38 @@ async fn old_copy_and_lagging_node_elect_no_leader() {
     assert!(count.is_err(), "both nodes lack acknowledged records, but returned {count:?}");
     test.wait_for_readiness(1, "old copy").await;
     test.cluster.restart(0).await.unwrap();
+    test.assert_batches(2).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn copied_files_are_detected_without_a_witness() {
+    let mut test =
+        ClusterTest::start("cluster::old_folder::files", ClusterOptions::with_members(3, 0, 1)).await;
+    test.write_batch(0).await;
+    test.copy_files(1).await;
+    test.cluster.kill9(2);
+    test.cluster.restart(1).await.unwrap();
+    test.write_batch(1).await;
+    // No process that has seen the second batch remains.
+    test.cluster.kill9_router(0);
+    test.cluster.kill9(0);
+    test.cluster.kill9(1);
+    test.restore_snapshot(1);
+    test.cluster.spawn_node(2).unwrap();
+    test.cluster.spawn_node(1).unwrap();
+
+    test.wait_for_readiness(1, "old copy").await;
+    test.cluster.restart(0).await.unwrap();
+    test.cluster.restart_router(0).await.unwrap();
+    test.assert_batches(2).await;
+
+    // All folders move to new disks. They are copies, but none lacks a write.
+    for index in 0..3 {
+        test.copy_files(index).await;
+        test.restore_snapshot(index);
+    }
+    test.cluster.restart_all().await.unwrap();
     test.assert_batches(2).await;
 }
 
