@@ -12,8 +12,7 @@ use crate::write::{Conflict, take_warnings, upsert_request};
 use crate::{Client, Error, ErrorKind, ReadOptions, ReadPreference, Result, Tokens, WriteMode, request_id};
 
 /// The error if a scan cannot continue in the state of its first page.
-const STATE_CHANGED: &str = "the server no longer has the state of the first page, because a node failed, keys moved, or the \
-                             pages were read too slowly; start the scan again";
+const STATE_CHANGED: &str = "the server no longer has the state of the first page; start the scan again";
 
 /// Which parts of a record a read returns besides its key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -269,7 +269,7 @@ async fn all_replicas_reclaim_and_compact() {
     let failed = flotilla(&url, &["collections", "compact", "docs", "--wait"]);
     let unreachable = format!("node {} at", cluster.node(2).id());
     assert_eq!(failed.code, Some(1), "{failed:?}");
-    assert!(failed.stderr.contains(&unreachable) && failed.stderr.contains("unreachable"), "{failed:?}");
+    assert!(failed.stderr.contains(&unreachable) && failed.stderr.contains("is unavailable"), "{failed:?}");
     assert_ne!(files_containing(cluster.node(2).data(), "secret"), NO_FILES);
 
     cluster.restart(2).await.unwrap();

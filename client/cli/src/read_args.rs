@@ -11,8 +11,7 @@ use crate::output;
 use crate::target::Target;
 
 /// Describes the result of a scan with pages of different states.
-pub const STATE_CHANGED: &str = "the server no longer has the state from the start, because a node failed, keys moved, or the \
-                                 pages were read too slowly. The result may mix records of different states or lack some";
+pub const STATE_CHANGED: &str = "the server no longer has the state from the start. The result may mix records of different states or lack some";
 
 /// Maximum lag of bounded reads without --max-lag-ms.
 const LAG_MS_DEFAULT: u64 = 5_000;

@@ -263,7 +263,7 @@ impl Cuts {
         });
         let Some((export, digest)) = described.await? else {
             let reason = format!(
-                "the log does not continue entry {log_index}: the partition was recovered, or its data folder is a copy"
+                "the log does not continue entry {log_index}: the partition has another history than the base"
             );
             return Err(Violation::new("base_state", reason).into());
         };
@@ -330,9 +330,7 @@ impl PinnedPartition {
 }
 
 fn missing_cut() -> ApiError {
-    ApiError::Aborted(
-        "the node does not have the cut any more: it has restarted, or the cut has expired".to_owned(),
-    )
+    ApiError::Aborted("the node does not have the cut any more: take a new one".to_owned())
 }
 
 async fn expire(cuts: std::sync::Weak<Cuts>, cut: u64) {

@@ -209,6 +209,11 @@ impl Registry {
         }
     }
 
+    /// Whether the placement map is at least as new as this process.
+    pub fn is_map_current(&self) -> bool {
+        *self.is_map_current.borrow()
+    }
+
     /// Waits until the placement map is at least as new as this process.
     pub async fn wait_for_current_map(&self, timeout: Duration) -> Result<(), ApiError> {
         let mut freshness = self.is_map_current.subscribe();
@@ -455,7 +460,7 @@ impl Registry {
 
     /// Whether the replicas follow the map of `epoch` or a later one, and that map is at least as new as this process.
     pub fn has_applied(&self, epoch: Epoch) -> bool {
-        *self.is_map_current.borrow() && *self.applied_epoch.borrow() >= epoch
+        self.is_map_current() && *self.applied_epoch.borrow() >= epoch
     }
 
     /// Waits until this node has applied the placement map of `epoch` or a later one.

@@ -113,7 +113,7 @@ impl Staging {
         let mut staged = self.entry(id)?.lock_owned().await;
         if staged.spec.is_none() && !matches!(step, StagingStep::Begin(_) | StagingStep::Discard) {
             return Err(ApiError::Aborted(
-                "the node has restarted, or another run has ended the restore".to_owned(),
+                "this restore is not open on the node any more: repeat the restore".to_owned(),
             ));
         }
         let staging = self.clone();

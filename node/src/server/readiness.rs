@@ -23,7 +23,7 @@ impl Node {
             return reason;
         }
         if self.peers.guard().is_recovering() {
-            return Some("the data folder is an old copy: its replicas are catching up".to_owned());
+            return Some("the data folder may be an old copy: its replicas are catching up".to_owned());
         }
         if !self.is_reached(&self.meta.group()) {
             return Some("the leader of the meta group has not reached this node recently".to_owned());
@@ -46,13 +46,23 @@ impl Node {
         ))
     }
 
+    /// Returns the step for which [`Node::wait_ready`] waits.
+    pub fn starting_reason(&self) -> String {
+        let step = if self.registry.is_map_current() {
+            "opening replicas"
+        } else {
+            "waiting for a quorum of the meta group"
+        };
+        self.old_copy_reason().unwrap_or_else(|| step.to_owned())
+    }
+
     /// Returns for which nodes this one waits, if it has started from an old copy of its data folder.
-    pub fn old_copy_reason(&self) -> Option<String> {
+    fn old_copy_reason(&self) -> Option<String> {
         (self.peers.guard().folder_state() == FolderState::OldCopy).then(|| {
             let silent: Vec<String> =
                 self.peers.contacts().unanswered().iter().map(ToString::to_string).collect();
             format!(
-                "the data folder is an old copy: waiting for all other shard nodes; no answer from [{}]",
+                "the data folder may be an old copy: waiting for all other shard nodes; no answer from [{}]",
                 silent.join(", ")
             )
         })

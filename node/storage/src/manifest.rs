@@ -108,14 +108,15 @@ impl Manifest {
             return Err(format!("`next_number` is {}, so no number is left for a new segment", u64::MAX));
         }
         let mut numbers = BTreeSet::new();
-        let mut listed = self.segments.iter();
-        match listed.find(|segment| segment.number >= self.next_number || !numbers.insert(segment.number)) {
-            Some(segment) => Err(format!(
-                "segment {} occurs twice, or its number is not below `next_number` ({})",
-                segment.number, self.next_number
-            )),
-            None => Ok(()),
+        for number in self.segments.iter().map(|segment| segment.number) {
+            if number >= self.next_number {
+                return Err(format!("segment {number} is not below `next_number` ({})", self.next_number));
+            }
+            if !numbers.insert(number) {
+                return Err(format!("segment {number} occurs twice"));
+            }
         }
+        Ok(())
     }
 }
 

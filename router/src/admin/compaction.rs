@@ -95,6 +95,6 @@ fn node_error(node: &Node, status: &Status) -> Status {
             ApiError::Aborted("the collection was deleted; compact all collections".to_owned()).into()
         }
         Code::Unimplemented => ApiError::Unimplemented(message("runs an older version")).into(),
-        _ => ApiError::Unavailable(message("is unreachable or not ready")).into(),
+        _ => ApiError::Unavailable(message("is unavailable")).into(),
     }
 }

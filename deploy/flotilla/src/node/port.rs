@@ -31,8 +31,6 @@ use crate::telemetry::Telemetry;
 
 /// How long running calls may continue at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
-/// The page `/readyz` of a member that has started, but is not ready.
-const STARTING: &str = "waiting for a quorum of the meta group, or opening replicas";
 
 /// Reserves the memory of a call. A router calls for all of its clients and enforces their shares, so it has no share itself.
 fn check_call(request: Request) -> Request {
@@ -150,7 +148,7 @@ fn readiness_response(readiness: &watch::Receiver<Readiness>, node: &Node) -> (S
     let reason = match (*readiness.borrow(), node.rejection()) {
         (Readiness::Draining, _) => "shutting down".to_owned(),
         (_, Some(reason)) => format!("the cluster does not accept this node: {reason}"),
-        (Readiness::Starting, None) => node.old_copy_reason().unwrap_or_else(|| STARTING.to_owned()),
+        (Readiness::Starting, None) => node.starting_reason(),
         (Readiness::Ready, None) => match node.unready_reason() {
             Some(reason) => reason,
             None => return (StatusCode::OK, "ready\n".to_owned()),

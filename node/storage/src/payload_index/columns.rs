@@ -294,8 +294,11 @@ impl FieldColumn {
                 Ok(text) => each(text),
                 Err(_) => is_text = false,
             });
-        if !read.map_err(|error| io_fault(&self.dir, &error))? || !is_text {
-            return Err(damaged(&self.dir, "a term of a column is missing, or is not valid UTF-8".into()));
+        if !read.map_err(|error| io_fault(&self.dir, &error))? {
+            return Err(damaged(&self.dir, "a term of a column is missing".into()));
+        }
+        if !is_text {
+            return Err(damaged(&self.dir, "a term of a column is not valid UTF-8".into()));
         }
         Ok(())
     }

@@ -71,8 +71,10 @@ impl MethodLayout {
         match scan.message(request, message, request.factor, 0) {
             Ok(()) => Ok(scan.bytes + scan.temporary_bytes),
             Err(ScanError::Malformed) => {
-                let reason = format!("is not a valid {}, or has more than {DEPTH_MAX} levels", request.name);
-                Err(Violation::new("message", reason))
+                Err(Violation::new("message", format!("is not a valid {}", request.name)))
+            }
+            Err(ScanError::TooDeep) => {
+                Err(Violation::new("message", format!("has more than {DEPTH_MAX} levels")))
             }
             Err(ScanError::TooDense(field)) => {
                 let reason = format!(
@@ -88,6 +90,7 @@ impl MethodLayout {
 
 enum ScanError {
     Malformed,
+    TooDeep,
     /// Contains the name of the field at which the message exceeded the limit.
     TooDense(&'static str),
 }
@@ -116,7 +119,7 @@ impl MessageScan {
         depth: usize,
     ) -> Result<(), ScanError> {
         if depth > DEPTH_MAX {
-            return Err(ScanError::Malformed);
+            return Err(ScanError::TooDeep);
         }
         let bytes_before = self.bytes;
         let mut lengths = [0; LIST_COUNTERS];

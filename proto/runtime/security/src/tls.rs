@@ -297,9 +297,9 @@ fn certificate_rejection(error: &io::Error) -> Option<&'static str> {
         AlertDescription::CertificateRequired => Some(
             "a client certificate is required; if this is the port for other nodes, use the address of a router",
         ),
-        AlertDescription::CertificateExpired => {
-            Some("the server rejects the client certificate: it has expired, or is not valid yet")
-        }
+        AlertDescription::CertificateExpired => Some(
+            "the server rejects the client certificate: the server's time is outside its period of validity",
+        ),
         AlertDescription::UnknownCA => {
             Some("the server rejects the client certificate: it does not trust the authority that signed it")
         }

@@ -126,8 +126,7 @@ fn node_notices(entry: &v1::NodeSummary, summary: &v1::SummaryResponse) -> Vec<N
             notices.push(notice(Info, "versions_differ", &text, "Complete the upgrade."));
         }
     } else if !summary.is_limited {
-        let text =
-            format!("Node {id} reports no figures: it is starting, overloaded, or has an older version.");
+        let text = format!("Node {id} reports no figures.");
         notices.push(notice(
             Info,
             "node_without_report",

@@ -154,7 +154,7 @@ pub(super) fn decode(
         return Err(invalid_token());
     }
     if body[1..17] != *collection.as_bytes() {
-        return Err(Violation::new("next", "is a token of another collection, or of a deleted one"));
+        return Err(Violation::new("next", "is a token of a collection with another id"));
     }
     if body[17..HEADER_BYTES] != fingerprint(identity).to_le_bytes() {
         return Err(Violation::new("next", "is a token of a scan with another filter, order or key prefix"));

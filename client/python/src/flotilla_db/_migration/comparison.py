@@ -49,11 +49,11 @@ def compare(plan: Plan, target: Collection, bar: Progress) -> tuple[int, list[st
 
 def _count_problems(compared: int, in_source: int, in_target: int) -> list[str]:
     if compared != in_source:
-        cause = "it has changed, or its keys are null or not unique"
+        cause = "check that it is unchanged, and that its keys are unique and not null"
         return [f"the source counts {in_source} records but returns {compared}: {cause}"]
     counts = f"the source has {in_source} records and the copy {in_target}"
     if in_target < in_source:
-        return [f"{counts}: the source has changed, or several records have the same key in Flotilla"]
+        return [f"{counts}: check that the source is unchanged, and that its keys stay unique in Flotilla"]
     if in_target > in_source:
         return [f"{counts}: delete the additional records or the copy"]
     return []
