@@ -150,11 +150,19 @@ impl MemoryBudget {
         share
     }
 
-    /// Reserves further `bytes` for a request, which then has `request_bytes`.
-    fn grant(&self, share: &CallerShare, bytes: usize, request_bytes: usize) -> Result<(), ApiError> {
+    /// Reserves further `bytes` for a request, which then has `request_bytes`. `outer_bytes` belong to the request that has made
+    /// this call; a retry would need them again.
+    fn grant(
+        &self,
+        share: &CallerShare,
+        bytes: usize,
+        request_bytes: usize,
+        outer_bytes: usize,
+    ) -> Result<(), ApiError> {
         let limit = self.limit();
         let is_small = request_bytes <= SMALL_REQUEST_BYTES;
         let usable = if is_small { limit } else { limit - limit / SMALL_RESERVE_DIVISOR };
+        let request_bytes = request_bytes.saturating_add(outer_bytes);
         if request_bytes > usable {
             let reason = format!(
                 "needs at least {request_bytes} bytes of memory, but memory.max_heap_mb allows {usable} for one request and its \

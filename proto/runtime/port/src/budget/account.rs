@@ -4,8 +4,8 @@
 //! node in the same process, can then reserve memory. Work on another task or thread needs a clone of the account. Outside of a
 //! request there is no current account, and all reservations succeed.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,6 +37,8 @@ struct Account {
     budget: Arc<MemoryBudget>,
     body_timeout: Duration,
     balance: Mutex<Balance>,
+    /// The request that has made this nested call.
+    outer: Weak<Account>,
 }
 
 /// All numbers are in bytes.
@@ -61,7 +63,8 @@ impl Account {
         let used = balance.used.saturating_add(bytes);
         if used > balance.granted {
             let granted = used.checked_next_multiple_of(STEP_BYTES).unwrap_or(usize::MAX);
-            self.budget.grant(self.share(balance), granted - balance.granted, granted)?;
+            let outer_bytes = self.outer.upgrade().map_or(0, |outer| outer.balance.lock().granted);
+            self.budget.grant(self.share(balance), granted - balance.granted, granted, outer_bytes)?;
             balance.granted = granted;
         }
         balance.used = used;
@@ -94,12 +97,22 @@ impl Drop for Account {
 impl RequestAccount {
     /// Creates an empty account. An unfinished message of the request must make progress within `body_timeout`.
     pub fn new(budget: Arc<MemoryBudget>, body_timeout: Duration) -> RequestAccount {
-        RequestAccount(Arc::new(Account { budget, body_timeout, balance: Mutex::default() }))
+        RequestAccount(Arc::new(Account {
+            budget,
+            body_timeout,
+            balance: Mutex::default(),
+            outer: Weak::new(),
+        }))
     }
 
     /// Creates an empty account in the same budget, for a call that this request makes to the services of its port.
     pub fn for_nested_call(&self) -> RequestAccount {
-        RequestAccount::new(self.0.budget.clone(), self.0.body_timeout)
+        RequestAccount(Arc::new(Account {
+            budget: self.0.budget.clone(),
+            body_timeout: self.0.body_timeout,
+            balance: Mutex::default(),
+            outer: Arc::downgrade(&self.0),
+        }))
     }
 
     /// Returns the account of the running request.

@@ -119,3 +119,18 @@ async fn long_computations_wait_only_for_those_of_the_same_caller() {
     drop(running);
     assert_eq!(waiting.await, 7);
 }
+
+#[test]
+fn nested_call_and_its_request_count_as_one() {
+    let budget = budget();
+    let caller = caller("a", None);
+    let outer = request(&budget, Owner::Caller(&caller), 60 * MIB).unwrap();
+    let nested = |bytes| {
+        outer.for_nested_call().enter(|| {
+            RequestAccount::open(Owner::Caller(&caller))
+                .and_then(|()| RequestAccount::reserve_for_request(bytes))
+        })
+    };
+    assert_eq!(nested(30 * MIB), Ok(()), "the request does not compete with its own call");
+    assert!(matches!(nested(70 * MIB), Err(ApiError::Invalid(_))), "no retry can succeed");
+}
