@@ -4,14 +4,15 @@ use std::error::Error as _;
 use std::time::Duration;
 
 use flotilla_model::Violation;
-use flotilla_proto::api_error::{is_not_sent, is_quorum_lost, status_text, tenant_limit};
+use flotilla_proto::api_error::{is_fixed_limit, is_not_sent, is_quorum_lost, status_text, tenant_limit};
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
 /// How the caller should react to an error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
-    /// Fix the request. [`Error::violations`] lists the invalid fields.
+    /// The unchanged call fails again. Fix the request, whose invalid fields are in [`Error::violations`], or the cause that the
+    /// message names, such as a full quota.
     FixRequest,
     /// The collection or other resource does not exist.
     NotFound,
@@ -21,7 +22,7 @@ pub enum ErrorKind {
     Denied,
     /// Retry the call. A write may already have been applied.
     Retry,
-    /// The server is overloaded or a limit is exceeded. Retry after this time.
+    /// The server is overloaded or a rate limit is exceeded. Retry after this time.
     Wait(Duration),
     /// Internal error of the server or corrupt data. Retries do not help.
     Internal,
@@ -78,16 +79,18 @@ impl From<Status> for Error {
     fn from(status: Status) -> Error {
         let kind = match status.code() {
             _ if is_broken_connection(&status) => ErrorKind::Retry,
-            Code::InvalidArgument | Code::OutOfRange | Code::Unimplemented => ErrorKind::FixRequest,
+            Code::InvalidArgument | Code::OutOfRange | Code::Unimplemented | Code::FailedPrecondition => {
+                ErrorKind::FixRequest
+            }
             Code::NotFound => ErrorKind::NotFound,
             Code::Unauthenticated | Code::PermissionDenied => ErrorKind::Denied,
             Code::AlreadyExists => ErrorKind::AlreadyExists,
+            Code::ResourceExhausted if is_fixed_limit(&status) => ErrorKind::FixRequest,
             Code::ResourceExhausted => {
                 let delay = status.get_details_retry_info().and_then(|info| info.retry_delay);
                 ErrorKind::Wait(delay.unwrap_or(WAIT_DEFAULT))
             }
             Code::Unavailable | Code::DeadlineExceeded | Code::Aborted | Code::Cancelled => ErrorKind::Retry,
-            Code::FailedPrecondition => ErrorKind::Retry,
             _ => ErrorKind::Internal,
         };
         let violations = status.get_details_bad_request().map_or_else(Vec::new, |bad_request| {
@@ -136,6 +139,8 @@ mod tests {
         assert_eq!(kind(ApiError::Unavailable("x".into())), ErrorKind::Retry);
         assert_eq!(kind(ApiError::NotFound("collection", "x".into())), ErrorKind::NotFound);
         assert_eq!(kind(ApiError::AlreadyExists("collection", "x".into())), ErrorKind::AlreadyExists);
+        assert_eq!(kind(ApiError::LimitReached("x".into())), ErrorKind::FixRequest);
+        assert_eq!(kind(ApiError::FailedPrecondition("x".into())), ErrorKind::FixRequest);
         assert_eq!(kind(ApiError::DataLoss("x".into())), ErrorKind::Internal);
         assert_eq!(kind(ApiError::PermissionDenied("x".into())), ErrorKind::Denied);
         assert_eq!(kind(ApiError::Unauthenticated("x".into())), ErrorKind::Denied);

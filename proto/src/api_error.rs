@@ -19,6 +19,7 @@ use crate::v1;
 const DOMAIN: &str = "flotilla";
 const TENANT_LIMIT: &str = "TENANT_LIMIT";
 const QUORUM_LOST: &str = "QUORUM_LOST";
+const FAILED_PRECONDITION: &str = "FAILED_PRECONDITION";
 /// The trailer of a stale-epoch error that contains the current placement of the collection.
 pub const PLACEMENT_TRAILER: &str = "flotilla-placement-bin";
 
@@ -64,7 +65,7 @@ pub enum ApiError {
         /// Delay before a retry.
         retry_after: Duration,
     },
-    /// The request was rejected because of a limit of the tenant.
+    /// A limit of the tenant rejects the request for now. The caller must wait before it retries.
     TenantLimitReached {
         /// Name of the tenant.
         tenant: String,
@@ -75,6 +76,21 @@ pub enum ApiError {
         /// Delay before a retry.
         retry_after: Duration,
     },
+    /// The data of the tenant would exceed a limit. Waiting does not help, so the status contains no retry delay.
+    QuotaExceeded {
+        /// Name of the tenant.
+        tenant: String,
+        /// The kind of the limit.
+        limit: TenantLimit,
+        /// The maximum that the limit permits, in the unit of its kind.
+        max: u64,
+        /// The action that makes room for the request.
+        advice: String,
+    },
+    /// Like [`ApiError::QuotaExceeded`], for a limit of the server. The text names the limit, its value and the remedy.
+    LimitReached(String),
+    /// The request fails until an operator changes the server. The text names the change.
+    FailedPrecondition(String),
     /// The operation changed nothing. The caller must restart it from the beginning.
     Aborted(String),
     /// The deadline expired. A write may still be applied.
@@ -108,7 +124,12 @@ impl std::fmt::Display for ApiError {
                 let millis = retry_after.as_millis();
                 write!(f, "tenant `{tenant}` has reached the limit {limit} = {max}; try again in {millis} ms")
             }
+            ApiError::QuotaExceeded { tenant, limit, max, advice } => {
+                write!(f, "tenant `{tenant}` has reached the limit {} = {max}: {advice}", limit.name())
+            }
             ApiError::Unauthenticated(reason)
+            | ApiError::LimitReached(reason)
+            | ApiError::FailedPrecondition(reason)
             | ApiError::PermissionDenied(reason)
             | ApiError::Unimplemented(reason)
             | ApiError::Unavailable(reason)
@@ -141,8 +162,8 @@ impl ApiError {
     }
 
     fn limit_reached(tenancy: &Tenancy, limit: TenantLimit, max: u64) -> ApiError {
-        let tenant = tenancy.tenant.clone();
-        ApiError::TenantLimitReached { tenant, limit, max, retry_after: limit.retry_after() }
+        let advice = "delete records, or have the limit raised".to_owned();
+        ApiError::QuotaExceeded { tenant: tenancy.tenant.clone(), limit, max, advice }
     }
 
     fn code(&self) -> (Code, &'static str) {
@@ -157,12 +178,28 @@ impl ApiError {
             ApiError::Unimplemented(_) => (Code::Unimplemented, "UNIMPLEMENTED"),
             ApiError::Unavailable(_) => (Code::Unavailable, "UNAVAILABLE"),
             ApiError::QuorumLost(_) => (Code::Unavailable, QUORUM_LOST),
-            ApiError::Exhausted { .. } => (Code::ResourceExhausted, "RESOURCE_EXHAUSTED"),
-            ApiError::TenantLimitReached { .. } => (Code::ResourceExhausted, TENANT_LIMIT),
+            ApiError::Exhausted { .. } | ApiError::LimitReached(_) => {
+                (Code::ResourceExhausted, "RESOURCE_EXHAUSTED")
+            }
+            ApiError::TenantLimitReached { .. } | ApiError::QuotaExceeded { .. } => {
+                (Code::ResourceExhausted, TENANT_LIMIT)
+            }
+            ApiError::FailedPrecondition(_) => (Code::FailedPrecondition, FAILED_PRECONDITION),
             ApiError::Aborted(_) => (Code::Aborted, "ABORTED"),
             ApiError::DeadlineExceeded(_) => (Code::DeadlineExceeded, "DEADLINE_EXCEEDED"),
             ApiError::DataLoss(_) => (Code::DataLoss, "DATA_LOSS"),
             ApiError::Internal(_) => (Code::Internal, "INTERNAL"),
+        }
+    }
+
+    /// Returns a delay only if an unchanged request can succeed after it.
+    fn retry_delay(&self) -> Option<Duration> {
+        match self {
+            ApiError::Exhausted { retry_after, .. } | ApiError::TenantLimitReached { retry_after, .. } => {
+                Some(*retry_after)
+            }
+            ApiError::Unavailable(_) => Some(Duration::from_millis(100)),
+            _ => None,
         }
     }
 
@@ -180,7 +217,8 @@ impl ApiError {
             ApiError::NotFound(kind, name) | ApiError::AlreadyExists(kind, name) => {
                 metadata.insert((*kind).to_owned(), name.clone());
             }
-            ApiError::TenantLimitReached { tenant, limit, max, .. } => {
+            ApiError::TenantLimitReached { tenant, limit, max, .. }
+            | ApiError::QuotaExceeded { tenant, limit, max, .. } => {
                 metadata.insert("tenant".to_owned(), tenant.clone());
                 metadata.insert("limit".to_owned(), limit.name().to_owned());
                 metadata.insert("max".to_owned(), max.to_string());
@@ -193,19 +231,18 @@ impl ApiError {
             ApiError::Invalid(violation) => {
                 details.add_bad_request_violation(violation.field.clone(), violation.description.clone());
             }
-            ApiError::Exhausted { what, retry_after } => {
-                details.set_retry_info(Some(*retry_after));
+            ApiError::Exhausted { what, .. } | ApiError::LimitReached(what) => {
                 details.add_quota_failure_violation(DOMAIN, what.clone());
             }
-            ApiError::TenantLimitReached { tenant, limit, max, retry_after } => {
-                details.set_retry_info(Some(*retry_after));
+            ApiError::TenantLimitReached { tenant, limit, max, .. }
+            | ApiError::QuotaExceeded { tenant, limit, max, .. } => {
                 let what = format!("{} of tenant `{tenant}` is {max}", limit.name());
                 details.add_quota_failure_violation(format!("tenant:{tenant}"), what);
             }
-            ApiError::Unavailable(_) => {
-                details.set_retry_info(Some(Duration::from_millis(100)));
-            }
             _ => {}
+        }
+        if let Some(delay) = self.retry_delay() {
+            details.set_retry_info(Some(delay));
         }
         details
     }
@@ -254,6 +291,18 @@ pub fn root_cause<'a>(mut error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 
 pub fn is_quorum_lost(status: &Status) -> bool {
     status.code() == Code::Unavailable
         && status.get_details_error_info().is_some_and(|info| info.reason == QUORUM_LOST)
+}
+
+/// Whether the status is an [`ApiError::FailedPrecondition`].
+pub fn is_failed_precondition(status: &Status) -> bool {
+    status.get_details_error_info().is_some_and(|info| info.reason == FAILED_PRECONDITION)
+}
+
+/// Whether the status is an [`ApiError::QuotaExceeded`] or an [`ApiError::LimitReached`].
+pub fn is_fixed_limit(status: &Status) -> bool {
+    status.code() == Code::ResourceExhausted
+        && is_from_server(status)
+        && status.get_details_retry_info().is_none()
 }
 
 /// Whether a server of the database returned the status. All other errors come from the connection.
@@ -365,7 +414,7 @@ mod tests {
 
     #[test]
     fn tenant_limit_contains_value_and_retry_delay() {
-        let limit = TenantLimit::Collections;
+        let limit = TenantLimit::Requests;
         let retry_after = Duration::from_secs(60);
         let status = Status::from(ApiError::TenantLimitReached {
             tenant: "acme".into(),
@@ -375,12 +424,35 @@ mod tests {
         });
         assert_eq!(status.code(), Code::ResourceExhausted);
         assert!(
-            status.message().contains("tenant `acme`") && status.message().contains("max_collections = 100")
+            status.message().contains("tenant `acme`")
+                && status.message().contains("max_requests_per_minute = 100")
         );
         let quota = status.get_details_quota_failure().unwrap();
         assert_eq!(quota.violations[0].subject, "tenant:acme");
         assert_eq!(status.get_details_retry_info().unwrap().retry_delay, Some(retry_after));
-        assert_eq!(tenant_limit(&status).as_deref(), Some("max_collections"));
+        assert_eq!(tenant_limit(&status).as_deref(), Some("max_requests_per_minute"));
+        assert!(!is_fixed_limit(&status));
+    }
+
+    #[test]
+    fn fixed_limits_advise_no_retry() {
+        let advice = "delete a collection".to_owned();
+        let quota = ApiError::QuotaExceeded {
+            tenant: "acme".into(),
+            limit: TenantLimit::Collections,
+            max: 2,
+            advice,
+        };
+        let quota = Status::from(quota);
+        assert_eq!(
+            quota.message(),
+            "tenant `acme` has reached the limit max_collections = 2: delete a collection"
+        );
+        assert_eq!(tenant_limit(&quota).as_deref(), Some("max_collections"));
+        assert!(is_fixed_limit(&quota) && is_fixed_limit(&ApiError::LimitReached("x".into()).into()));
+        let outdated = Status::from(ApiError::FailedPrecondition("x".into()));
+        assert!(is_failed_precondition(&outdated) && outdated.get_details_retry_info().is_none());
+        assert_eq!(retry_action(&outdated), RetryAction::Fail);
     }
 
     #[test]

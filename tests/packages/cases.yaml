@@ -270,16 +270,16 @@ cases:
       - {call: cluster/usage, returns: {tenants: [{tenant: shop, collections: 1}]}}
       - call: collections/create
         with: {spec: {name: second, partitions: 1}}
-        fails: {kind: wait, limit: max_collections, retry_after_ms: 60000}
+        fails: {kind: fix_request, limit: max_collections}
       - call: records/upsert
         with: {collection: new, records: [{key: 1}, {key: 2}]}
-        fails: {kind: wait, limit: max_vectors_per_collection}
+        fails: {kind: fix_request, limit: max_vectors_per_collection}
     other codes are not retried:
       - {<<: *count, faults: [code: out_of_range], fails: {kind: fix_request}}
       - {<<: *count, faults: [code: unimplemented], fails: {kind: fix_request}}
       - {<<: *count, faults: [code: aborted], fails: {kind: retry}}
       - {<<: *count, faults: [code: cancelled], fails: {kind: retry}}
-      - {<<: *count, faults: [code: failed_precondition], fails: {kind: retry}}
+      - {<<: *count, faults: [code: failed_precondition], fails: {kind: fix_request}}
       - {<<: *count, faults: [code: internal], fails: {kind: internal}}
       - {<<: *count, faults: [code: unknown], fails: {kind: internal}}
       - {<<: *count, faults: [code: data_loss], fails: {kind: internal}}

@@ -11,8 +11,6 @@ const BACKOFF_MS_MAX = 1_000;
 const TIMEOUT_GRACE_MS = 100;
 /** With a smaller share of the timeout, a retry would only replace the error by a misleading one. */
 const RETRY_SHARE_MIN = 0.02;
-/** These tenant limits stay exceeded until data is deleted. */
-const SIZE_LIMITS = ["max_collections", "max_vectors_per_collection", "max_storage_bytes"];
 
 export interface Call {
   method: string;
@@ -243,7 +241,7 @@ function retryDelayMs(call: Call, error: FlotillaError, backoffMs: number): numb
   if (isTransient(error)) {
     return Math.max(error.retryAfterMs ?? 0, jitteredMs);
   }
-  if (error.kind === "wait" && !SIZE_LIMITS.includes(error.metadata.limit ?? "")) {
+  if (error.kind === "wait") {
     return Math.max(error.retryAfterMs ?? Infinity, jitteredMs);
   }
   return Infinity;

@@ -2,7 +2,7 @@
 
 import type { Conflict } from "./generated/messages.js";
 
-/** How the caller should react to an error. After `retry` and `wait`, a write may have been applied. */
+/** How the caller should react to an error. After `fix_request`, the unchanged call fails again. */
 export type ErrorKind =
   "fix_request" | "not_found" | "already_exists" | "denied" | "retry" | "wait" | "internal";
 
@@ -19,7 +19,7 @@ const KINDS = {
   deadline_exceeded: "retry",
   aborted: "retry",
   cancelled: "retry",
-  failed_precondition: "retry",
+  failed_precondition: "fix_request",
   internal: "internal",
   unknown: "internal",
   data_loss: "internal",
@@ -27,6 +27,17 @@ const KINDS = {
 
 /** The name of a gRPC status code. */
 export type ErrorCode = keyof typeof KINDS;
+
+/** The server returns these codes before it changes anything. Others can follow a write to some partitions. */
+const CODES_WITHOUT_EFFECT: ErrorCode[] = [
+  "invalid_argument",
+  "out_of_range",
+  "unimplemented",
+  "not_found",
+  "already_exists",
+  "unauthenticated",
+  "permission_denied",
+];
 
 /** The optional parts of a {@link FlotillaError}. */
 export interface ErrorDetails {
@@ -68,12 +79,14 @@ export class FlotillaError extends Error {
   constructor(code: ErrorCode, message: string, details: ErrorDetails = {}) {
     super(message, "cause" in details ? { cause: details.cause } : undefined);
     this.code = code;
-    this.kind = KINDS[code] ?? "internal";
+    // Without a delay, waiting does not resolve the limit.
+    const isFixedLimit = code === "resource_exhausted" && details.retryAfterMs === undefined;
+    this.kind = isFixedLimit ? "fix_request" : (KINDS[code] ?? "internal");
     this.reason = details.reason ?? "";
     this.metadata = details.metadata ?? {};
     this.retryAfterMs = details.retryAfterMs;
     this.field = details.field;
-    this.mayBeApplied = ["retry", "wait", "internal"].includes(this.kind) && this.reason !== NOT_SENT;
+    this.mayBeApplied = !CODES_WITHOUT_EFFECT.includes(code) && this.reason !== NOT_SENT;
   }
 
   /** Index of the invalid record, patch or key in the whole input, from 0. */

@@ -223,7 +223,13 @@ pub(crate) enum ChangeError {
     Invalid(String, String),
     Full(String),
     Stale(String),
-    Limited { tenant: String, limit: TenantLimit, max: u64 },
+    Limited {
+        tenant: String,
+        limit: TenantLimit,
+        max: u64,
+    },
+    /// Unlike `Full`, this does not end by itself.
+    LimitReached(String),
 }
 
 impl From<Violation> for ChangeError {
@@ -246,8 +252,10 @@ impl From<ChangeError> for ApiError {
             }
             ChangeError::Stale(reason) => ApiError::Aborted(reason),
             ChangeError::Limited { tenant, limit, max } => {
-                ApiError::TenantLimitReached { tenant, limit, max, retry_after: limit.retry_after() }
+                let advice = "delete a collection, or have the limit raised".to_owned();
+                ApiError::QuotaExceeded { tenant, limit, max, advice }
             }
+            ChangeError::LimitReached(what) => ApiError::LimitReached(what),
         }
     }
 }

@@ -33,7 +33,7 @@ use flotilla_model::ids::{Epoch, LogIndex, META_GROUP, NodeId};
 use flotilla_model::placement::{CollectionPlacement, Node, PlacementMap};
 use flotilla_model::schema::{CollectionChange, CollectionSpec, FieldType};
 use flotilla_model::tenant::{Limits, TenantClass};
-use flotilla_proto::api_error::ApiError;
+use flotilla_proto::api_error::{ApiError, is_failed_precondition};
 use flotilla_proto::peer;
 use flotilla_raft::handler::RaftHandler;
 use flotilla_raft::machine::Reply;
@@ -277,7 +277,7 @@ impl MetaGroup {
             clock::sleep(RETRY_PAUSE).await;
         }
         match self.node_context.peers.find_outdated(self.group().replica_nodes(), command_set) {
-            Some(node) => Err(ApiError::Unavailable(format!(
+            Some(node) => Err(ApiError::FailedPrecondition(format!(
                 "node {node} runs an older version, which cannot apply this change: upgrade the node"
             ))),
             None => Ok(()),
@@ -418,7 +418,14 @@ impl MetaGroup {
         let mut request = tonic::Request::new(peer::Envelope { to, body: command.clone() });
         request.set_timeout(Duration::from_secs(5));
         let response = client.submit(request).await;
-        let response = response.map_err(|status| ApiError::Unavailable(status.message().to_owned()))?;
+        let response = response.map_err(|status| {
+            let reason = status.message().to_owned();
+            if is_failed_precondition(&status) {
+                ApiError::FailedPrecondition(reason)
+            } else {
+                ApiError::Unavailable(reason)
+            }
+        })?;
         Ok(response.into_inner().body.to_vec())
     }
 

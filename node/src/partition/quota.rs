@@ -25,6 +25,9 @@ const LIMITS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Retry delay after a rejection. The leader sends new limits within this time.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 
+/// After this number of equal messages without a write, the leader has measured all writes, and the share stays as it is.
+const SETTLED_MESSAGES: u32 = 2;
+
 /// Storage quotas of the tenants on this node.
 #[derive(Debug)]
 pub struct StorageQuotas {
@@ -39,6 +42,8 @@ struct TenantQuota {
     accepted: u64,
     in_flight: u64,
     accepted_max: Option<u64>,
+    /// Number of consecutive messages with this `accepted_max` since the last accepted write.
+    equal_messages: u32,
 }
 
 impl Default for StorageQuotas {
@@ -74,8 +79,8 @@ impl StorageQuotas {
     /// Reserves bytes for a write of the tenant.
     ///
     /// # Errors
-    /// [`ApiError::TenantLimitReached`] if the node's remaining share is too small; [`ApiError::Unavailable`] if no leader
-    /// has sent it in time.
+    /// [`ApiError::TenantLimitReached`] if the node's remaining share is too small for now, [`ApiError::QuotaExceeded`] if
+    /// no later share will suffice. [`ApiError::Unavailable`] if no leader has sent a share in time.
     pub async fn reserve(
         self: &Arc<StorageQuotas>,
         tenancy: &Tenancy,
@@ -94,19 +99,28 @@ impl StorageQuotas {
         };
         let mut tenants = self.tenants.lock();
         let quota = tenants.entry(tenancy.tenant.clone()).or_default();
-        let max = quota.accepted_max.unwrap_or(tenancy.limits.max_storage_bytes / nodes);
-        let accepted = quota.accepted.saturating_add(bytes);
-        if accepted > max {
-            // The next message may grant more, because records were deleted or other nodes wrote less.
+        let max = tenancy.limits.max_storage_bytes;
+        let share_max = max / nodes;
+        let remaining = quota.accepted_max.unwrap_or(share_max).saturating_sub(quota.accepted);
+        if bytes > remaining {
             let tenant = tenancy.tenant.clone();
-            return Err(ApiError::TenantLimitReached {
-                tenant,
-                limit: TenantLimit::Storage,
-                max: tenancy.limits.max_storage_bytes,
-                retry_after: RETRY_AFTER,
-            });
+            let limit = TenantLimit::Storage;
+            let advice = if bytes > share_max {
+                format!(
+                    "the write has {bytes} bytes, but a node accepts at most {share_max} at once; write less"
+                )
+            } else if quota.equal_messages >= SETTLED_MESSAGES {
+                format!(
+                    "the write has {bytes} bytes, but {remaining} remain for this node; delete records, or have the limit raised"
+                )
+            } else {
+                // The next message may grant more, because records were deleted or other nodes wrote less.
+                return Err(ApiError::TenantLimitReached { tenant, limit, max, retry_after: RETRY_AFTER });
+            };
+            return Err(ApiError::QuotaExceeded { tenant, limit, max, advice });
         }
-        quota.accepted = accepted;
+        quota.accepted += bytes;
+        quota.equal_messages = 0;
         quota.in_flight = quota.in_flight.saturating_add(bytes);
         Ok(QuotaReservation { quotas: self.clone(), tenant: tenancy.tenant.clone(), bytes })
     }
@@ -124,7 +138,9 @@ impl StorageQuotas {
             quota.accepted_max.is_none() || quota.in_flight > 0 || limits.contains_key(tenant.as_str())
         });
         for (tenant, accepted_max) in limits {
-            tenants.entry(tenant.to_owned()).or_default().accepted_max = Some(accepted_max);
+            let quota = tenants.entry(tenant.to_owned()).or_default();
+            let is_unchanged = quota.accepted_max.replace(accepted_max) == Some(accepted_max);
+            quota.equal_messages = if is_unchanged { quota.equal_messages.saturating_add(1) } else { 0 };
         }
         drop(tenants);
         self.nodes.send_replace(u64::from(request.nodes.max(1)));
@@ -201,5 +217,26 @@ mod tests {
         quotas.apply_limits(&limits_request(&quotas, 1, &[]));
         assert!(quotas.accepted_writes().1.is_empty());
         quotas.reserve(&tenancy(1_000), 1_000).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn only_a_share_that_can_grow_advises_a_retry() {
+        let quotas = Arc::new(StorageQuotas::default());
+        let grant =
+            |accepted_max| quotas.apply_limits(&limits_request(&quotas, 2, &[("acme", accepted_max)]));
+        let error = async |bytes| quotas.reserve(&tenancy(100), bytes).await.unwrap_err().to_string();
+        (0..=SETTLED_MESSAGES).for_each(|_| grant(50));
+        assert!(
+            error(51).await.ends_with(
+                "= 100: the write has 51 bytes, but a node accepts at most 50 at once; write less"
+            )
+        );
+        quotas.reserve(&tenancy(100), 40).await.unwrap();
+        assert!(error(31).await.contains("try again"));
+        // The leader has measured the write, and shares the remaining 60 bytes.
+        grant(70);
+        assert!(error(31).await.contains("try again"));
+        (0..SETTLED_MESSAGES).for_each(|_| grant(70));
+        assert!(error(31).await.contains("= 100: the write has 31 bytes, but 30 remain"));
     }
 }

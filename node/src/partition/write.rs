@@ -203,7 +203,7 @@ impl Replica {
         }
         match self.peers.find_outdated(self.group.replica_nodes(), command_set) {
             None => Ok(()),
-            Some(node) => Err(ApiError::Unavailable(format!(
+            Some(node) => Err(ApiError::FailedPrecondition(format!(
                 "node {node} runs an older version, which cannot apply this write to partition {}: upgrade the node",
                 self.id
             ))),

@@ -81,8 +81,13 @@ impl BackupService {
     }
 
     fn runner(&self) -> Result<Arc<dyn BackupRunner>, ApiError> {
-        let runner = self.registry.backup_runner();
-        runner.ok_or_else(|| ApiError::Unavailable("the node stops, or has no backup.to".to_owned()))
+        let Some(runner) = self.registry.backup_runner.get() else {
+            return Err(ApiError::FailedPrecondition(format!(
+                "backup.to is not set on node {}",
+                self.registry.node()
+            )));
+        };
+        runner.upgrade().ok_or_else(|| ApiError::Unavailable("the node is stopping".to_owned()))
     }
 
     fn replicas(&self) -> BTreeMap<u64, Arc<Replica>> {

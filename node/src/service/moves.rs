@@ -372,7 +372,7 @@ impl MovePlanner {
             .partition(partition)
             .is_some_and(|(_, p)| p.replicas.len() >= 3 || !p.replicas.contains(&node));
         if !can_spare {
-            return Err(ApiError::Unavailable(format!(
+            return Err(ApiError::FailedPrecondition(format!(
                 "partition {partition} has fewer than 3 replicas: add a replica before you rebuild this one"
             )));
         }

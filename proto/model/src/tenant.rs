@@ -234,14 +234,6 @@ impl TenantLimit {
             TenantLimit::Concurrency => "concurrent_requests",
         }
     }
-
-    /// Returns the default delay before a retry. Storage limits need time, because something must be deleted first.
-    pub fn retry_after(self) -> Duration {
-        match self {
-            TenantLimit::Collections | TenantLimit::Vectors | TenantLimit::Storage => Duration::from_secs(60),
-            TenantLimit::Requests | TenantLimit::Concurrency => Duration::from_millis(250),
-        }
-    }
 }
 
 /// A token bucket that limits the request rate. Times are durations since any fixed point in time.

@@ -76,6 +76,9 @@ impl Api {
 fn status_from_json(error: &Value) -> Status {
     let code =
         CODES.iter().find(|(_, name, _)| error["code"] == *name).map_or(Code::Unknown, |(code, ..)| *code);
+    // Without a delay, the limit remains until the user acts.
+    let is_fixed_limit = code == Code::ResourceExhausted && error["retry_after_ms"].is_null();
+    let code = if is_fixed_limit { Code::FailedPrecondition } else { code };
     Status::new(code, error["message"].as_str().unwrap_or_default())
 }
 

@@ -222,7 +222,8 @@ fn request_error(context: &str, error: reqwest::Error) -> Error {
         Some(status @ (401 | 403 | 404)) => Error::Faulty(format!(
             "{context}: status {status}; check the name and the revision, and HF_TOKEN for a private model"
         )),
-        Some(status) => Error::Unavailable(format!("{context}: status {status}")),
+        Some(status @ (408 | 429 | 500 | 502..)) => Error::Unavailable(format!("{context}: status {status}")),
+        Some(status) => Error::Faulty(format!("{context}: status {status}")),
         None => {
             // The cause may contain an address, so only the log receives it.
             tracing::warn!(error = ?error.without_url(), "{context}");

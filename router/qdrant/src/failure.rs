@@ -4,7 +4,7 @@ use std::fmt::{Debug, Display};
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use flotilla_proto::api_error::status_text;
+use flotilla_proto::api_error::{is_fixed_limit, status_text};
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
@@ -140,6 +140,8 @@ impl From<Status> for Failure {
             Code::DeadlineExceeded | Code::Cancelled => {
                 Failure::new(StatusCode::REQUEST_TIMEOUT, format!("Timeout: {text}"))
             }
+            // Clients and proxies retry after the status 429.
+            Code::ResourceExhausted if is_fixed_limit(&status) => Failure::bad_input(text),
             Code::ResourceExhausted => {
                 let delay = status.get_details_retry_info().and_then(|retry| retry.retry_delay);
                 let text = format!("Rate limiting exceeded: {text}");
@@ -203,6 +205,7 @@ mod tests {
             (ApiError::PermissionDenied("read only".into()), 403, "Forbidden: read only"),
             (ApiError::DeadlineExceeded("late".into()), 408, "Timeout: late"),
             (exhausted, 429, "queue"),
+            (ApiError::LimitReached("10 collections".into()), 400, "10 collections"),
             (ApiError::QuorumLost("no leader".into()), 503, "no leader"),
             (ApiError::Internal("defect".into()), 500, "defect"),
         ] {

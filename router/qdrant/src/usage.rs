@@ -217,7 +217,9 @@ impl TokenBucket {
         let retry_after = (cost <= capacity).then(|| RATE_PERIOD.mul_f64((cost - self.tokens) / capacity));
         let reason = match retry_after {
             None => {
-                ", request larger than rate limiter capacity, please try to split your request".to_owned()
+                format!(
+                    ", request larger than rate limiter capacity, please try to split your request: it requires {cost} tokens, the limit is {capacity}"
+                )
             }
             Some(delay) => format!(
                 ": Operation requires {cost} tokens but only {:.1} were available. Retry after {}s",

@@ -156,7 +156,7 @@ pub(crate) async fn run(
             Err(Interruption::OlderNode) if has_older_node => {
                 let reason =
                     "a shard node runs an older version without these text options: complete the upgrade";
-                return Err(ApiError::Unavailable(reason.to_owned()).into());
+                return Err(ApiError::FailedPrecondition(reason.to_owned()).into());
             }
             Err(Interruption::OlderNode) => {
                 has_older_node = true;

@@ -30,6 +30,9 @@ use crate::nodes::deadline::{Deadline, deadline_exceeded};
 use crate::nodes::fanout::Fanout;
 use crate::request::admission::{Arrival, Limits};
 
+/// Retry delay for a tenant with too many waiting requests.
+const CONCURRENCY_RETRY_AFTER: Duration = Duration::from_millis(250);
+
 /// Maximum number of tenants with stored state. Above it, the router drops the state of tenants without running requests.
 const TENANTS_MAX: usize = 10_000;
 /// Each tenant gets this fraction (1/n) of the permits and of the queue.
@@ -232,7 +235,7 @@ impl Tenants {
             let limit = TenantLimit::Concurrency;
             let max = self.share.0 as u64;
             let tenant = member.tenant.clone();
-            let retry_after = limit.retry_after();
+            let retry_after = CONCURRENCY_RETRY_AFTER;
             return Err(ApiError::TenantLimitReached { tenant, limit, max, retry_after }.into());
         }
         match tokio::time::timeout_at(deadline.at(), state.permits.clone().acquire_owned()).await {

@@ -184,6 +184,6 @@ async fn query_is_repeated_in_the_form_of_an_older_node() {
     harness.fake.fault("search", rejection);
     assert_eq!(
         harness.search.search(request(typed("disk -full"))).await.unwrap_err().code(),
-        Code::Unavailable
+        Code::FailedPrecondition
     );
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-use flotilla_proto::api_error::tenant_limit;
+use flotilla_proto::api_error::{is_fixed_limit, tenant_limit};
 use flotilla_proto::v1;
 use flotilla_proto::v1::cluster_client::ClusterClient;
 use flotilla_proto::v1::collections_client::CollectionsClient;
@@ -99,7 +99,11 @@ fn refused_limit(result: Result<(), Status>) -> String {
     let status = result.unwrap_err();
     assert_eq!(status.code(), Code::ResourceExhausted, "{status:?}");
     assert!(status.message().contains("tenant `acme`"), "{status:?}");
-    tenant_limit(&status).expect("the status names the limit")
+    let limit = tenant_limit(&status).expect("the status names the limit");
+    let is_rate_limit = limit == "max_requests_per_minute";
+    assert_eq!(is_fixed_limit(&status), !is_rate_limit, "{status:?}");
+    assert_eq!(status.message().contains("try again"), is_rate_limit, "{status:?}");
+    limit
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -178,7 +182,7 @@ async fn tenants_have_separate_names_limits_and_folders() {
     l.delete("docs", 0).await;
     assert!(l.count("docs").await.unwrap() >= 99);
 
-    // An import into a full collection fails at once. An import that waits for storage shows the reason.
+    // An import into a full collection fails at once. So does a batch that exceeds the whole storage limit.
     let row = |n: u32| format!("{{\"id\": \"new-{n}\", \"text\": \"{}\"}}\n", "x".repeat(1_000));
     let records = write_file(dir.path(), "new.jsonl", (0..500).map(row).collect::<String>());
     let import = |key: &str| {
@@ -194,10 +198,12 @@ async fn tenants_have_separate_names_limits_and_folders() {
         "{finished:?}"
     );
     assert!(began.elapsed() < Duration::from_secs(30), "{:?}", began.elapsed());
-    let waiting = Service::spawn(import(&large)).unwrap();
-    let shows_reason = async || waiting.log().contains("the import waits for the server: ").then_some(());
-    eventually("the import shows why it waits", RELOAD_TIMEOUT, shows_reason).await.unwrap();
-    drop(waiting);
+    let finished = run(import(&large)).unwrap();
+    assert!(
+        finished.code == Some(1) && finished.stderr.contains("max_storage_bytes = 100000"),
+        "{finished:?}"
+    );
+    assert!(!finished.stderr.contains("try again"), "{finished:?}");
 
     // The first request to a partition creates its folder.
     for (caller, name) in [(&a, "more"), (&l, "more"), (&l, "third")] {
@@ -485,6 +491,13 @@ async fn storage_limit_holds_for_concurrent_writes() {
     assert!((BYTES_MAX * 8 / 10..=BYTES_MAX).contains(&stored), "{stored} of {BYTES_MAX}");
     // The server keeps refusing writes until records are deleted.
     assert!(upsert(&caller, 9 << 32).await.is_err());
+    // The next measurement can still grant a few writes.
+    let mut next = 10 << 32;
+    let is_final = async || {
+        next += 10;
+        upsert(&caller, next).await.err().filter(is_fixed_limit)
+    };
+    eventually("the error advises no retry", RELOAD_TIMEOUT, is_final).await.unwrap();
     assert!(caller.usage().await[0].storage_bytes > 0, "the usage contains records in memory");
     let filter = api::equal("text", api::text("x".repeat(TEXT_BYTES)));
     let target = Some(v1::delete_request::Target::Filter(filter));

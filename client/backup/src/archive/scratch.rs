@@ -39,7 +39,7 @@ impl ScratchSpace {
         let free_bytes = fs::free_bytes(&self.path)?;
         ensure!(
             free_bytes >= self.reserve_bytes + bytes as u64,
-            ApiError::Unavailable(format!(
+            ApiError::LimitReached(format!(
                 "the disk for snapshots is full: {} bytes must stay free, it has {free_bytes}; delete older \
                  snapshots, or set qdrant.snapshots_dir",
                 self.reserve_bytes

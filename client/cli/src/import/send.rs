@@ -11,7 +11,6 @@ use flotilla_client::{Client, Error, UpsertResult, WriteMode};
 use flotilla_formats::read::row::RowPosition;
 use flotilla_model::record::{Record, Value, visit_values};
 use flotilla_model::schema::{CollectionSpec, FieldType, implausible_millis};
-use flotilla_model::tenant::TenantLimit;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -237,9 +236,7 @@ impl ImportSink {
     /// Returns whether a batch waits for the server after this error. `started` is the time of its first attempt. Prints each reason
     /// once.
     fn waits(&self, error: &Error, started: Instant) -> bool {
-        // The number of vectors does not decrease by itself.
-        let is_permanent = error.tenant_limit() == Some(TenantLimit::Vectors.name());
-        if is_permanent || started.elapsed() >= OVERLOAD_TIMEOUT {
+        if started.elapsed() >= OVERLOAD_TIMEOUT {
             return false;
         }
         let message = error.to_string();

@@ -43,7 +43,7 @@ class FlotillaError(Exception):
 
 
 class InvalidArgumentError(FlotillaError, ValueError):
-    """The request is invalid. See `field` and `row`."""
+    """The unchanged call fails again. See `field` and `row`; other causes include a full quota."""
 
     code = "invalid_argument"
 
@@ -67,7 +67,7 @@ class AccessDeniedError(FlotillaError):
 
 
 class OverloadedError(FlotillaError):
-    """A tenant limit is reached, or the server stayed overloaded until the timeout."""
+    """An overload or a rate limit lasted until the timeout. See `retry_after_ms`."""
 
     code = "resource_exhausted"
 
@@ -97,7 +97,7 @@ _CLASSES: dict[str, type[FlotillaError]] = {
     "deadline_exceeded": UnavailableError,
     "aborted": UnavailableError,
     "cancelled": UnavailableError,
-    "failed_precondition": UnavailableError,
+    "failed_precondition": InvalidArgumentError,
 }
 _RANGES_SHOWN_MAX = 8
 
@@ -110,6 +110,10 @@ def error_with_code(code: str, message: str) -> FlotillaError:
 
 def error_from_json(body: Mapping[str, Any]) -> FlotillaError:
     error = error_with_code(body["code"], body["message"])
+    if isinstance(error, OverloadedError) and "retry_after_ms" not in body:
+        # Waiting does not resolve this limit.
+        error = InvalidArgumentError(body["message"])
+        error.code = body["code"]
     error.field = body.get("field")
     error.reason = body.get("reason", "")
     error.metadata = body.get("metadata", {})

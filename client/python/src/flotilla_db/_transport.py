@@ -9,14 +9,7 @@ from dataclasses import dataclass
 from typing import Any, NoReturn
 
 from ._connection import Connection, seconds_until
-from ._errors import (
-    AccessDeniedError,
-    FlotillaError,
-    InvalidArgumentError,
-    NotFoundError,
-    OverloadedError,
-    invalid,
-)
+from ._errors import FlotillaError, InvalidArgumentError, OverloadedError, invalid
 from ._hosts import Host, ReadPreference
 from ._local_server import LocalServer
 from ._runtime import Runtime
@@ -24,8 +17,15 @@ from ._runtime import Runtime
 _BACKOFF_S_MIN = 0.02
 _BACKOFF_S_MAX = 1.0
 _OVERLOAD_DELAY_MS_DEFAULT = 500
-# The tenant limits that waiting does not resolve.
-_QUOTAS = ("max_collections", "max_vectors_per_collection", "max_storage_bytes")
+# The server returns these codes before any change. Others can follow a write to some partitions.
+_CODES_WITHOUT_EFFECT = (
+    "invalid_argument",
+    "out_of_range",
+    "unimplemented",
+    "not_found",
+    "unauthenticated",
+    "permission_denied",
+)
 # The client waits this much longer than the server, whose error names the cause of a timeout.
 _GRACE_S = 0.1
 # With a smaller share of the timeout, a retry would only replace the error by a misleading one.
@@ -61,8 +61,7 @@ class Call:
         return is_transient and (self.is_idempotent or not self.possible_effects)
 
     def may_wait(self, error: FlotillaError) -> bool:
-        is_quota = error.metadata.get("limit") in _QUOTAS
-        return isinstance(error, OverloadedError) and self.is_idempotent and not is_quota
+        return isinstance(error, OverloadedError) and self.is_idempotent
 
 
 class Transport:
@@ -156,7 +155,7 @@ class Transport:
                 started = time.monotonic()
             response = await connection.read_response(started + timeout + call.extra_wait + _GRACE_S)
         except BaseException as error:
-            if call.in_flight and isinstance(error, InvalidArgumentError | NotFoundError | AccessDeniedError):
+            if call.in_flight and isinstance(error, FlotillaError) and error.code in _CODES_WITHOUT_EFFECT:
                 call.possible_effects -= 1
             # Also after Ctrl-C or a cancellation: a late response must not reach the next call.
             call.abandon()

@@ -62,7 +62,7 @@ impl Catalogue {
             return Err(ChangeError::Exists(spec.name));
         }
         if self.map.collections.len() >= COLLECTIONS_MAX {
-            return Err(ChangeError::Full(format!(
+            return Err(ChangeError::LimitReached(format!(
                 "the limit of {COLLECTIONS_MAX} collections is reached: delete one first"
             )));
         }

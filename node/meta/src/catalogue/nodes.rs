@@ -47,12 +47,14 @@ impl Catalogue {
                 }
             }
             None if self.map.nodes.len() >= NODES_MAX => {
-                return Err(ChangeError::Full(format!(
-                    "the limit of {NODES_MAX} nodes is reached: remove one first"
-                )));
+                let reason = format!("the limit of {NODES_MAX} nodes is reached: remove one first");
+                return Err(ChangeError::Invalid("node".into(), reason));
             }
             None if node.id.0 != 0 && node.id.0 < self.next_node => {
-                let reason = format!("node {} is not a member, or has another identity", node.id);
+                let reason = match self.map.node(node.id) {
+                    Some(_) => format!("node {} is a member with another data folder", node.id),
+                    None => format!("node {} is not a member", node.id),
+                };
                 return Err(ChangeError::Invalid("node.id".into(), reason));
             }
             None => {

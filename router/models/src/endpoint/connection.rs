@@ -150,18 +150,27 @@ impl Connection {
         let details = message_without_key(&body, key.as_deref().unwrap_or_default());
         let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
         let retry_after = Duration::from_secs(seconds.unwrap_or(0));
-        Err(Failure { error: status_error(response.status(), &details), details, retry_after })
+        let error = if is_quota_used_up(&body) {
+            Error::Faulty(format!("status {}: the account has used up its quota", response.status()))
+        } else {
+            status_error(response.status(), &details)
+        };
+        Err(Failure { error, details, retry_after })
     }
 
     fn network_failure(&self, error: &reqwest::Error) -> Failure {
-        let cause = if error.is_connect() {
+        let details = root_cause(error);
+        // The text of rustls, whose error is hidden in an I/O error.
+        let cause = if details.starts_with("invalid peer certificate") {
+            Error::Faulty("the certificate of the endpoint is not valid".to_owned())
+        } else if error.is_connect() {
             Error::Unavailable("cannot connect to the endpoint".to_owned())
         } else if error.is_timeout() {
             Error::Failed(format!("no response within {} ms", self.config.timeout_ms))
         } else {
             Error::Failed("the endpoint has closed the connection".to_owned())
         };
-        Failure { details: root_cause(error), ..cause.into() }
+        Failure { details, ..cause.into() }
     }
 }
 
@@ -176,6 +185,12 @@ fn status_error(status: StatusCode, details: &str) -> Error {
         503.. => Error::Unavailable(message),
         _ => Error::Faulty(message),
     }
+}
+
+/// OpenAI's API uses the status of its rate limit also for an account without credit.
+fn is_quota_used_up(body: &[u8]) -> bool {
+    let json: Json = serde_json::from_slice(&body[..body.len().min(64 << 10)]).unwrap_or_default();
+    json["error"]["code"] == "insufficient_quota"
 }
 
 /// Returns the beginning of the message in an error response, on one line.

@@ -105,6 +105,15 @@ async fn only_temporary_failures_are_retried() {
 }
 
 #[tokio::test]
+async fn used_up_quota_is_not_retried() {
+    let script = &[(429, r#"{"error": {"code": "insufficient_quota"}}"#)];
+    let (endpoint, requests) = serve_endpoint(config(), script).await;
+    let error = send(&endpoint).await.unwrap_err();
+    assert!(matches!(&error, Error::Faulty(message) if message.contains("quota")), "{error}");
+    assert_eq!(requests.lock().unwrap().len(), 1);
+}
+
+#[tokio::test]
 async fn wrong_results_are_faults() {
     // The probe receives the same response as the text.
     const SCRIPTS: [([(u16, &str); 2], &str); 5] = [

@@ -476,7 +476,7 @@ impl Cursors {
                     let reason = format!(
                         "node {node} runs an older version, which cannot sort by several fields: upgrade the node"
                     );
-                    return Err(Status::from(ApiError::Unavailable(reason)).into());
+                    return Err(Status::from(ApiError::FailedPrecondition(reason)).into());
                 }
                 Ok(PartitionResponse { value, node }) => {
                     self.answered[ordinal] = Some((node, value.log_index));

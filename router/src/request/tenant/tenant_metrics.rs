@@ -79,12 +79,7 @@ mod tests {
         let families = registry.gather();
         assert_eq!(families[0].get_metric().len(), TENANTS_NAMED_MAX + 1);
         let limit = TenantLimit::Storage;
-        let error = ApiError::TenantLimitReached {
-            tenant: "t1".into(),
-            limit,
-            max: 5,
-            retry_after: limit.retry_after(),
-        };
+        let error = ApiError::QuotaExceeded { tenant: "t1".into(), limit, max: 5, advice: String::new() };
         metrics.record_rejection("t1", &error.into());
         metrics.record_rejection("t1", &ApiError::Unavailable("x".into()).into());
         assert_eq!(metrics.rejected.with_label_values(&["t1", "max_storage_bytes"]).get(), 1);
