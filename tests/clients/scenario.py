@@ -49,6 +49,18 @@ def without_examples(request):
     return {**request, "filter": {"must": [request.get("filter", {})], "must_not": [{"has_id": ids}]}} if ids else request
 
 
+def with_similarities(stage, vectors):
+    """Negates the distances in the prefetches of `dbsf`, for the reference: see `findings/qdrant-edge-dbsf-distances.sh`."""
+    if "prefetch" not in stage:
+        return stage
+    prefetches = [with_similarities(prefetch, vectors) for prefetch in stage["prefetch"]]
+    if stage.get("query") == {"fusion": "dbsf"}:
+        for n, prefetch in enumerate(prefetches):
+            if vectors[prefetch.get("using", "")].get("distance") in ("Euclid", "Manhattan"):
+                prefetches[n] = {"prefetch": [prefetch], "query": {"formula": {"neg": "$score"}}, "limit": prefetch["limit"]}
+    return {**stage, "prefetch": prefetches}
+
+
 class Scenario:
     """Each method in `steps` creates one request, and compares its results."""
 
@@ -197,8 +209,11 @@ class Scenario:
         for actual, request in zip(self.flotilla.query_batch(requests), requests, strict=True):
             self.compare_query(actual, request)
 
+    def for_reference(self, request):
+        return with_similarities(without_examples(request), self.requests.vectors)
+
     def compare_query(self, actual, request):
-        request = without_examples(request)
+        request = self.for_reference(request)
         if "query" not in request or "mmr" in request["query"]:
             comparison.compare_in_order(actual, self.reference.query(request))
         else:
@@ -209,7 +224,7 @@ class Scenario:
         while True:
             request = self.requests.query(kind)
             self.last_request = request
-            if not self.has_ambiguous_prefetch(without_examples(request), []):
+            if not self.has_ambiguous_prefetch(self.for_reference(request), []):
                 return request
 
     def has_ambiguous_prefetch(self, stage, outer_filters):

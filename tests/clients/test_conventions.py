@@ -258,8 +258,14 @@ def test_matrix_of_one_point_has_no_ids(rest):
     assert rest("POST /points/search/matrix/offsets", {}).json()["result"]["ids"] == []
 
 
-def test_small_collection_has_no_indexed_vectors(rest):
-    assert rest("GET").json()["result"]["indexed_vectors_count"] == 0
+def test_vectors_that_wait_for_no_index_count_as_indexed(rest):
+    for count, config in [(1, {"vectors": DOT}), (127, {"vectors": DOT}), (3, {"sparse_vectors": {"words": {}}})]:
+        rest("PUT _small", config).raise_for_status()
+        vector = [1, 0] if "vectors" in config else {"words": {"indices": [1], "values": [1]}}
+        rest("PUT _small/points", {"points": [{"id": n, "vector": vector} for n in range(count)]}).raise_for_status()
+        description = rest("GET _small").json()["result"]
+        rest("DELETE _small").raise_for_status()
+        assert (description["status"], description["indexed_vectors_count"]) == ("green", count)
 
 
 def test_upsert_warns_of_lists_that_do_not_fit_an_index(rest):

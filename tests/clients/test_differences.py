@@ -214,13 +214,16 @@ def test_groups_only_use_values_that_fit_a_uuid_index(create):
     assert ids(flotilla.groups({"query": NEAREST, "group_by": "team"})) == []
 
 
-@pytest.mark.parametrize("distance", ["Euclid", "Manhattan"])
-def test_dbsf_of_distances_has_a_warning(http, create, distance):
-    flotilla, qdrant = create(with_payloads({}, {}, {}), {"": {"size": 2, "distance": distance}})
-    request = {"prefetch": [{"query": NEAREST}], "query": {"fusion": "dbsf"}}
-    assert ids(flotilla.query(request)) == [3, 2, 1]
-    assert scores(flotilla, request) == approx(scores(qdrant, request))
-    assert "distant" in http.post(f"/collections/{flotilla.name}/points/query", json=request).headers["flotilla-warning"]
+@pytest.mark.parametrize("distance", ["Cosine", "Dot", "Euclid", "Manhattan"])
+def test_dbsf_prefers_the_nearest_point(http, create, distance):
+    flotilla, qdrant = create(with_vectors([1.0, 0.1], [0.5, 1.0], [-2.0, 2.0]), {"": {"size": 2, "distance": distance}})
+    for query in [{"recommend": {"positive": [NEAREST["nearest"]]}}, {**NEAREST, "mmr": {"diversity": 0.0}}, NEAREST]:
+        request = {"prefetch": [{"query": query}], "query": {"fusion": "dbsf"}}
+        assert ids(flotilla.query(request)) == [1, 2, 3], query
+    assert ids(qdrant.query(request)) == ([1, 2, 3] if distance in ("Cosine", "Dot") else [3, 2, 1])
+    stage = {"fuse": {"inputs": [{"source": {"nearest": {"vector": NEAREST["nearest"]}}}], "distribution": {}}}
+    hits = http.post("/v1/search/query", json={"collection": flotilla.name, "stage": stage}).raise_for_status().json()["hits"]
+    assert {hit["record"]["key"]: hit["score"] for hit in hits} == approx(scores(flotilla, request))
 
 
 def test_mmr_compares_bytes_by_cosine(http, create):

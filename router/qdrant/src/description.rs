@@ -34,8 +34,10 @@ pub(crate) async fn get(call: RestCall) -> Result<Answer, Failure> {
     let backend = (state != "red").then_some(&call.backend);
     let payload_schema = payload_index::describe_all(backend, &collection, status.records).await?;
     let dense = collection.vectors.values().filter(|vector| vector.form != VectorForm::Sparse);
+    // Scripts wait until this number reaches that of the points, so it includes the small segments that never get an index.
+    let waiting = if status.index_progress < 1.0 { status.unindexed_vectors } else { 0 };
     // Approximate, as in Qdrant: `unindexed_vectors` counts a record of a growing segment only once.
-    let indexed_count = status.records.saturating_sub(status.unindexed_vectors) * dense.count() as u64;
+    let indexed_count = status.records.saturating_sub(waiting) * dense.count().max(1) as u64;
     let mut description = json!({
         "status": state,
         "optimizer_status": "ok",

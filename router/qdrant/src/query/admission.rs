@@ -9,7 +9,7 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::examples::Example;
-use super::input::{Fusion, QueryInput};
+use super::input::QueryInput;
 use super::reader::RecordReader;
 use super::request::QueryRequest;
 use crate::call::RestCall;
@@ -87,18 +87,6 @@ async fn further_rows(reader: RecordReader<'_>, queries: &[QueryRequest]) -> Res
 fn warning(collection: &TargetCollection, query: &QueryRequest) -> Option<&'static str> {
     let field_of = |query: &QueryRequest| collection.vector(query.using.as_deref().unwrap_or_default()).ok();
     match query.query.as_ref()? {
-        QueryInput::Fusion(Fusion::DistributionBased) => {
-            let searches = query.prefetches().iter().filter(|prefetch| match &prefetch.query {
-                Some(QueryInput::Examples(examples)) => examples.averaged().is_some(),
-                other => matches!(
-                    other,
-                    Some(QueryInput::Vector(_) | QueryInput::Point(_) | QueryInput::Diverse(..))
-                ),
-            });
-            searches.filter_map(field_of).any(|field| field.has_distances()).then_some(
-                "with Euclid and Manhattan, `dbsf` prefers distant points, as in Qdrant: use `rrf`",
-            )
-        }
         QueryInput::Diverse(..) => field_of(query)
             .is_some_and(|field| field.is_uint8 && field.spec.distance == Distance::Cosine)
             .then_some("`mmr` compares these `uint8` vectors by cosine; Qdrant prefers long vectors"),

@@ -529,7 +529,7 @@ fn fused(mut prefetches: Vec<Stage<'_>>, fusion: Fusion) -> Result<Stage<'_>, Fa
             weights: weights.into_iter().map(|weight| weight.clamp(0.0, FUSION_WEIGHT_MAX)).collect(),
         }),
         Fusion::DistributionBased => {
-            prefetches = prefetches.into_iter().map(with_qdrant_scores).collect();
+            prefetches = prefetches.into_iter().map(with_constant_scores).collect();
             v1::fuse::Method::Distribution(v1::DistributionFusion {})
         }
     };
@@ -538,13 +538,11 @@ fn fused(mut prefetches: Vec<Stage<'_>>, fusion: Fusion) -> Result<Stage<'_>, Fa
     }))
 }
 
-/// Gives the points of a prefetch the scores that they have in Qdrant, which fuses distances like similarities.
-fn with_qdrant_scores(prefetch: Stage<'_>) -> Stage<'_> {
-    let expression = match prefetch.scores {
-        ScoreForm::Same => return prefetch,
-        ScoreForm::Negated => "0 - $score".to_owned(),
-        ScoreForm::Constant(score) => score.to_string(),
-    };
+/// Gives equal scores to the points of a prefetch that has no scores in Qdrant. Distances keep their minus sign, so that the
+/// nearest point contributes the most.
+fn with_constant_scores(prefetch: Stage<'_>) -> Stage<'_> {
+    let ScoreForm::Constant(score) = prefetch.scores else { return prefetch };
+    let expression = score.to_string();
     let limit = prefetch.wire.limit.unwrap_or(1) as usize;
     let formula = v1::Formula { expression, ..Default::default() };
     Stage::new(vec![prefetch], ScoreForm::Same, |inputs| Kind::Formula(v1::Formula { inputs, ..formula }))
