@@ -18,7 +18,7 @@ DIMENSIONS = 4
 # The fields `rank`, `weight`, `updated`, `home`, `team` and `labels` always have one type: Qdrant requires this in
 # formulas and for an order. All other fields also have lists, nulls and values of other types.
 # Difference: an indexed path has brackets exactly where the payload has a list of objects.
-# Difference: only `price` has floats that equal an integer.
+# Difference: in an index, an integer equals a float. Only `price` has such floats.
 KEYWORD_PATHS = [
     "color",
     "color",
@@ -244,12 +244,8 @@ class RandomData(random.Random):
     def presence(self, key):
         kind = self.choice(["is_null", "values_count"] if key == "flag" else ["is_empty", "is_null", "values_count"])
         if kind == "values_count":
-            bounds = self.bounds(lambda: self.randint(0, 3))
-            # Difference: a count that includes 0 enters the lists without brackets after the first `[]`.
-            if "[].parts." in key and "gt" not in bounds and not bounds.get("gte"):
-                bounds["gte"] = 1
-            return {"key": key, kind: bounds}
-        # Difference: the second form on a path with several values.
+            return {"key": key, kind: self.bounds(lambda: self.randint(0, 3))}
+        # Difference: in an index, the second form tests all values of a path together. So does the in-process engine.
         return {kind: {"key": key}} if "[]" in key or self.chance(0.7) else {"key": key, kind: self.chance(0.5)}
 
     def geo_condition(self):

@@ -79,12 +79,6 @@ def scores(engine, request):
     return {point["id"]: point["score"] for point in engine.query(request)}
 
 
-def test_count_that_includes_0_enters_inner_lists(create):
-    flotilla, qdrant = create(with_payloads({"offers": [{"parts": [{"shop": "a"}]}]}))
-    condition = {"key": "offers[].parts.shop", "values_count": {"lt": 1}}
-    assert (matching(flotilla, condition), matching(qdrant, condition)) == ([], [1])
-
-
 def test_ids_can_be_any_text(create):
     flotilla, qdrant = create(with_payloads({}))
     upsert = {"upsert": {"points": [{"id": "file-17/000003", "vector": [1.0, 0.0]}]}}
@@ -115,17 +109,18 @@ def test_indexed_path_with_brackets_also_finds_a_single_value(create):
     assert matching(qdrant, equals("offers[].shop", "north")) == [1]
 
 
-def test_integer_matches_an_equal_float(create):
-    flotilla, qdrant = create(with_payloads({"size": 5}, {"size": 5.0}))
-    assert matching(flotilla, equals("size", 5)) == [1, 2]
-    assert matching(qdrant, equals("size", 5)) == [1]
-    for engine in (flotilla, qdrant):
-        engine.create_index("size", "integer")
-        assert matching(engine, equals("size", 5)) == [1, 2]
+def test_integer_matches_an_equal_float_in_any_index(create):
+    for schema, expected in [("integer", [1, 2]), ("float", [1])]:
+        flotilla, qdrant = create(with_payloads({"size": 5}, {"size": 5.0}))
+        for engine in (flotilla, qdrant):
+            assert matching(engine, equals("size", 5)) == [1]
+            engine.create_index("size", schema)
+        assert (matching(flotilla, equals("size", 5)), matching(qdrant, equals("size", 5))) == ([1, 2], expected)
 
 
-def test_conditions_enter_lists_in_lists(create):
+def test_index_enters_lists_in_lists(create):
     flotilla, qdrant = create(with_payloads({"size": [5]}, {"size": [[5]]}))
+    flotilla.create_index("size", "integer")
     assert matching(flotilla, equals("size", 5)) == [1, 2]
     assert matching(qdrant, equals("size", 5)) == [1]
 
@@ -152,16 +147,6 @@ def test_empty_should_is_also_true_in_nested(create):
     nested = {"nested": {"key": "offers", "filter": {"should": []}}}
     assert matching(flotilla, nested) == [1]
     assert matching(qdrant, nested) == []
-
-
-def test_both_forms_of_is_empty_and_is_null_are_equal_for_several_values(create):
-    flotilla, qdrant = create(with_payloads({"offers": [{"shop": "north"}, {"shop": None}]}))
-    path = {"key": "offers[].shop"}
-    for engine in (flotilla, qdrant):
-        assert (matching(engine, {"is_empty": path}), matching(engine, {"is_null": path})) == ([], [1])
-    for condition in ({**path, "is_empty": True}, {**path, "is_null": False}):
-        assert matching(flotilla, condition) == []
-        assert matching(qdrant, condition) == [1]
 
 
 @pytest.mark.parametrize(

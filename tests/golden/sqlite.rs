@@ -276,6 +276,7 @@ impl Condition {
                 self.text.push_str(&format!(" >= {count})"));
             }
             Filter::Slice(_) => panic!("SQLite cannot hash keys"),
+            Filter::ValueAt(..) => panic!("the generator creates no JSON paths"),
             Filter::HasVector(_) => self.text.push_str("has_vector"),
             Filter::HasNull(name) if self.list.is_none() => {
                 self.text.push_str(&format!("instr(nulls, '{name}') > 0"))

@@ -37,6 +37,7 @@ const FAST_CONDITIONS_MAX: usize = 32;
 /// In filters, set 6 adds slices and higher limits.
 /// Set 7 adds empty sparse vectors, derived vectors, and restores over a collection.
 /// Set 8 adds writes that keep the versions of records, and replacements of any size.
+/// In filters, set 8 adds JSON paths.
 pub const COMMAND_SET: u32 = 8;
 /// See [`COMMAND_SET`].
 pub const VERSIONS_COMMAND_SET: u32 = 8;
@@ -197,15 +198,14 @@ impl Operation {
         if self.keeps_versions() {
             return VERSIONS_COMMAND_SET;
         }
-        if self.has_empty_vector() || self.rules().is_some_and(|rules| !rules.derived.fields.is_empty()) {
-            return 7;
-        }
+        let has_derived = self.rules().is_some_and(|rules| !rules.derived.fields.is_empty());
+        let for_vectors = if self.has_empty_vector() || has_derived { 7 } else { 0 };
         if let Operation::PatchInSteps(patch, _) = self {
-            return filter_command_set(&patch.filter).max(4);
+            return filter_command_set(&patch.filter).max(for_vectors).max(4);
         }
         let is_new = matches!(self, Operation::Change { .. } | Operation::UpsertMatching { .. });
         let for_filter = self.filter().or(self.condition()).map_or(0, filter_command_set);
-        for_filter.max(u32::from(is_new || self.has_long_words()))
+        for_filter.max(for_vectors).max(u32::from(is_new || self.has_long_words()))
     }
 
     /// Whether applying the operation can take seconds, because it tests all records or many conditions.
@@ -314,15 +314,17 @@ fn filter_command_set(filter: &Filter) -> u32 {
     let mut command_set = 0;
     let mut remaining = vec![filter];
     while let Some(filter) = remaining.pop() {
-        match filter {
-            Filter::Slice(_) => return 6,
-            Filter::Except(_, values) if values.len() > FILTER_VALUES_MAX => return 6,
-            Filter::GlobIgnoringCase(..) => command_set = 4,
-            _ => remaining.extend(filter.parts()),
-        }
+        command_set = command_set.max(match filter {
+            Filter::ValueAt(..) => 8,
+            Filter::Slice(_) => 6,
+            Filter::Except(_, values) if values.len() > FILTER_VALUES_MAX => 6,
+            Filter::GlobIgnoringCase(..) => 4,
+            _ => 0,
+        });
+        remaining.extend(filter.parts());
     }
     // Without the types of the fields, this is an upper bound.
-    if filter.condition_count(&|_| true) > SMALL_FILTER_NODES_MAX { 6 } else { command_set }
+    if filter.condition_count(&|_| true) > SMALL_FILTER_NODES_MAX { command_set.max(6) } else { command_set }
 }
 
 /// Rows of a write with a record limit.

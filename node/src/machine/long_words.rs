@@ -22,7 +22,9 @@ pub(super) fn remove_from(filter: &mut Filter) -> bool {
             }
             is_changed
         }
-        Filter::Not(part) | Filter::Element { filter: part, .. } => remove_from(part),
+        Filter::Not(part) | Filter::Element { filter: part, .. } | Filter::ValueAt(_, part) => {
+            remove_from(part)
+        }
         Filter::Match { query, .. } => {
             let Some(shortened) = without_long_words(query) else { return false };
             *query = shortened;

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use flotilla_index::Bitset;
-use flotilla_model::filter::{CompiledFilter, FieldCondition, KeySlice, StructureCondition};
+use flotilla_model::filter::{
+    CompiledFilter, CompiledSelector, FieldCondition, KeySlice, StructureCondition,
+};
 use flotilla_model::limits::FILTER_NODES_MAX;
 use flotilla_model::record::{Key, Payload};
 
@@ -24,8 +26,8 @@ pub(super) trait FilterIndex {
     fn evaluate_among(&self, _: &FieldCondition, _: &Bitset) -> Result<Option<PartialMatch>, Self::Error> {
         Ok(None)
     }
-    /// Returns the rows that satisfy the condition, if an index contains them.
-    fn evaluate_structure(&self, _: &StructureCondition) -> Option<Bitset> {
+    /// Returns the rows in which the selector selects all values of the leaf's field, if an index contains them.
+    fn fully_selected(&self, _: &CompiledSelector, _: &FieldCondition) -> Option<Bitset> {
         None
     }
 }
@@ -292,9 +294,18 @@ impl<'a> FilterNode<'a> {
                 });
                 PartialMatch::with_undecided(sure, maybe)
             }
-            FilterNode::Structure(condition) => indexes
-                .evaluate_structure(condition)
-                .map_or_else(|| PartialMatch::undecided(indexes.rows()), PartialMatch::decided),
+            FilterNode::Structure(condition) => match condition.selected_leaf() {
+                // The leaf holds for the row if it holds for a selected value. The reverse requires that all are selected.
+                Some((selector, leaf)) => {
+                    let rows = indexes.rows();
+                    let selected =
+                        indexes.fully_selected(selector, leaf).unwrap_or_else(|| Bitset::new(rows));
+                    let mut result = indexes.evaluate(leaf)?;
+                    result.and(&PartialMatch::with_undecided(selected, Bitset::full(rows)));
+                    result
+                }
+                None => PartialMatch::undecided(indexes.rows()),
+            },
             FilterNode::Slice(slice, hashes) => {
                 let rows = (0..).zip(hashes.iter()).filter(|(_, hash)| slice.contains(**hash));
                 PartialMatch::decided(Bitset::with_rows(indexes.rows(), rows.map(|(row, _)| row)))

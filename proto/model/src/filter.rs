@@ -27,17 +27,21 @@ mod glob;
 mod key_slice;
 mod operand;
 mod predicate;
+mod selector;
 mod structure;
 pub mod text;
+mod value_list;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::glob::{Glob, LoneBackslash};
 pub use self::key_slice::KeySlice;
-use self::operand::{covered_scalars, range};
+use self::operand::range;
 use self::predicate::analyzer_of;
 pub use self::predicate::{FieldCondition, Predicate};
+pub use self::selector::{CompiledSelector, ValueSelector, ValueType};
 pub use self::structure::{StructureCondition, StructureTest};
+use self::value_list::{any_value, except};
 use crate::fulltext::{MatchMode, query_runs, query_words};
 use crate::geo::{BadArgument, Region, Ring};
 use crate::limits::*;
@@ -139,6 +143,8 @@ pub enum Filter {
     GlobIgnoringCase(String, String),
     /// The key of the record belongs to this slice.
     Slice(KeySlice),
+    /// One of the selected values satisfies the filter. The filter uses dotted paths, as in [`Filter::Element`].
+    ValueAt(ValueSelector, #[serde(deserialize_with = "crate::nesting::deeper")] Box<Filter>),
 }
 
 impl Filter {
@@ -146,7 +152,9 @@ impl Filter {
     pub fn parts(&self) -> &[Filter] {
         match self {
             Filter::All(parts) | Filter::Any(parts) | Filter::AtLeast(_, parts) => parts,
-            Filter::Not(part) | Filter::Element { filter: part, .. } => std::slice::from_ref(part),
+            Filter::Not(part) | Filter::Element { filter: part, .. } | Filter::ValueAt(_, part) => {
+                std::slice::from_ref(part)
+            }
             _ => &[],
         }
     }
@@ -247,7 +255,7 @@ impl CompiledFilter {
 #[derive(Clone, Copy)]
 struct FilterPosition<'a> {
     depth: usize,
-    /// The list of the innermost [`Filter::Element`] around the condition.
+    /// The dotted path of the innermost [`Filter::Element`] or [`Filter::ValueAt`] around the condition.
     list: Option<&'a str>,
 }
 
@@ -257,7 +265,8 @@ fn compile(
     position: FilterPosition<'_>,
     nodes: &mut usize,
 ) -> Result<CompiledFilter, Violation> {
-    *nodes += 1;
+    // A selector counts as a part of its condition.
+    *nodes += usize::from(!matches!(filter, Filter::ValueAt(..)));
     check_max("filter", "levels", FILTER_DEPTH_MAX, position.depth)?;
     check_max("filter", "conditions", FILTER_NODES_MAX, *nodes)?;
     position.list.map_or(Ok(()), |list| structure::check_within(list, filter))?;
@@ -290,6 +299,15 @@ fn compile_condition(
             let inner = compile(filter, spec, FilterPosition { list: Some(field), ..deeper }, nodes)?;
             let condition = StructureCondition::new(field, StructureTest::Element(*index, inner));
             // The outermost condition includes the inner ones.
+            if position.list.is_none() { condition.with_indexed_part() } else { condition.into() }
+        }
+        Filter::ValueAt(selector, filter) => {
+            let selector = selector.compile()?;
+            position.list.map_or(Ok(()), |list| structure::check_first_name(list, &selector.path))?;
+            let field = selector.path.without_brackets();
+            check_field(&field, spec)?;
+            let inner = compile(filter, spec, FilterPosition { list: Some(&field), ..deeper }, nodes)?;
+            let condition = StructureCondition::new(&field, StructureTest::ValueAt(selector, inner));
             if position.list.is_none() { condition.with_indexed_part() } else { condition.into() }
         }
         Filter::HasNull(field) => {
@@ -438,29 +456,6 @@ fn match_any(field: &str, query: &str, kind: Option<&FieldType>) -> Result<Vec<P
     Ok(tests)
 }
 
-/// Returns the tests for any of the values. A datetime without a time is a range.
-fn any_value(
-    field: &str,
-    test: &str,
-    values: &[Value],
-    kind: Option<&FieldType>,
-) -> Result<Vec<Predicate>, Violation> {
-    let mut scalars = Vec::with_capacity(values.len());
-    let mut tests = Vec::new();
-    for value in values {
-        let (first, last) = covered_scalars(field, test, value, kind)?.into_inner();
-        if first == last {
-            scalars.push(first);
-        } else {
-            tests.push(Predicate::Range { from: Some((first, true)), to: Some((last, true)) });
-        }
-    }
-    if !scalars.is_empty() || tests.is_empty() {
-        tests.push(Predicate::one_of(scalars));
-    }
-    Ok(tests)
-}
-
 fn distinct(mut words: Vec<String>) -> Vec<String> {
     words.sort_unstable();
     words.dedup();
@@ -570,20 +565,6 @@ fn check_field<'a>(field: &str, spec: &'a CollectionSpec) -> Result<Option<&'a F
         ));
     }
     Ok(kind)
-}
-
-/// Compiles [`Filter::Except`]. Indexes decide the records without an excluded value; only the others are read.
-fn except(field: &str, values: &[Value], spec: &CollectionSpec) -> Result<CompiledFilter, Violation> {
-    let location = format!("filter.{field}.except");
-    check_max(&location, "values", EXCEPT_VALUES_MAX, values.len())?;
-    let (kind, tests) = typed_tests(field, spec, |kind| any_value(field, "except", values, kind))?;
-    let has_other = CompiledFilter::Leaf(field_condition(field, kind, Predicate::NoneOf(tests.clone())));
-    // Each date without a time is another test.
-    let Ok([excluded]) = <[Predicate; 1]>::try_from(tests) else { return Ok(has_other) };
-    let [exists, excluded] =
-        [Predicate::Exists, excluded].map(|test| CompiledFilter::Leaf(field_condition(field, kind, test)));
-    let has_only_others = vec![exists, CompiledFilter::Not(Box::new(excluded))];
-    Ok(CompiledFilter::Any(vec![CompiledFilter::All(has_only_others), has_other]))
 }
 
 #[cfg(test)]

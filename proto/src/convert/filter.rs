@@ -1,7 +1,7 @@
 //! Filters.
 
 use flotilla_model::Violation;
-use flotilla_model::filter::{Bounds, Filter, KeySlice, text};
+use flotilla_model::filter::{Bounds, Filter, KeySlice, ValueSelector, ValueType, text};
 use flotilla_model::limits::{FILTER_DEPTH_MAX, FILTER_TEXT_BYTES_MAX, FILTER_VALUES_MAX};
 use flotilla_model::schema::check_max;
 
@@ -24,6 +24,7 @@ pub fn expression_bytes(filter: &v1::Filter) -> usize {
         Some(Kind::AtLeast(test)) => test.filters.iter().map(expression_bytes).sum(),
         Some(Kind::Not(part)) => expression_bytes(part),
         Some(Kind::Element(test)) => test.filter.as_deref().map_or(0, expression_bytes),
+        Some(Kind::ValueAt(test)) => test.filter.as_deref().map_or(0, expression_bytes),
         _ => 0,
     }
 }
@@ -70,6 +71,11 @@ fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
         Some(Kind::Element(e)) => {
             let filter = Box::new(nested(*e.filter.unwrap_or_default(), depth + 1)?);
             Filter::Element { field: e.field, index: e.index, filter }
+        }
+        Some(Kind::ValueAt(v)) => {
+            let types = v.types.iter().copied().map(value_type_from_wire).collect::<Result<_, _>>()?;
+            let selector = ValueSelector { path: v.path, types, enters_list: v.enters_list };
+            Filter::ValueAt(selector, Box::new(nested(*v.filter.unwrap_or_default(), depth + 1)?))
         }
         Some(Kind::WithinPolygon(p)) => {
             // The limit for corners is checked later. A request with many empty rings must not be copied before.
@@ -156,6 +162,12 @@ pub fn filter_to_wire(filter: &Filter) -> v1::Filter {
             let filter = Some(Box::new(filter_to_wire(filter)));
             Kind::Element(Box::new(v1::filter::Element { field: field.clone(), filter, index: *index }))
         }
+        Filter::ValueAt(selector, filter) => Kind::ValueAt(Box::new(v1::filter::ValueAt {
+            path: selector.path.clone(),
+            filter: Some(Box::new(filter_to_wire(filter))),
+            types: selector.types.iter().map(|kind| value_type_to_wire(*kind).into()).collect(),
+            enters_list: selector.enters_list,
+        })),
         Filter::WithinPolygon(field, rings) => {
             let mut rings =
                 rings.iter().map(|ring| v1::filter::Ring { degrees: ring.as_flattened().to_vec() });
@@ -214,6 +226,31 @@ fn range_to_wire(field: &str, bounds: &Bounds) -> v1::filter::Range {
     }
 }
 
+fn value_type_from_wire(number: i32) -> Result<ValueType, Violation> {
+    Ok(match v1::ValueType::try_from(number) {
+        Ok(v1::ValueType::Bool) => ValueType::Bool,
+        Ok(v1::ValueType::Integer) => ValueType::Integer,
+        Ok(v1::ValueType::Float) => ValueType::Float,
+        Ok(v1::ValueType::Text) => ValueType::Text,
+        Ok(v1::ValueType::List) => ValueType::List,
+        Ok(v1::ValueType::Map) => ValueType::Map,
+        Ok(v1::ValueType::Unspecified) | Err(_) => {
+            return Err(Violation::new("filter.value_at.types", format!("must be 1 to 6, got {number}")));
+        }
+    })
+}
+
+fn value_type_to_wire(kind: ValueType) -> v1::ValueType {
+    match kind {
+        ValueType::Bool => v1::ValueType::Bool,
+        ValueType::Integer => v1::ValueType::Integer,
+        ValueType::Float => v1::ValueType::Float,
+        ValueType::Text => v1::ValueType::Text,
+        ValueType::List => v1::ValueType::List,
+        ValueType::Map => v1::ValueType::Map,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -226,6 +263,7 @@ mod tests {
             Filter::Not(Box::new(Filter::In("d".into(), vec!["x".into(), 3.into()]))),
             Filter::Range("e".into(), range),
             Filter::Prefix("f".into(), "p".into()),
+            text::parse("item_at('a[0]', (bool, integer, float, text, list, map), a = 1)").unwrap(),
             Filter::Glob("g".into(), "a*\\?".into()),
             Filter::GlobIgnoringCase("g".into(), "A*".into()),
             Filter::Keys(vec![1.into(), "k".into()]),

@@ -103,7 +103,7 @@ pub struct Record {
 pub struct Filter {
     #[prost(
         oneof = "filter::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26"
     )]
     pub kind: ::core::option::Option<filter::Kind>,
 }
@@ -272,6 +272,21 @@ pub mod filter {
         #[prost(uint32, optional, tag = "3")]
         pub index: ::core::option::Option<u32>,
     }
+    /// One value at the JSON path `path`, such as `offers\[\].sizes\[0\]`, has one of the `types` and satisfies the filter. Such a path
+    /// enters a list only with brackets. The filter contains only conditions on the dotted path of the names, and on fields within it.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct ValueAt {
+        #[prost(string, tag = "1")]
+        pub path: ::prost::alloc::string::String,
+        #[prost(message, optional, boxed, tag = "2")]
+        pub filter: ::core::option::Option<::prost::alloc::boxed::Box<super::Filter>>,
+        /// empty: any value, including null
+        #[prost(enumeration = "super::ValueType", repeated, tag = "3")]
+        pub types: ::prost::alloc::vec::Vec<i32>,
+        /// tests the elements of a list at the end of the path instead of the list
+        #[prost(bool, tag = "4")]
+        pub enters_list: bool,
+    }
     /// At least `count` of the conditions hold.
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct AtLeast {
@@ -353,6 +368,8 @@ pub mod filter {
         GlobIgnoringCase(Glob),
         #[prost(message, tag = "25")]
         Slice(Slice),
+        #[prost(message, tag = "26")]
+        ValueAt(::prost::alloc::boxed::Box<ValueAt>),
     }
 }
 /// Which partitions contributed to a response, and which are missing. Also contains warnings.
@@ -428,6 +445,49 @@ pub struct SortField {
     pub field: ::prost::alloc::string::String,
     #[prost(bool, tag = "2")]
     pub descending: bool,
+}
+/// The type of a value in a payload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ValueType {
+    /// invalid
+    Unspecified = 0,
+    Bool = 1,
+    Integer = 2,
+    Float = 3,
+    Text = 4,
+    List = 5,
+    Map = 6,
+}
+impl ValueType {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "VALUE_TYPE_UNSPECIFIED",
+            Self::Bool => "VALUE_TYPE_BOOL",
+            Self::Integer => "VALUE_TYPE_INTEGER",
+            Self::Float => "VALUE_TYPE_FLOAT",
+            Self::Text => "VALUE_TYPE_TEXT",
+            Self::List => "VALUE_TYPE_LIST",
+            Self::Map => "VALUE_TYPE_MAP",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "VALUE_TYPE_UNSPECIFIED" => Some(Self::Unspecified),
+            "VALUE_TYPE_BOOL" => Some(Self::Bool),
+            "VALUE_TYPE_INTEGER" => Some(Self::Integer),
+            "VALUE_TYPE_FLOAT" => Some(Self::Float),
+            "VALUE_TYPE_TEXT" => Some(Self::Text),
+            "VALUE_TYPE_LIST" => Some(Self::List),
+            "VALUE_TYPE_MAP" => Some(Self::Map),
+            _ => None,
+        }
+    }
 }
 /// Which replicas a read tries first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -3,13 +3,13 @@
 //! Differences between the two:
 //! - An empty list of conditions is always true in Qdrant, also in `should`. Such lists are left out.
 //! - A test that does not fit the declared type of a field is false in Qdrant, and an error in Flotilla. It becomes false here.
-//! - Flotilla's paths enter lists, with or without `[]`: see [`list_route`].
+//! - Flotilla's paths enter lists, with or without `[]`: see [`exact_path`].
 //! - Conditions on the elements of a list contain whole paths in Flotilla, and paths within the element in Qdrant.
 
 mod alternatives;
+mod exact_path;
 mod field_condition;
 mod indexed_paths;
-mod list_route;
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -25,14 +25,14 @@ use serde::de::{DeserializeSeed, Error as _, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 use self::alternatives::merge_alternatives;
+use self::exact_path::ExactPath;
 pub(crate) use self::field_condition::index_need::IndexNeed;
 use self::field_condition::{FieldTests, Flag, GeoBox, GeoPolygon, GeoRadius, Match, Range, ValuesCount};
 pub(crate) use self::indexed_paths::IndexedPaths;
 use self::indexed_paths::declared_path;
-use self::list_route::{ListRoute, dotted_path, has_elements, merge_requirements};
 use crate::failure::{Failure, at_least, in_range};
 use crate::ids::PointId;
-use crate::json_path::{JsonPath, PathStep};
+use crate::json_path::JsonPath;
 use crate::list_memory::{ListMemory, converted_bytes, read_elements};
 use crate::metered::{MemberName, MeteredBox};
 use crate::names::stored_vector;
@@ -124,7 +124,13 @@ impl FilterJson {
     }
 
     fn parts(self, scope: ConditionScope<'_>) -> Result<Vec<v1::Filter>, Failure> {
-        let mut parts = merge_requirements(convert_all(scope, self.must)?);
+        let mut parts = Vec::new();
+        for condition in convert_all(scope, self.must)? {
+            match condition.kind {
+                Some(Kind::All(list)) if !list.filters.is_empty() => parts.extend(list.filters),
+                kind => parts.push(v1::Filter { kind }),
+            }
+        }
         let should = merge_alternatives(convert_all(scope, self.should)?, scope.spec);
         if !should.is_empty() {
             parts.push(any(should));
@@ -274,18 +280,10 @@ impl Condition {
 
 impl Nested {
     fn convert(self, scope: ConditionScope<'_>) -> Result<v1::Filter, Failure> {
-        let steps = self.key.steps();
-        let steps = steps.strip_suffix(&[PathStep::Elements]).unwrap_or(steps);
-        let list = dotted_path(scope.list, steps)?;
-        let mut parts = self.filter.parts(ConditionScope { list: Some(&list), ..scope })?;
-        // Qdrant skips an element that is itself a list.
-        parts.push(not(has_elements(list.clone())));
-        Ok(ListRoute::new(scope.list, steps, false)?.wrap(element(list, None, all(parts))))
+        let path = ExactPath::new(scope.list, &self.key)?;
+        let parts = self.filter.parts(ConditionScope { list: Some(&path.dotted), ..scope })?;
+        Ok(path.any_object(all(parts)))
     }
-}
-
-fn element(field: String, index: Option<u32>, condition: v1::Filter) -> v1::Filter {
-    filter(Kind::Element(Box::new(v1::filter::Element { field, filter: Some(Box::new(condition)), index })))
 }
 
 /// The record has the vector with this stored name.
@@ -334,6 +332,7 @@ pub(crate) fn condition_count(filter: &v1::Filter) -> usize {
         Some(Kind::All(list) | Kind::Any(list)) => list.filters.iter().map(count_with_parts).sum(),
         Some(Kind::AtLeast(at_least)) => at_least.filters.iter().map(count_with_parts).sum(),
         Some(Kind::Element(element)) => element.filter.as_deref().map_or(0, count_with_parts),
+        Some(Kind::ValueAt(test)) => test.filter.as_deref().map_or(0, condition_count),
         Some(Kind::Not(part)) => count_with_parts(part),
         _ => 0,
     }

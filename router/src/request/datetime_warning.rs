@@ -17,6 +17,7 @@ pub(crate) fn find(spec: &CollectionSpec, filter: &v1::Filter) -> Option<String>
         Kind::All(list) | Kind::Any(list) => list.filters.iter().find_map(|part| find(spec, part)),
         Kind::Not(part) => find(spec, part),
         Kind::AtLeast(test) => test.filters.iter().find_map(|part| find(spec, part)),
+        Kind::ValueAt(test) => find(spec, test.filter.as_ref()?),
         Kind::Element(test) => find(spec, test.filter.as_ref()?),
         Kind::Equal(test) => find_value(spec, &test.field, &test.value),
         Kind::In(test) => find_value(spec, &test.field, &test.values),

@@ -9,6 +9,7 @@ pub(crate) fn find(filter: &v1::Filter) -> Option<String> {
         Kind::All(list) | Kind::Any(list) => list.filters.iter().find_map(find),
         Kind::Not(part) => find(part),
         Kind::AtLeast(test) => test.filters.iter().find_map(find),
+        Kind::ValueAt(test) => find(test.filter.as_ref()?),
         Kind::Element(test) => find(test.filter.as_ref()?),
         Kind::Glob(test) | Kind::GlobIgnoringCase(test) => describe(&test.field, &test.pattern),
         _ => None,

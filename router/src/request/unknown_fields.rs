@@ -128,6 +128,9 @@ impl<'a> RequestFields<'a> {
             Some(Kind::Element(test)) => {
                 return test.filter.iter().for_each(|part| self.add_filter(part, is_negated));
             }
+            Some(Kind::ValueAt(test)) => {
+                return test.filter.iter().for_each(|part| self.add_filter(part, is_negated));
+            }
             Some(Kind::Except(test)) => &test.field,
             Some(Kind::HasNull(test)) => &test.field,
             Some(Kind::ValueCount(test)) => &test.field,

@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use flotilla_index::Bitset;
-use flotilla_model::filter::{CompiledFilter, FieldCondition, Predicate, Scalar, StructureCondition};
+use flotilla_model::filter::{CompiledFilter, CompiledSelector, FieldCondition, Predicate, Scalar};
 use flotilla_model::record::{is_on_path, visit_values};
 use flotilla_model::schema::FieldType;
 use parking_lot::Mutex;
@@ -25,7 +25,7 @@ use crate::{Fault, cancellation, payload_filter};
 pub struct LazyIndexes {
     values: IndexSet<(String, Option<FieldType>), FieldValues>,
     words: IndexSet<TextField, WordIndex>,
-    lists: IndexSet<String, ListRows>,
+    selections: IndexSet<CompiledSelector, SelectedRows>,
 }
 
 /// An index of one field over some rows.
@@ -127,11 +127,11 @@ fn visit_rows<T: FieldIndex>(
     (next..rows).try_for_each(|row| visit(row, None))
 }
 
-/// The rows in which a field is a list with elements. The Qdrant API tests this for each step of a path.
+/// The rows in which a selector selects all values of its field. The Qdrant API uses selectors for all undeclared fields.
 #[derive(Debug)]
-struct ListRows(Bitset);
+struct SelectedRows(Bitset);
 
-impl FieldIndex for ListRows {
+impl FieldIndex for SelectedRows {
     const FIELDS_MAX: usize = 64;
 
     fn bytes(&self) -> usize {
@@ -143,25 +143,25 @@ impl FieldIndex for ListRows {
     }
 }
 
-impl ListRows {
+impl SelectedRows {
     fn of(
         chunk: &Chunk,
-        condition: &StructureCondition,
-        parts: Vec<IndexPart<ListRows>>,
-    ) -> Option<ListRows> {
+        selector: &CompiledSelector,
+        path: &[String],
+        parts: Vec<IndexPart<SelectedRows>>,
+    ) -> Option<SelectedRows> {
         let mut rows = Vec::new();
         visit_rows(chunk.len(), parts, |row, part| {
             if let Some(part) = part {
                 rows.extend(part.0.iter().map(|local| row + local));
             } else {
-                let payload = payload_filter::decode_fields(chunk.payload(row), |name| {
-                    is_on_path(name, &condition.path)
-                });
-                rows.extend(condition.matches(&payload.ok()?).then_some(row));
+                let payload =
+                    payload_filter::decode_fields(chunk.payload(row), |name| is_on_path(name, path));
+                rows.extend(selector.selects_all(&payload.ok()?, path).then_some(row));
             }
             Some(())
         })?;
-        Some(ListRows(Bitset::with_rows(chunk.rows(), rows)))
+        Some(SelectedRows(Bitset::with_rows(chunk.rows(), rows)))
     }
 }
 
@@ -330,13 +330,13 @@ impl LazyIndexes {
         LazyIndexes {
             values: IndexSet::join(&left.values, &right.values, shift),
             words: IndexSet::join(&left.words, &right.words, shift),
-            lists: IndexSet::join(&left.lists, &right.lists, shift),
+            selections: IndexSet::join(&left.selections, &right.selections, shift),
         }
     }
 
     /// Approximate memory size, in bytes.
     pub fn bytes(&self) -> usize {
-        self.values.bytes() + self.words.bytes() + self.lists.bytes()
+        self.values.bytes() + self.words.bytes() + self.selections.bytes()
     }
 
     /// Returns the words of a field; `None` if a row is invalid.
@@ -357,7 +357,11 @@ impl LazyIndexes {
             CompiledFilter::Leaf(leaf) => self.is_field_indexed(leaf),
             CompiledFilter::Keys(_) | CompiledFilter::HasVector(_) => true,
             CompiledFilter::Structure(condition) => {
-                condition.is_list_test() && self.lists.has(&condition.field)
+                condition.selected_leaf().is_some_and(|(selector, leaf)| {
+                    !matches!(leaf.test, Predicate::Glob(_))
+                        && self.is_field_indexed(leaf)
+                        && self.selections.has(selector)
+                })
             }
             CompiledFilter::Slice(_) => false,
         }
@@ -397,13 +401,10 @@ impl FilterIndex for Chunk {
         Ok(result.unwrap_or_else(|| PartialMatch::undecided(Chunk::rows(self))))
     }
 
-    fn evaluate_structure(&self, condition: &StructureCondition) -> Option<Bitset> {
-        if !condition.is_list_test() {
-            return None;
-        }
-        let lists =
-            self.lazy_indexes().lists.get(&condition.field, |parts| ListRows::of(self, condition, parts))?;
-        Some(lists.0.clone())
+    fn fully_selected(&self, selector: &CompiledSelector, leaf: &FieldCondition) -> Option<Bitset> {
+        let selections = &self.lazy_indexes().selections;
+        let rows = selections.get(selector, |parts| SelectedRows::of(self, selector, &leaf.path, parts))?;
+        Some(rows.0.clone())
     }
 
     fn cost(&self, _: &FieldCondition) -> Result<u64, Fault> {

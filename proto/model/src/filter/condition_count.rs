@@ -11,6 +11,7 @@ impl Filter {
         let values = match self {
             Filter::In(field, values) if values.len() > 1 && is_datetime(field) => values,
             Filter::Except(field, values) if values.len() > FILTER_VALUES_MAX && is_datetime(field) => values,
+            Filter::ValueAt(_, filter) => return filter.condition_count(is_datetime),
             _ => return 1 + self.parts().iter().map(|part| part.condition_count(is_datetime)).sum::<usize>(),
         };
         let periods = values.iter().filter_map(datetime_period);

@@ -51,6 +51,7 @@ impl CompiledFilter {
             CompiledFilter::Not(part) => part.condition_count(),
             CompiledFilter::Structure(condition) => match &condition.test {
                 StructureTest::Element(_, inner) => 1 + inner.condition_count(),
+                StructureTest::ValueAt(_, inner) => inner.condition_count().max(1),
                 StructureTest::HasNull | StructureTest::Count(_) => 1,
             },
             CompiledFilter::Leaf(_)
@@ -102,7 +103,12 @@ impl CompiledFilter {
                 leaf.test.hash_into(hasher);
             }
             CompiledFilter::Keys(keys) => keys.len().hash(hasher),
-            CompiledFilter::Structure(condition) => condition.field.hash(hasher),
+            CompiledFilter::Structure(condition) => {
+                condition.field.hash(hasher);
+                if let StructureTest::Element(_, inner) | StructureTest::ValueAt(_, inner) = &condition.test {
+                    inner.hash_into(hasher);
+                }
+            }
             CompiledFilter::HasVector(column) => column.hash(hasher),
             CompiledFilter::Slice(slice) => slice.hash(hasher),
         }

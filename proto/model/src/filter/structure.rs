@@ -1,4 +1,4 @@
-//! Conditions on the structure of a payload: on nulls, on the number of values, and on single elements of a list.
+//! Conditions on the structure of a payload: on nulls, on the number of values, and on single elements or values.
 //!
 //! Indexes contain neither nulls nor the positions of values, so these conditions read payloads. A condition on an element implies
 //! conditions on the fields within the list. Their indexes select the payloads to read
@@ -6,9 +6,10 @@
 
 use std::ops::RangeInclusive;
 
-use super::{CompiledFilter, Filter};
-use crate::Violation;
+use super::{CompiledFilter, CompiledSelector, FieldCondition, Filter, Predicate};
+use crate::json_path::JsonPath;
 use crate::record::{Key, Payload, Value, visit_fields};
+use crate::{Violation, cancellation};
 
 /// A test of the whole value of a field. If the path leads through lists, one of the values at its end must pass.
 #[derive(Clone, Debug, PartialEq)]
@@ -30,6 +31,8 @@ pub enum StructureTest {
     Count(RangeInclusive<u64>),
     /// See [`Filter::Element`]: the position of the element, and the filter.
     Element(Option<u32>, CompiledFilter),
+    /// See [`Filter::ValueAt`].
+    ValueAt(CompiledSelector, CompiledFilter),
 }
 
 impl StructureCondition {
@@ -43,6 +46,9 @@ impl StructureCondition {
 
     /// Returns whether the payload satisfies the condition.
     pub fn matches(&self, payload: &Payload) -> bool {
+        if let StructureTest::ValueAt(selector, _) = &self.test {
+            return selector.visit(payload, &mut |value| cancellation::is_requested() || self.passes(value));
+        }
         let mut has_field = false;
         let passes = visit_whole_values(payload, &self.path, &mut |value| {
             has_field = true;
@@ -51,9 +57,11 @@ impl StructureCondition {
         passes || !has_field && matches!(&self.test, StructureTest::Count(count) if count.contains(&0))
     }
 
-    /// Whether the condition only requires a list with at least one element.
-    pub fn is_list_test(&self) -> bool {
-        matches!(&self.test, StructureTest::Element(None, CompiledFilter::All(parts)) if parts.is_empty())
+    /// Returns the parts of a [`Filter::ValueAt`] that only applies one test to each selected value.
+    pub fn selected_leaf(&self) -> Option<(&CompiledSelector, &FieldCondition)> {
+        let StructureTest::ValueAt(selector, CompiledFilter::Leaf(leaf)) = &self.test else { return None };
+        // A point can consist of several values.
+        (leaf.field == self.field && !matches!(leaf.test, Predicate::Within(_))).then_some((selector, leaf))
     }
 
     fn passes(&self, value: &Value) -> bool {
@@ -62,23 +70,36 @@ impl StructureCondition {
             (StructureTest::HasNull, value) => *value == Value::Null,
             (StructureTest::Count(count), Value::List(items)) => count.contains(&(items.len() as u64)),
             (StructureTest::Count(count), value) => count.contains(&u64::from(*value != Value::Null)),
-            (_, Value::List(items)) if self.is_list_test() => !items.is_empty(),
             (StructureTest::Element(index, filter), Value::List(items)) => {
                 let candidates = match index {
                     Some(index) => items.get(*index as usize).map_or(&[][..], std::slice::from_ref),
                     None => items,
                 };
-                // The name of a field can consist of several steps, so the paths of the filter lead into this payload.
-                candidates
-                    .iter()
-                    .any(|item| filter.matches(&Key::Number(0), &[(self.field.clone(), item.clone())].into()))
+                candidates.iter().any(|item| self.satisfies(item, filter))
             }
             (StructureTest::Element(..), _) => false,
+            (StructureTest::ValueAt(_, filter), value) => match self.selected_leaf() {
+                // The most common case needs no copy of the value.
+                Some((_, leaf)) if !matches!(value, Value::Null | Value::List(_)) => {
+                    leaf.test.matches(value, leaf.kind.as_ref())
+                }
+                _ => self.satisfies(value, filter),
+            },
         }
+    }
+
+    fn satisfies(&self, value: &Value, filter: &CompiledFilter) -> bool {
+        // The name of a field can consist of several steps, so the paths of the filter lead into this payload.
+        matches!(filter, CompiledFilter::All(parts) if parts.is_empty())
+            || filter.matches(&Key::Number(0), &[(self.field.clone(), value.clone())].into())
     }
 
     /// Returns an equivalent filter, which also contains the implied conditions that indexes can evaluate.
     pub(super) fn with_indexed_part(self) -> CompiledFilter {
+        // Segments evaluate such a leaf with their indexes anyway. The copy would only improve the estimates of declared fields.
+        if self.selected_leaf().is_some_and(|(_, leaf)| leaf.kind.is_none()) {
+            return self.into();
+        }
         let condition = CompiledFilter::from(self);
         match implied(&condition) {
             Some(implied) => CompiledFilter::All(vec![implied, condition]),
@@ -106,7 +127,7 @@ fn implied(filter: &CompiledFilter) -> Option<CompiledFilter> {
             parts.iter().map(implied).collect::<Option<_>>().map(CompiledFilter::Any)
         }
         CompiledFilter::Structure(condition) => match &condition.test {
-            StructureTest::Element(_, filter) => implied(filter),
+            StructureTest::Element(_, filter) | StructureTest::ValueAt(_, filter) => implied(filter),
             StructureTest::HasNull | StructureTest::Count(_) => None,
         },
         CompiledFilter::AtLeast(0, _)
@@ -135,6 +156,8 @@ fn descend(value: &Value, path: &[String], visit: &mut impl FnMut(&Value) -> boo
 pub(super) fn check_within(list: &str, filter: &Filter) -> Result<(), Violation> {
     let field = match filter {
         Filter::All(_) | Filter::Any(_) | Filter::Not(_) | Filter::AtLeast(..) => return Ok(()),
+        // See `check_first_name`.
+        Filter::ValueAt(..) => return Ok(()),
         Filter::Keys(_) | Filter::Slice(_) => return reject_outside(list, "keys"),
         Filter::HasVector(_) => return reject_outside(list, "vectors"),
         Filter::Equal(field, _)
@@ -159,6 +182,15 @@ pub(super) fn check_within(list: &str, filter: &Filter) -> Result<(), Violation>
         Some(rest) if rest.is_empty() || rest.starts_with('.') => Ok(()),
         _ => reject_outside(list, &format!("`{field}`")),
     }
+}
+
+/// Rejects a JSON path that does not start at an element of the list `list`.
+pub(super) fn check_first_name(list: &str, path: &JsonPath) -> Result<(), Violation> {
+    if path.first_field() == list {
+        return Ok(());
+    }
+    let reason = format!("must start with `\"{list}\"` within the condition on that field, got `{path}`");
+    Err(Violation::new("filter.value_at.path", reason))
 }
 
 fn reject_outside(list: &str, found: &str) -> Result<(), Violation> {
@@ -244,6 +276,34 @@ mod tests {
         for filter in ["element(f, size = 'm')", "element(f, fg = 1)", "element(f, not key = 1)"] {
             assert_eq!(compile(filter).unwrap_err().field, "filter.f.element", "{filter}");
         }
+    }
+
+    #[test]
+    fn values_are_selected_by_exact_paths_and_types() {
+        let values = [
+            5.into(),
+            5.0.into(),
+            list([5.into()]),
+            list([list([5.into()])]),
+            list([offer("m", 5)]),
+            offer("m", 5),
+        ];
+        for (filter, expected) in [
+            ("value_at('f', (), true)", &[0, 1, 2, 3, 4, 5][..]),
+            ("value_at('f', (integer), f = 5)", &[0]),
+            ("item_at('f', (integer), f = 5)", &[0, 2]),
+            ("item_at('f', (float, list), true)", &[1, 3]),
+            ("value_at('f[0][]', (), f = 5)", &[3]),
+            ("value_at('f.price', (), f.price = 5)", &[5]),
+            ("value_at('f[]', (map), not item_at('f.price', (), f.price = 1))", &[4]),
+        ] {
+            assert_eq!(matching(filter, &CollectionSpec::default(), &values), expected, "{filter}");
+        }
+        for filter in ["value_at('f[', (), true)", "value_at('f.a', (), value_at('f.a.b', (), true))"] {
+            let error = CompiledFilter::new(&text::parse(filter).unwrap(), &CollectionSpec::default());
+            assert_eq!(error.unwrap_err().field, "filter.value_at.path", "{filter}");
+        }
+        assert!(text::parse("value_at('f', (number), true)").is_err());
     }
 
     #[test]

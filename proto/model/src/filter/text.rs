@@ -27,11 +27,13 @@
 //!           | "value_count" "(" path "," integer [ "," integer ] ")"
 //!           | "element" "(" path "," filter ")"
 //!           | "element_at" "(" path "," integer "," filter ")"
+//!           | ( "value_at" | "item_at" ) "(" text "," "(" [ type { "," type } ] ")" "," filter ")"
 //!           | "at_least" "(" integer { "," filter } ")"
 //!           | "as_datetime" "(" filter ")"
 //!           | "key" ( "=" | "!=" | "<>" ) key
 //!           | "key" [ "not" ] "in" "(" [ key { "," key } ] ")"
 //!           | "true" | "false"
+//! type      = "bool" | "integer" | "float" | "text" | "list" | "map"
 //! ring      = "(" number "," number { "," number "," number } ")"
 //! order     = "<" | "<=" | ">" | ">="
 //! number    = integer | float

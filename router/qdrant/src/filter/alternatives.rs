@@ -10,9 +10,6 @@ use flotilla_proto::convert::value_from_wire;
 use flotilla_proto::v1;
 use flotilla_proto::v1::filter::Kind;
 
-use super::any;
-use super::list_route::ListRoute;
-
 /// The property that a list of values applies to.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum ListSubject {
@@ -22,21 +19,12 @@ enum ListSubject {
         path: String,
         fits_index: bool,
     },
+    /// The values at a JSON path. All lists on such a path select the same types.
+    Selected(String, Box<ListSubject>),
 }
 
 /// Returns conditions of which one holds exactly if one of `conditions` holds.
 pub(super) fn merge_alternatives(conditions: Vec<v1::Filter>, spec: &CollectionSpec) -> Vec<v1::Filter> {
-    if conditions.len() < 2 {
-        return conditions;
-    }
-    let mut by_route: BTreeMap<ListRoute, Vec<v1::Filter>> = BTreeMap::new();
-    for (route, condition) in conditions.into_iter().map(ListRoute::split) {
-        by_route.entry(route).or_default().push(condition);
-    }
-    by_route.into_iter().map(|(route, conditions)| route.wrap(any(merge_values(conditions, spec)))).collect()
-}
-
-fn merge_values(conditions: Vec<v1::Filter>, spec: &CollectionSpec) -> Vec<v1::Filter> {
     let mut merged: Vec<v1::Filter> = Vec::new();
     let mut last_positions: BTreeMap<ListSubject, usize> = BTreeMap::new();
     for mut condition in conditions {
@@ -57,6 +45,9 @@ fn merge_values(conditions: Vec<v1::Filter>, spec: &CollectionSpec) -> Vec<v1::F
 fn subject(condition: &v1::Filter, spec: &CollectionSpec) -> Option<ListSubject> {
     match condition.kind.as_ref()? {
         Kind::Keys(_) => Some(ListSubject::Key),
+        Kind::ValueAt(test) if test.enters_list => {
+            Some(ListSubject::Selected(test.path.clone(), Box::new(subject(test.filter.as_ref()?, spec)?)))
+        }
         Kind::In(v1::filter::In { field, values }) => {
             let kind = spec.fields.get(field);
             let fits_index = values.iter().all(|value| {
@@ -81,6 +72,13 @@ fn move_values(from: &mut v1::Filter, to: &mut v1::Filter) -> bool {
             if from.keys.len() + to.keys.len() <= FILTER_VALUES_MAX =>
         {
             to.keys.append(&mut from.keys);
+        }
+        (Some(Kind::ValueAt(from)), Some(Kind::ValueAt(to))) => {
+            return from
+                .filter
+                .as_mut()
+                .zip(to.filter.as_mut())
+                .is_some_and(|(from, to)| move_values(from, to));
         }
         _ => return false,
     }

@@ -1,9 +1,9 @@
 //! Tests of the values of a field.
 
 pub(super) mod index_need;
+mod operands;
 
 use std::cmp::Ordering;
-use std::fmt;
 
 use flotilla_model::aggregate::time_value;
 use flotilla_model::filter::Scalar;
@@ -14,15 +14,17 @@ use flotilla_model::record::Value;
 use flotilla_model::schema::{FieldType, datetime_text_micros};
 use flotilla_proto::convert::value_to_wire;
 use flotilla_proto::v1;
+use flotilla_proto::v1::ValueType;
 use flotilla_proto::v1::filter::Kind;
-use serde::de::value::MapAccessDeserializer;
-use serde::de::{Error, MapAccess, Unexpected, Visitor};
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 
-use super::list_route::{ListRoute, dotted_path, has_elements};
-use super::{ConditionScope, OneOrMany, all, any, element, filter, has_several, not};
+use super::exact_path::ExactPath;
+use super::{ConditionScope, OneOrMany, all, any, filter, has_several, not};
 use crate::failure::Failure;
 use crate::json_path::JsonPath;
+
+/// The types that `match` compares. A float never equals an integer.
+const LITERAL_TYPES: &[ValueType] = &[ValueType::Bool, ValueType::Integer, ValueType::Text];
 
 /// The tests of a field. One of them holds.
 #[derive(Debug, Default)]
@@ -125,6 +127,9 @@ pub(super) enum Flag {
 /// A field in a condition.
 struct TestedField<'a> {
     path: String,
+    exact_path: ExactPath,
+    /// Whether a payload index evaluates the tests of single values.
+    is_indexed: bool,
     /// The type of all values. `None` for undeclared and lenient fields.
     kind: Option<&'a FieldType>,
 }
@@ -160,39 +165,32 @@ impl FieldTests {
         if self.is_empty() {
             return Err(Failure::invalid("filter", "At least one field condition must be specified"));
         }
-        let [is_empty, is_null] = [self.is_empty, self.is_null].map(|flag| match flag? {
-            Flag::Is(is) => Some(is),
-            Flag::Of(path) => {
-                key = Some(path);
-                Some(true)
+        for flag in [&self.is_empty, &self.is_null] {
+            if let Some(Flag::Of(path)) = flag {
+                key = Some(path.clone());
             }
-        });
+        }
         let key = key.ok_or_else(|| Failure::invalid("filter", "a condition lacks the member `key`"))?;
-        let path = dotted_path(scope.list, key.steps())?;
-        let counts = self.values_count.and_then(ValuesCount::range);
-        let accepts_missing = matches!(counts, Some((0, _)));
+        let exact_path = ExactPath::new(scope.list, &key)?;
+        let path = exact_path.dotted.clone();
         let is_indexed = scope.is_indexed(&key, &path);
-        let route = if is_indexed {
-            ListRoute::default()
-        } else {
-            ListRoute::new(scope.list, key.steps(), accepts_missing)?
-        };
         let kind = scope.spec.fields.get(&path).filter(|_| !scope.spec.lenient_fields.contains(&path));
-        // A text index with `nested` applies these tests to each element, unless the filter selects elements.
-        let uses_index = self.r#match.is_some() || is_empty.is_some();
-        let nested_list = scope
-            .spec
-            .fields
-            .get(&path)
-            .filter(|_| uses_index && is_indexed)
-            .and_then(|declared| declared.analyzer().qdrant()?.nested.clone());
-        let field = TestedField { kind, path };
+        // A text index with `nested` applies `match` and `is_empty` to each element, unless the filter selects elements.
+        let declared = scope.spec.fields.get(&path).filter(|_| is_indexed);
+        let nested_list = declared.and_then(|declared| declared.analyzer().qdrant()?.nested.clone());
+        let field = TestedField { path, exact_path, is_indexed, kind };
         let mut tests = Vec::new();
         if let Some(test) = self.r#match {
             // The router rejects a negated text without terms, because it would select all points.
             let is_void = !scope.is_negated && test.lacks_terms(scope.spec.fields.get(&field.path));
             let test = test.convert(&field)?;
             tests.push(if is_void { never() } else { test });
+        }
+        tests.extend(self.is_empty.map(|flag| field.test_emptiness(&flag)));
+        if let Some(list) = nested_list.filter(|_| !tests.is_empty()) {
+            let element =
+                v1::filter::Element { field: list, filter: Some(Box::new(any(tests))), index: None };
+            tests = vec![filter(Kind::Element(Box::new(element)))];
         }
         if let Some(range) = self.range {
             tests.push(
@@ -220,39 +218,11 @@ impl FieldTests {
             };
             tests.push(field.test_points(Kind::WithinPolygon(within)));
         }
-        if let Some((min, max)) = counts {
-            tests.push(filter(Kind::ValueCount(v1::filter::ValueCount {
-                field: field.path.clone(),
-                min,
-                max,
-            })));
+        if let Some((min, max)) = self.values_count.and_then(ValuesCount::range) {
+            tests.push(field.has_count(min, max));
         }
-        let has_null = filter(Kind::HasNull(v1::filter::HasNull { field: field.path.clone() }));
-        // A list of nulls is not empty, but indexes do not contain it.
-        let is_filled = if is_indexed {
-            field.exists()
-        } else {
-            any(vec![field.exists(), has_elements(field.path.clone())])
-        };
-        // The negated tests also hold if an element on the path is missing.
-        let mut negated = Vec::new();
-        for (test, is_wanted) in [(is_filled, is_empty.map(|is_empty| !is_empty)), (has_null, is_null)] {
-            match is_wanted {
-                Some(true) => tests.push(test),
-                Some(false) => negated.push(test),
-                None => {}
-            }
-        }
-        if accepts_missing && !route.is_empty() {
-            negated.push(all(Vec::new()));
-        }
-        let has_value = (!tests.is_empty()).then(|| route.wrap(any(tests)));
-        let lacks_value = negated.into_iter().map(|test| not(route.wrap(test)));
-        let condition = any(has_value.into_iter().chain(lacks_value).collect());
-        Ok(match nested_list {
-            Some(list) => element(list, None, condition),
-            None => condition,
-        })
+        tests.extend(self.is_null.map(|flag| field.test_null(&flag)));
+        Ok(any(tests))
     }
 }
 
@@ -302,13 +272,50 @@ impl TestedField<'_> {
         filter(Kind::Exists(v1::filter::Exists { field: self.path.clone() }))
     }
 
+    /// Applies a test to the single values with one of the types.
+    fn test_items(&self, types: &[ValueType], test: v1::Filter) -> v1::Filter {
+        if self.is_indexed { test } else { self.exact_path.any_item(types, test) }
+    }
+
+    /// The path leads to no value, not even to null.
+    fn is_missing(&self) -> v1::Filter {
+        not(self.exact_path.any_value(all(Vec::new())))
+    }
+
+    /// One value at the path has this number of elements. A missing field has 0.
+    fn has_count(&self, min: u64, max: Option<u64>) -> v1::Filter {
+        let count = filter(Kind::ValueCount(v1::filter::ValueCount { field: self.path.clone(), min, max }));
+        let has_count = self.exact_path.any_value(count);
+        if min == 0 { any(vec![has_count, self.is_missing()]) } else { has_count }
+    }
+
+    /// Beside a `key`, one value at the path must be empty. In the other form, all must be.
+    fn test_emptiness(&self, flag: &Flag) -> v1::Filter {
+        // A list of nulls is not empty, but indexes do not contain it.
+        let is_filled = if self.is_indexed { self.exists() } else { self.has_count(1, None) };
+        match flag {
+            Flag::Is(false) => is_filled,
+            Flag::Is(true) if !self.is_indexed => self.has_count(0, Some(0)),
+            Flag::Is(true) | Flag::Of(_) => not(is_filled),
+        }
+    }
+
+    fn test_null(&self, flag: &Flag) -> v1::Filter {
+        let has_null = filter(Kind::HasNull(v1::filter::HasNull { field: self.path.clone() }));
+        match flag {
+            Flag::Is(false) => any(vec![self.exact_path.any_value(not(has_null)), self.is_missing()]),
+            Flag::Is(true) | Flag::Of(_) => self.exact_path.any_value(has_null),
+        }
+    }
+
     fn test_points(&self, test: Kind) -> v1::Filter {
-        if matches!(self.kind, None | Some(FieldType::Geo)) { filter(test) } else { never() }
+        let has_points = matches!(self.kind, None | Some(FieldType::Geo));
+        if has_points { self.test_items(&[ValueType::Map], filter(test)) } else { never() }
     }
 
     fn test_texts(&self, test: Kind) -> v1::Filter {
         let has_texts = self.kind.is_none_or(|kind| *kind == FieldType::Keyword || kind.is_text());
-        if has_texts { filter(test) } else { never() }
+        if has_texts { self.test_items(&[ValueType::Text], filter(test)) } else { never() }
     }
 
     fn has_numbers(&self) -> bool {
@@ -352,15 +359,21 @@ impl TestedField<'_> {
         let lists = values.chunks(FILTER_VALUES_MAX).map(<[_]>::to_vec);
         any(lists
             .map(|values| filter(Kind::In(v1::filter::In { field: self.path.clone(), values })))
+            .map(|test| self.test_items(LITERAL_TYPES, test))
             .collect())
     }
 
     /// The field has a value other than these.
     fn except(&self, values: &[Literal]) -> v1::Filter {
-        match self.fitting(values) {
+        let test = match self.fitting(values) {
             values if values.is_empty() => self.exists(),
             values => filter(Kind::Except(v1::filter::Except { field: self.path.clone(), values })),
+        };
+        if self.is_indexed {
+            return test;
         }
+        let other_types = [ValueType::Float, ValueType::List, ValueType::Map];
+        any(vec![self.test_items(LITERAL_TYPES, test), self.test_items(&other_types, all(Vec::new()))])
     }
 }
 
@@ -434,22 +447,22 @@ impl Range {
         let from = stricter(gt, gte, Ordering::Greater);
         let to = stricter(lt, lte, Ordering::Less);
         let has_text = [&from, &to].iter().any(|bound| matches!(bound, Some((Value::Text(_), _))));
-        match (has_text, field.kind) {
-            (false, _) if !field.has_numbers() => never(),
-            (false, _) if from.is_none() && to.is_none() => {
-                filter(Kind::Range(field.range(None, Some((Value::Float(f64::MAX), true)))))
-            }
-            (false, _) => filter(Kind::Range(field.range(from, to))),
-            (true, _) if has_datetimes => filter(Kind::DatetimeRange(field.range(from, to))),
-            // Flotilla also reads integers as datetimes.
-            (true, _) => {
-                let has_text = field.test_texts(Kind::Prefix(v1::filter::Prefix {
-                    field: field.path.clone(),
-                    prefix: String::new(),
-                }));
-                all(vec![has_text, filter(Kind::DatetimeRange(field.range(from, to)))])
-            }
+        if has_text && !has_datetimes {
+            // Flotilla also reads integers as datetimes, and no index evaluates this test.
+            return field
+                .exact_path
+                .any_item(&[ValueType::Text], filter(Kind::DatetimeRange(field.range(from, to))));
         }
+        let test = if has_text {
+            Kind::DatetimeRange(field.range(from, to))
+        } else if !field.has_numbers() {
+            return never();
+        } else if from.is_none() && to.is_none() {
+            Kind::Range(field.range(None, Some((Value::Float(f64::MAX), true))))
+        } else {
+            Kind::Range(field.range(from, to))
+        };
+        field.test_items(&[ValueType::Integer, ValueType::Float, ValueType::Text], filter(test))
     }
 }
 
@@ -495,98 +508,5 @@ impl ValuesCount {
         let min = self.gte.unwrap_or(0).max(self.gt.map_or(0, |gt| gt.saturating_add(1)));
         let max = self.lte.into_iter().chain(self.lt.map(|lt| lt.saturating_sub(1))).min();
         (self.lt != Some(0) && max.is_none_or(|max| min <= max)).then_some((min, max))
-    }
-}
-
-impl<'de> Deserialize<'de> for Literal {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Literal, D::Error> {
-        // Each partition also converts and compiles the value.
-        flotilla_model::parse_memory::take_memory::<D::Error>(2 * size_of::<Value>())?;
-        match read_scalar(deserializer, true)? {
-            Value::Float(_) => {
-                Err(D::Error::custom("`match` needs a text, an integer or a boolean, not a float"))
-            }
-            value => Ok(Literal(value)),
-        }
-    }
-}
-
-impl<'de> Deserialize<'de> for Bound {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Bound, D::Error> {
-        match read_scalar(deserializer, false)? {
-            Value::Text(text) if datetime_text_micros(&text).is_none() => {
-                Err(D::Error::custom(format!("{text:?} is not a datetime")))
-            }
-            // In Qdrant, a date means its first moment. In Flotilla, it means the whole day.
-            Value::Text(date) if date.len() == "2026-01-31".len() && date.as_bytes()[4] == b'-' => {
-                Ok(Bound(Value::Text(date + "T00:00:00Z")))
-            }
-            value => Ok(Bound(value)),
-        }
-    }
-}
-
-/// Reads a single value.
-fn read_scalar<'de, D: Deserializer<'de>>(deserializer: D, has_booleans: bool) -> Result<Value, D::Error> {
-    struct ScalarVisitor(bool);
-    impl Visitor<'_> for ScalarVisitor {
-        type Value = Value;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str(if self.0 { "a text, an integer or a boolean" } else { "a number or a datetime" })
-        }
-
-        fn visit_bool<E: Error>(self, boolean: bool) -> Result<Value, E> {
-            if self.0 {
-                Ok(Value::Bool(boolean))
-            } else {
-                Err(E::invalid_type(Unexpected::Bool(boolean), &self))
-            }
-        }
-
-        fn visit_i64<E: Error>(self, integer: i64) -> Result<Value, E> {
-            Ok(Value::Int(integer))
-        }
-
-        fn visit_u64<E: Error>(self, integer: u64) -> Result<Value, E> {
-            Ok(Value::unsigned(integer))
-        }
-
-        fn visit_f64<E: Error>(self, float: f64) -> Result<Value, E> {
-            Ok(Value::Float(float))
-        }
-
-        fn visit_str<E: Error>(self, text: &str) -> Result<Value, E> {
-            Ok(Value::Text(text.to_owned()))
-        }
-    }
-    deserializer.deserialize_any(ScalarVisitor(has_booleans))
-}
-
-impl<'de> Deserialize<'de> for Flag {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Flag, D::Error> {
-        #[derive(Deserialize)]
-        #[serde(deny_unknown_fields)]
-        struct KeyOnly {
-            key: JsonPath,
-        }
-        struct FlagVisitor;
-        impl<'de> Visitor<'de> for FlagVisitor {
-            type Value = Flag;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a boolean or an object with the member `key`")
-            }
-
-            fn visit_bool<E: Error>(self, is: bool) -> Result<Flag, E> {
-                Ok(Flag::Is(is))
-            }
-
-            fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Flag, A::Error> {
-                let KeyOnly { key } = KeyOnly::deserialize(MapAccessDeserializer::new(map))?;
-                Ok(Flag::Of(key))
-            }
-        }
-        deserializer.deserialize_any(FlagVisitor)
     }
 }

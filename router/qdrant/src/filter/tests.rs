@@ -64,7 +64,7 @@ fn conditions_match_the_same_points_as_in_qdrant() {
         (json!({"must_not": [red]}), &[2, 3, 4, 6, 7]),
         (json!({"must": [five], "should": [b]}), &[1]),
         (json!({"min_should": {"conditions": three, "min_count": 2}}), &[1]),
-        (json!({"min_should": {"conditions": three, "min_count": 1}}), &[1, 2, 3, 5]),
+        (json!({"min_should": {"conditions": three, "min_count": 1}}), &[1, 3, 5]),
         (json!({"min_should": {"conditions": [], "min_count": 1}}), &[]),
         (json!({"must": [{"should": [red, b]}]}), &[1, 3, 5]),
         (json!({"must": [{"key": "c", "match": {"any": ["red", "blue"]}}]}), &[1, 2, 5]),

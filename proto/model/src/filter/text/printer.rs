@@ -85,6 +85,11 @@ fn write(text: &mut String, filter: &Filter, parent: Parent) -> fmt::Result {
         Filter::Element { field, index: Some(index), filter } => {
             write!(text, "element_at({}, {index}, {})", path_text(field), print(filter))
         }
+        Filter::ValueAt(selector, filter) => {
+            let name = if selector.enters_list { "item_at" } else { "value_at" };
+            let types = list(&selector.types, |kind| kind.name().to_owned());
+            write!(text, "{name}({}, {types}, {})", quoted(&selector.path), print(filter))
+        }
         Filter::AtLeast(count, parts) => {
             write!(text, "at_least({count}")?;
             parts.iter().try_for_each(|part| write!(text, ", {}", print(part)))?;

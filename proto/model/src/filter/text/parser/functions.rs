@@ -3,7 +3,7 @@
 use super::super::lexer::{Symbol, TokenKind};
 use super::super::{ParseError, literal};
 use super::{ParsedFilter, Parser};
-use crate::filter::{Filter, KeySlice};
+use crate::filter::{Filter, KeySlice, ValueSelector, ValueType};
 use crate::geo::{Region, Ring};
 use crate::limits::{FILTER_VALUES_MAX, NESTING_MAX};
 use crate::schema::check_max;
@@ -22,12 +22,7 @@ impl Parser<'_> {
         let mut levels = 0;
         let filter = match name {
             "has_null" => Filter::HasNull(self.parse_path()?),
-            "has_vector" => {
-                let TokenKind::Text(content) = self.token.kind else {
-                    return Err(self.expected("the name of a vector in quotes"));
-                };
-                Filter::HasVector(literal::text(self.advance()?.at + 1, content)?)
-            }
+            "has_vector" => Filter::HasVector(self.parse_quoted("the name of a vector in quotes")?),
             "slice" => {
                 let index = self.parse_count()?;
                 self.expect_token(&COMMA, "`,` and the number of slices")?;
@@ -53,6 +48,17 @@ impl Parser<'_> {
                 }
                 Filter::Element { field, index, filter: Box::new(self.parse_argument(&mut levels)?) }
             }
+            "value_at" | "item_at" => {
+                let path = self.parse_quoted("a JSON path in quotes")?;
+                self.expect_token(&COMMA, "`,` and a list of types")?;
+                let types = self.parse_list("types", Self::parse_value_type)?;
+                self.expect_token(&COMMA, "`,` and a filter")?;
+                let selector = ValueSelector { path, types, enters_list: name == "item_at" };
+                let filter = self.parse_argument(&mut levels)?;
+                // Both form one condition.
+                self.conditions -= 1;
+                Filter::ValueAt(selector, Box::new(filter))
+            }
             "at_least" => {
                 let count = self.parse_count()?;
                 let mut parts = Vec::new();
@@ -76,6 +82,18 @@ impl Parser<'_> {
         };
         self.expect_token(&TokenKind::Symbol(Symbol::Close), &format!("`)` after the arguments of {name}"))?;
         self.add_condition(start, levels + 1, filter).map(Some)
+    }
+
+    fn parse_quoted(&mut self, expected: &str) -> Result<String, ParseError> {
+        let TokenKind::Text(content) = self.token.kind else { return Err(self.expected(expected)) };
+        literal::text(self.advance()?.at + 1, content)
+    }
+
+    fn parse_value_type(&mut self) -> Result<ValueType, ParseError> {
+        let kind = ValueType::ALL.into_iter().find(|kind| kind.name() == self.token.text);
+        let kind = kind.ok_or_else(|| self.expected("bool, integer, float, text, list or map"))?;
+        self.advance()?;
+        Ok(kind)
     }
 
     fn parse_first_field(&mut self) -> Result<String, ParseError> {

@@ -1,0 +1,61 @@
+//! The path of a condition. Qdrant's paths enter a list only with brackets, and each of its tests applies to certain types.
+//! Flotilla's dotted paths enter all lists, so a condition `value_at` around each test selects the values that Qdrant tests.
+//!
+//! Payload indexes do not contain this structure. A test that an index evaluates has no such condition, which would read payloads.
+
+use flotilla_proto::v1;
+use flotilla_proto::v1::ValueType;
+use flotilla_proto::v1::filter::Kind;
+
+use super::{any, filter};
+use crate::failure::Failure;
+use crate::json_path::JsonPath;
+use crate::list_memory::take_memory;
+
+/// A path from the root of the payload, in both forms.
+pub(super) struct ExactPath {
+    json: String,
+    pub(super) dotted: String,
+}
+
+impl ExactPath {
+    /// Within `nested`, `list` is the dotted path of the list in whose elements `key` starts.
+    pub(super) fn new(list: Option<&str>, key: &JsonPath) -> Result<ExactPath, Failure> {
+        let names = key.without_brackets();
+        let path = match list {
+            Some(list) => ExactPath { json: format!("\"{list}\".{key}"), dotted: format!("{list}.{names}") },
+            None => ExactPath { json: key.to_string(), dotted: names },
+        };
+        // Each path becomes two conditions.
+        if take_memory(path.json.len() + path.dotted.len() + 2 * size_of::<v1::Filter>()) {
+            Ok(path)
+        } else {
+            Err(Failure::bad_input("the paths of the filter are too long"))
+        }
+    }
+
+    /// One value at the path satisfies the condition. It can be a whole list, or null.
+    pub(super) fn any_value(&self, condition: v1::Filter) -> v1::Filter {
+        value_at(self.json.clone(), &[], false, condition)
+    }
+
+    /// One value at the path, or one element of a list there, has one of the types and satisfies the condition.
+    pub(super) fn any_item(&self, types: &[ValueType], condition: v1::Filter) -> v1::Filter {
+        value_at(self.json.clone(), types, true, condition)
+    }
+
+    /// One object in a list at the path satisfies the condition. The path may end with the brackets of that list.
+    pub(super) fn any_object(&self, condition: v1::Filter) -> v1::Filter {
+        let list = self.json.strip_suffix("[]").unwrap_or(&self.json);
+        value_at(format!("{list}[]"), &[ValueType::Map], false, condition)
+    }
+}
+
+fn value_at(path: String, types: &[ValueType], enters_list: bool, condition: v1::Filter) -> v1::Filter {
+    if condition == any(Vec::new()) {
+        return condition;
+    }
+    let types = types.iter().map(|kind| (*kind).into()).collect();
+    let test = v1::filter::ValueAt { path, types, enters_list, filter: Some(Box::new(condition)) };
+    filter(Kind::ValueAt(Box::new(test)))
+}
