@@ -1177,77 +1177,79 @@ export type Filter =
       /**
        * every condition holds; an empty list is true
        *
-       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice.
+       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at.
        */
       all?: FilterList;
       /**
        * at least one condition holds; an empty list is false
        *
-       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice.
+       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at.
        */
       any?: FilterList;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
       at_least?: FilterAtLeast;
       /**
        * like range, but compares datetimes even if the field is not declared as datetime
        *
-       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice.
+       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at.
        */
       datetime_range?: FilterRange;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
       element?: FilterElement;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
       equal?: FilterEqual;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
       except?: FilterExcept;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
       exists?: FilterExists;
       /**
        * A filter in the text form of the commands, such as `cpu >= 8 and name ~ "web*"`. The server parses it, and its levels and
        * conditions count for the whole filter. All expressions of a request have at most 1 MiB together.
        *
-       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice.
+       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at.
        */
       expression?: string;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
       glob?: FilterGlob;
       /**
        * like glob, but upper and lower case of each character are equal
        *
-       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice.
+       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at.
        */
       glob_ignoring_case?: FilterGlob;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
       has_null?: FilterHasNull;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
       has_vector?: FilterHasVector;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
       in?: FilterIn;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
       keys?: FilterKeys;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
       match?: FilterMatch;
       /**
        * the condition does not hold
        *
-       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice.
+       * At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at.
        */
       not?: Filter;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
       phrase?: FilterPhrase;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
       prefix?: FilterPrefix;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
       range?: FilterRange;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
       slice?: FilterSlice;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
+      value_at?: FilterValueAt;
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
       value_count?: FilterValueCount;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
       within?: FilterWithin;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
       within_box?: FilterWithinBox;
-      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice. */
+      /** At most one of: all, any, not, equal, in, range, prefix, exists, keys, glob, match, phrase, within, within_box, within_polygon, except, has_null, value_count, element, at_least, has_vector, datetime_range, expression, glob_ignoring_case, slice, value_at. */
       within_polygon?: FilterWithinPolygon;
     };
 
@@ -1348,6 +1350,17 @@ export type FilterRing = number[];
 export type FilterSlice = {
   index?: number;
   total?: number;
+};
+
+/** One value at the JSON path `path`, such as `offers[].sizes[0]`, has one of the `types` and satisfies the filter. Such a path
+ * enters a list only with brackets. The filter contains only conditions on the dotted path of the names, and on fields within it. */
+export type FilterValueAt = {
+  /** tests the elements of a list at the end of the path instead of the list */
+  enters_list?: boolean;
+  filter?: Filter;
+  path?: string;
+  /** empty: any value, including null */
+  types?: ValueType[];
 };
 
 /** The field has `min` to `max` values. A list counts its elements; null and a missing field have 0, and other values 1. */
@@ -3851,6 +3864,11 @@ export type Value =
 /** A JSON-like value that distinguishes integers from floats. Values nest at most 32 levels deep. A value without a kind is null. */
 export type ValueInput =
   null | boolean | Int64 | number | string | ListValueInput | MapValueInput | Int64 | Date;
+
+/** The type of a value in a payload.
+ *
+ * - `unspecified`: invalid */
+export type ValueType = "unspecified" | "bool" | "integer" | "float" | "text" | "list" | "map";
 
 /** A dense vector, a sparse vector or a multivector, as the collection declares it (see VectorKind). Components are finite. */
 export type Vector =

@@ -16,15 +16,20 @@ use crate::list_memory::take_memory;
 pub(super) struct ExactPath {
     json: String,
     pub(super) dotted: String,
+    /// Whether the key is one name without dots. The dotted path then leads to the same whole value.
+    pub(super) is_name: bool,
 }
 
 impl ExactPath {
     /// Within `nested`, `list` is the dotted path of the list in whose elements `key` starts.
     pub(super) fn new(list: Option<&str>, key: &JsonPath) -> Result<ExactPath, Failure> {
         let names = key.without_brackets();
+        let is_name = key.steps().len() == 1 && !names.contains('.');
         let path = match list {
-            Some(list) => ExactPath { json: format!("\"{list}\".{key}"), dotted: format!("{list}.{names}") },
-            None => ExactPath { json: key.to_string(), dotted: names },
+            Some(list) => {
+                ExactPath { json: format!("\"{list}\".{key}"), dotted: format!("{list}.{names}"), is_name }
+            }
+            None => ExactPath { json: key.to_string(), dotted: names, is_name },
         };
         // Each path becomes two conditions.
         if take_memory(path.json.len() + path.dotted.len() + 2 * size_of::<v1::Filter>()) {

@@ -130,6 +130,8 @@ struct TestedField<'a> {
     exact_path: ExactPath,
     /// Whether a payload index evaluates the tests of single values.
     is_indexed: bool,
+    /// Whether the field has a text index. The words of `text` may then be in different texts of a list, also within `nested`.
+    has_text_index: bool,
     /// The type of all values. `None` for undeclared and lenient fields.
     kind: Option<&'a FieldType>,
 }
@@ -178,7 +180,8 @@ impl FieldTests {
         // A text index with `nested` applies `match` and `is_empty` to each element, unless the filter selects elements.
         let declared = scope.spec.fields.get(&path).filter(|_| is_indexed);
         let nested_list = declared.and_then(|declared| declared.analyzer().qdrant()?.nested.clone());
-        let field = TestedField { path, exact_path, is_indexed, kind };
+        let has_text_index = scope.spec.fields.get(&path).is_some_and(FieldType::is_text);
+        let field = TestedField { path, exact_path, is_indexed, has_text_index, kind };
         let mut tests = Vec::new();
         if let Some(test) = self.r#match {
             // The router rejects a negated text without terms, because it would select all points.
@@ -285,6 +288,9 @@ impl TestedField<'_> {
     /// One value at the path has this number of elements. A missing field has 0.
     fn has_count(&self, min: u64, max: Option<u64>) -> v1::Filter {
         let count = filter(Kind::ValueCount(v1::filter::ValueCount { field: self.path.clone(), min, max }));
+        if self.exact_path.is_name {
+            return count;
+        }
         let has_count = self.exact_path.any_value(count);
         if min == 0 { any(vec![has_count, self.is_missing()]) } else { has_count }
     }
@@ -304,6 +310,7 @@ impl TestedField<'_> {
         let has_null = filter(Kind::HasNull(v1::filter::HasNull { field: self.path.clone() }));
         match flag {
             Flag::Is(false) => any(vec![self.exact_path.any_value(not(has_null)), self.is_missing()]),
+            Flag::Is(true) | Flag::Of(_) if self.exact_path.is_name => has_null,
             Flag::Is(true) | Flag::Of(_) => self.exact_path.any_value(has_null),
         }
     }
@@ -315,7 +322,13 @@ impl TestedField<'_> {
 
     fn test_texts(&self, test: Kind) -> v1::Filter {
         let has_texts = self.kind.is_none_or(|kind| *kind == FieldType::Keyword || kind.is_text());
-        if has_texts { self.test_items(&[ValueType::Text], filter(test)) } else { never() }
+        match test {
+            _ if !has_texts => never(),
+            Kind::Match(_) if self.has_text_index && !self.is_indexed => {
+                self.exact_path.any_value(filter(test))
+            }
+            _ => self.test_items(&[ValueType::Text], filter(test)),
+        }
     }
 
     fn has_numbers(&self) -> bool {
