@@ -1,6 +1,6 @@
 //! Random filters with every kind of condition, for the tests and fuzz targets of all crates.
 
-use super::{Bounds, Filter, KeySlice};
+use super::{Bounds, Filter, KeySlice, ValueSelector};
 use crate::record::{Key, Value};
 
 /// The number of variants of [`Filter`] that contain no other filter.
@@ -26,6 +26,11 @@ pub trait Vocabulary {
     fn vector(&mut self) -> String;
     /// Whether the test can use this condition, which contains no other one. The generator replaces it otherwise.
     fn accepts(&self, condition: &Filter) -> bool;
+
+    /// Returns the selector to put around the next condition, if any.
+    fn selector(&mut self) -> Option<ValueSelector> {
+        None
+    }
 
     /// Returns a value to compare a datetime with.
     fn datetime(&mut self) -> Value {
@@ -66,7 +71,10 @@ impl<V: Vocabulary> FilterGenerator<'_, V> {
                 self.list(0, |generator| generator.filter(depth)),
             ),
             5 if self.path.is_none() => self.element(depth),
-            _ => self.condition(),
+            _ => match self.vocabulary.selector() {
+                Some(selector) => Filter::ValueAt(selector, Box::new(self.condition())),
+                None => self.condition(),
+            },
         }
     }
 

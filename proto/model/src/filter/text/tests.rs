@@ -8,6 +8,7 @@ use proptest::test_runner::{RngSeed, TestRunner};
 use super::*;
 use crate::filter::generator::{self, Vocabulary};
 use crate::filter::{Bounds, Glob};
+use crate::filter::{ValueSelector, ValueType};
 use crate::limits::*;
 use crate::record::{Key, Value};
 
@@ -475,6 +476,12 @@ impl Vocabulary for OddArguments {
         !matches!(condition, Filter::Range(_, bounds) if bounds.set().any(|(_, value)| matches!(value, Value::Bool(_))))
     }
 
+    fn selector(&mut self) -> Option<ValueSelector> {
+        let types = ValueType::ALL.into_iter().filter(|_| self.below(2) == 0).collect();
+        let selector = ValueSelector { path: self.draw(text()), types, enters_list: self.below(2) == 0 };
+        (self.below(4) == 0).then_some(selector)
+    }
+
     fn point(&mut self) -> [f64; 2] {
         [self.draw(degrees(90.0)), self.draw(degrees(180.0))]
     }
@@ -514,6 +521,7 @@ fn simplified(filter: Filter) -> Filter {
         Filter::Element { field, index, filter } => {
             Filter::Element { field, index, filter: Box::new(simplified(*filter)) }
         }
+        Filter::ValueAt(selector, filter) => Filter::ValueAt(selector, Box::new(simplified(*filter))),
         Filter::Not(part) => not(simplified(*part)),
         Filter::Glob(path, pattern) => match Glob::new(&pattern).unwrap().as_prefix() {
             Some(prefix) => Filter::Prefix(path, prefix),
