@@ -48,7 +48,7 @@ use crate::nodes::deadline::{Deadline, deadline_exceeded};
 use crate::nodes::fanout::{CallError, PartitionCall, ReplicaSelector, run_all};
 use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
-use crate::records::derived_vectors::{Derivation, DerivationWarnings};
+use crate::records::derived_vectors::{self, Derivation, DerivationWarnings};
 use crate::records::read::keys;
 use crate::records::read::keys::ContainsKeys;
 use crate::records::write::filter_warnings;
@@ -458,7 +458,20 @@ impl Replacement {
         partitions.zip(results).map(|(partition, result)| Ok((partition, result?))).collect()
     }
 
-    /// Sends a step to one partition, at the current epoch. Each key must belong to the same partition as at the start.
+    /// Aborts the replacement if its records no longer fit the collection.
+    fn check_placement(&self, placement: &PinnedPlacement) -> Result<(), ApiError> {
+        let reason = if !placement.has_layout_of(&self.placement) {
+            "the partitions of the collection have changed".to_owned()
+        } else if let Some(name) = derived_vectors::dropped(&self.placement.spec, &placement.spec).first() {
+            // The router has added this vector to the records, so they are not invalid.
+            format!("vector `{name}` was dropped during the replacement")
+        } else {
+            return Ok(());
+        };
+        Err(ApiError::Aborted(reason))
+    }
+
+    /// Sends a step to one partition, at the current epoch.
     async fn send_step(
         &self,
         partition: PartitionId,
@@ -467,12 +480,13 @@ impl Replacement {
     ) -> Result<PartitionResponse<shard::WriteResponse>, Status> {
         let Registration { router, id, .. } = &self.registration;
         let mut placements = router.placement.sequence(&self.placement.spec.name, deadline);
+        // Slots can move right after the commit, and the former partitions still return the result.
+        let is_committed = matches!(step, Step::Settle(_));
         let command = Command::Replace(shard::ReplaceStep { step: Some(step) });
         let mut placement = placements.next().await?;
         loop {
-            if !placement.has_layout_of(&self.placement) {
-                let reason = "the partitions of the collection have changed";
-                return Err(ApiError::Aborted(reason.to_owned()).into());
+            if !is_committed || placement.id != self.placement.id {
+                self.check_placement(&placement)?;
             }
             let partition_call = PartitionCall {
                 operation: "write",
