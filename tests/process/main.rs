@@ -3,6 +3,7 @@
 //!
 //! Environment variables:
 //! - `FLOTILLA_TEST_SEED` replays the random choices of a run.
+//! - `FLOTILLA_TEST_SEEDS` sets the number of seeds of `feature_pairs`, or their total time, such as `3600s`.
 //! - `FLOTILLA_TEST_KILLS` sets the number of kills in crash tests.
 //! - `FLOTILLA_TEST_STORM` sets the number of random faults.
 //! - `FLOTILLA_TEST_GROWTH=100000x768` sets the number of rows and dimensions for the memory accounting test.
@@ -28,6 +29,7 @@ mod connection_limits;
 mod edited_files;
 mod equal_vectors;
 mod exported_files;
+mod feature_pairs;
 mod field_names;
 mod file_values;
 mod files;
