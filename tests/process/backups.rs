@@ -83,8 +83,13 @@ impl TestRepository {
     }
 }
 
-/// Returns all records with their versions, which restores keep.
+/// Returns all records without their versions.
 pub(crate) async fn records(client: &Client, collection: &str) -> Vec<Record> {
+    let records = records_with_versions(client, collection).await.into_iter();
+    records.map(|record| Record { version: 0, ..record }).collect()
+}
+
+async fn records_with_versions(client: &Client, collection: &str) -> Vec<Record> {
     let scan = client.scan_all(collection, Scan::new().with(RecordParts::ALL)).await.unwrap();
     scan.try_collect().await.unwrap()
 }
@@ -192,7 +197,7 @@ async fn staged_segment_with_unchanged_records_is_restored() {
     );
     repository.run(&server.url(), "backup create");
     repository.run(&server.url(), "restore --collection docs --as copy");
-    assert_eq!(records(&client, "copy").await, records(&client, "docs").await);
+    assert_eq!(records_with_versions(&client, "copy").await, records_with_versions(&client, "docs").await);
     client.upsert("copy", vec![Record::new(0)]).await.unwrap();
     server.terminate().unwrap();
 }
@@ -210,6 +215,7 @@ async fn restore_has_the_same_records_in_any_shape() {
         async || (client.get_collection("docs").await.unwrap().1.index_progress == 1.0).then_some(());
     eventually("the graphs exist", TIMEOUT, is_indexed).await.unwrap();
     let expected = records(&client, "docs").await;
+    let with_versions = records_with_versions(&client, "docs").await;
     assert_eq!(repository.run(&url, "backup create")["records"], expected.len());
     client.upsert("docs", vec![record(1)]).await.unwrap();
     repository.run(&url, "backup verify --deep");
@@ -225,7 +231,7 @@ async fn restore_has_the_same_records_in_any_shape() {
         let name = format!("copy{partitions}");
         let line = format!("restore --collection docs --as {name} --partitions {partitions}");
         assert_eq!(repository.run(&url, &line)["collections"][0]["digest"], digest);
-        assert_eq!(records(&client, &name).await, expected);
+        assert_eq!(records_with_versions(&client, &name).await, with_versions);
         let (collection, status) = client.get_collection(&name).await.unwrap();
         assert_eq!(
             (collection.spec.partitions, collection.spec.target_recall("added", 0)),

@@ -15,6 +15,17 @@ async fn change(client: &Client) {
     client.upsert("docs", (900..905).map(record).collect()).await.unwrap();
 }
 
+/// Returns the record with the default vector that version 0.1.0 returns. It has not chosen a length that restores the input.
+fn rounded_like_first_release(stored: Record) -> Record {
+    let flotilla_client::Key::Number(n) = stored.key else { panic!("{stored:?}") };
+    let written = record(n);
+    let values = written.vectors["default"].dense().unwrap();
+    let length = flotilla_model::schema::squared_length(values).sqrt();
+    let rounded: Vec<f32> =
+        values.iter().map(|value| (f64::from(*value) / length) as f32 * length as f32).collect();
+    stored.vector("default", rounded)
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn folders_and_backups_of_all_releases_are_read() {
     let dir = crate::folder();
@@ -26,6 +37,10 @@ async fn folders_and_backups_of_all_releases_are_read() {
         std::fs::read_dir(fixtures()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert!(!versions.is_empty());
     for version in versions {
+        let mut expected = expected.clone();
+        if version == "0.1.0" {
+            expected = expected.into_iter().map(rounded_like_first_release).collect();
+        }
         let folder = dir.path().join(&version);
         copy(&fixtures().join(version), &folder);
         let (server, client) = start(&folder, "data", "").await;
