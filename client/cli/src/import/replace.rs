@@ -128,13 +128,14 @@ async fn replace(
 /// Prints the JSON summary.
 pub fn report(result: &ReplaceResult, without_vector: u64, seconds: f64) -> anyhow::Result<()> {
     result.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    let records = result.written + result.unchanged;
     let mut line = serde_json::json!({
-        "records": result.written,
+        "records": records,
         "inserted": result.inserted,
         "replaced": result.written.saturating_sub(result.inserted),
         "removed": result.removed,
         "seconds": (seconds * 1e3).round() / 1e3,
-        "records_per_s": (result.written as f64 / seconds.max(1e-9)).round(),
+        "records_per_s": (records as f64 / seconds.max(1e-9)).round(),
     });
     for (name, count) in
         [("unchanged", result.unchanged), ("kept", result.kept), ("without_vector", without_vector)]
