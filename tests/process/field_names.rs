@@ -149,7 +149,8 @@ fn unknown_fields_are_named() {
     let accepted = [&replace[..], &[csv.as_str(), "--allow-unknown-fields"]].concat();
     let replaced = shops.run("import", &accepted);
     assert_eq!(replaced.code, Some(0), "{}", replaced.stderr);
-    assert!(replaced.stdout.contains("\"removed\":0,\"replaced\":3"), "{}", replaced.stdout);
+    let counts = ["\"records\":3", "\"removed\":0", "\"unchanged\":3"];
+    assert!(counts.iter().all(|count| replaced.stdout.contains(count)), "{}", replaced.stdout);
     let accepted = shops.run("delete", &[&negated[..], &["--yes", "--allow-unknown-fields"]].concat());
     assert_eq!(
         (accepted.code, accepted.stdout.as_str()),

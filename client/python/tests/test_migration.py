@@ -118,7 +118,7 @@ def test_comparison_finds_additional_and_unread_records(db):
 
 
 def test_keys_that_merge_are_an_error(db):
-    with pytest.raises(MismatchError, match="the same key"):
+    with pytest.raises(MismatchError, match="keys stay unique"):
         migrate(FakeClient([Record("a" * 32), Record("A" * 32)]), "copy", db)
 
 
