@@ -97,7 +97,7 @@ async fn client_certificates_are_required_except_for_probes() {
     // Retries would take 30 s.
     let began = std::time::Instant::now();
     for ((cert, key), reason) in [
-        (client_authority.sign_expired(folder, "old"), "has expired"),
+        (client_authority.sign_expired(folder, "old"), "outside its period of validity"),
         (server_authority.sign(folder, "stranger", None), "the server rejects the client certificate"),
     ] {
         let certificate = ["--tls-cert", path_str(&cert), "--tls-key", path_str(&key)];

@@ -98,6 +98,10 @@ impl SegmentView for TestSegment {
         Ok(Key::Number(u64::from(self.first + (row ^ 5))))
     }
 
+    fn write_index(&self, row: u32) -> u64 {
+        self.version(row)
+    }
+
     fn version(&self, _: u32) -> LogIndex {
         1
     }
