@@ -1,7 +1,7 @@
 //! A replacement that is larger than the memory of the server.
 
 use flotilla_proto::v1;
-use flotilla_tests::api::{self, Api};
+use flotilla_tests::api;
 use flotilla_tests::cluster::memory::MemoryGroup;
 use flotilla_tests::seed::unit_vector;
 use flotilla_tests::server::Server;
@@ -12,7 +12,7 @@ const DIMS: usize = 1_536;
 const BATCH: u64 = 500;
 
 /// Replaces all records. Only the first batch depends on `edition`.
-async fn replace(api: &Api, count: u64, edition: i64) -> v1::ReplaceResponse {
+async fn replace(server: &Server, count: u64, edition: i64) -> v1::ReplaceResponse {
     let first = v1::ReplaceRequest {
         collection: COLLECTION.into(),
         filter: Some(api::exists("edition")),
@@ -26,7 +26,8 @@ async fn replace(api: &Api, count: u64, edition: i64) -> v1::ReplaceResponse {
         records: (batch * BATCH..(batch + 1) * BATCH).map(record).collect(),
         ..Default::default()
     });
-    let mut records = v1::records_client::RecordsClient::new(api.channel());
+    // The channel of `Api` has a timeout for the whole stream.
+    let mut records = v1::records_client::RecordsClient::connect(server.url()).await.unwrap();
     records.replace(stream::iter(std::iter::once(first).chain(batches))).await.unwrap().into_inner()
 }
 
@@ -55,11 +56,11 @@ async fn replacement_can_exceed_the_memory() {
     let (server, api) = start().await;
     let spec = v1::CollectionSpec { partitions: 1, ..api::collection(COLLECTION, DIMS as u32, vec![]) };
     api.create(v1::CreateCollectionRequest { spec: Some(spec) }).await.unwrap();
-    assert_eq!(replace(&api, count, 1).await.inserted, count);
+    assert_eq!(replace(&server, count, 1).await.inserted, count);
     server.kill9();
     let (server, api) = start().await;
     assert_eq!(api.count_matching(COLLECTION, None).await.unwrap(), count);
-    let second = replace(&api, count - BATCH, 2).await;
+    let second = replace(&server, count - BATCH, 2).await;
     assert_eq!((second.written, second.removed, second.unchanged), (BATCH, BATCH, count - 2 * BATCH));
     server.terminate().unwrap();
 }
