@@ -4,8 +4,10 @@ import itertools
 import subprocess
 
 import flotilla_db
+import numpy
 import pandas
 import polars
+import pyarrow
 import pytest
 from flotilla_db import Filter, InvalidArgumentError, Record, SparseVector, VectorParams, stage
 from servers import BINARY, TIMEOUT_S, run_javascript
@@ -19,7 +21,7 @@ VECTORS = {
     "words": VectorParams(kind="sparse"),
 }
 NAMES = ["score", "key", "vector", "default", "highlights", "payload.key", "$score", "$original.n", "", "a.b"]
-SHAPES = [None, 42, "42", 42.0, 0.5, -0.0, True, "", 2**53 + 1, 2**64 - 1, [], {}, [None], ["a"], [1, 2.5]]
+SHAPES = [None, 42, "42", 42.0, 0.5, -0.0, True, "", -1, 2**53 + 1, 2**64 - 1, [], {}, [None], ["a"], [1, 2.5]]
 SHAPES += [{"a": 1}, {"b": None}, {"a": {"b": 1.0}}, [{"a": 1}, {"b": 2}]]
 # One field for each pair of shapes, including a missing value.
 PAIRS = list(itertools.combinations_with_replacement(SHAPES, 2))
@@ -185,3 +187,22 @@ def test_parts_that_cannot_be_completed_are_rejected(server, node_project, items
 def test_vectors_can_be_removed_explicitly(items):
     items.upsert(items.get([1]), vectors={})
     assert items.get([1], with_vectors=True)[0].vectors == {}
+
+
+def test_edits_that_resemble_the_original_are_written(db):
+    items = db.create_collection(next(names))
+    items.upsert([Record(1, {"x": 1, "maps": [{"a": 1}, {"b": 2}]}), Record(2, {"x": 2.5, "maps": [{"b": 3}]})])
+    items.upsert(items.scan().to_polars().with_columns(polars.col("maps").list.reverse()))
+    items.upsert(items.scan().to_pandas().assign(x=[True, False]))
+    expected = [{"x": True, "maps": [{"b": 2}, {"a": 1}]}, {"x": False, "maps": [{"b": 3}]}]
+    assert [exact(record.payload) for record in items.scan()] == list(map(exact, expected))
+
+
+def test_byte_order_and_nanoseconds_keep_their_values(db):
+    items = db.create_collection(next(names))
+    times = pyarrow.table({"key": [1, 2], "x": pyarrow.array([123_456_789, 60 * 10**9], pyarrow.time64("ns"))})
+    for frame in (times, polars.DataFrame(times)):
+        items.upsert(frame)
+        assert [record.payload["x"] for record in items.scan()] == ["00:00:00.123456789", "00:01:00"]
+    items.upsert(pandas.DataFrame({"key": [1, 2], "x": numpy.array([4.7, 4.7], ">f4")}))
+    assert items.count("x = 4.7") == 2

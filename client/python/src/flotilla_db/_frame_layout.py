@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from ._columns import drop_nulls, map_column, validity
+from ._columns import drop_nulls, kinds_of, map_column, validity
 from ._errors import invalid
 
 SCORE = "$score"
@@ -63,7 +63,8 @@ def restore(cells: list[Any], texts: list[Any], field: str) -> list[Any]:
     except (TypeError, msgspec.DecodeError) as error:
         raise invalid(field, f"must contain JSON text: {error}") from None
     current = list(map(cells.__getitem__, rows))
-    if current != values and current != texts:
+    # `True` equals 1.
+    if (current != values or bool in kinds_of(current)) and current != texts:
         triples = zip(current, texts, values, strict=True)
         values = [value if cell == text else _restore_cell(cell, value) for cell, text, value in triples]
     by_row = dict(enumerate(cells)) | dict(zip(rows, values, strict=True))
@@ -77,6 +78,16 @@ def _restore_cell(cell: Any, original: Any) -> Any:
     if kinds == (dict, dict):
         members = ((name, item) for name, item in cell.items() if item is not None or name in original)
         return {name: _restore_cell(item, original.get(name)) for name, item in members}
-    if kinds == (list, list) and len(cell) == len(original):
-        return list(map(_restore_cell, cell, original))
-    return original if cell == original else cell
+    if kinds == (list, list):
+        return [_restore_element(item, position, original) for position, item in enumerate(cell)]
+    return original if cell == original and cell.__class__ is not bool else cell
+
+
+def _restore_element(cell: Any, position: int, originals: list[Any]) -> Any:
+    original = originals[position] if position < len(originals) else None
+    restored = _restore_cell(cell, original)
+    if cell.__class__ is not dict or restored == original:
+        return restored
+    # An edit can have moved the element.
+    moved = (other for other in originals if _restore_cell(cell, other) == other)
+    return next(moved, restored)

@@ -103,7 +103,7 @@ def _arrow_column(name: str, values: list[Any]) -> Any:
 
 def _has_one_type(values: list[Any]) -> bool:
     kinds = kinds_of(values)
-    return len(kinds) <= 1 and kinds.isdisjoint({list, dict})
+    return len(kinds) <= 1 and kinds.isdisjoint({list, dict}) and not _is_unsigned(values)
 
 
 def _are_restorable(cells: list[Any], values: list[Any]) -> bool:

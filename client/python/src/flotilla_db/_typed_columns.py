@@ -17,7 +17,7 @@ import msgspec
 import numpy
 from numpy.typing import NDArray
 
-from ._columns import drop_nulls, flatten, restore_nulls, set_column
+from ._columns import drop_nulls, flatten, map_column, restore_nulls, set_column
 
 # By the names of the types in all libraries, in lower case.
 _NARROW_FLOATS = {"float16": "f2", "halffloat": "f2", "float32": "f4", "float": "f4"}
@@ -59,6 +59,11 @@ def datetime64_texts(times: NDArray[Any]) -> Any:
     return texts.tolist()
 
 
+def _time_text(nanoseconds: int) -> str:
+    """`datetime.time` would drop the last three digits."""
+    return str(numpy.datetime64(nanoseconds, "ns")).partition("T")[2].rstrip("0").removesuffix(".")
+
+
 def plain_list(column: Any) -> list[Any]:
     """Returns the values as the library converts them. Floats keep their binary value, as vectors require."""
     if isinstance(column, numpy.ndarray):
@@ -82,6 +87,8 @@ def typed_list(column: Any) -> list[Any]:
             return datetime64_texts(values)
         return shortest_floats(values) if values.dtype.name in _NARROW_FLOATS else plain_list(values)
     if hasattr(column, "to_pylist"):
+        if str(column.type) == "time64[ns]":
+            return map_column(_time_text, column.cast("int64").to_pylist())
         return _convert(plain_list(column), column.type)
     kind: Any = getattr(column, "dtype", None)
     if hasattr(kind, "pyarrow_dtype"):
@@ -90,6 +97,8 @@ def typed_list(column: Any) -> list[Any]:
         # Arrow converts the children of nested types. For nanoseconds, `to_list` would drop digits.
         if re.search(r"\(.*(Float16|Float32|Datetime.*'ns'|arrow\.json)", str(kind)):
             return typed_list(column.to_arrow())
+        if str(kind) == "Time":
+            return map_column(_time_text, column.to_physical().to_list())
         if str(kind).startswith("Datetime"):
             return datetime64_texts(column.to_numpy())
     elif str(kind) == "category":
@@ -99,7 +108,8 @@ def typed_list(column: Any) -> list[Any]:
 
 def _convert(values: list[Any], kind: Any) -> list[Any]:
     """`kind` is a type of Arrow, or a type without children of another library."""
-    name = str(kind).lower()
+    # The text of a NumPy type also shows a foreign byte order.
+    name = kind.name if isinstance(kind, numpy.dtype) else str(kind).lower()
     if not re.search(r"float(?!64)|arrow\.json", name):
         return values
     present = drop_nulls(values)
