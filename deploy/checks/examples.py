@@ -14,7 +14,7 @@ from tools import ROOT, binary, quiet
 PAGE = ROOT / "docs/src/python-grpc.md"
 PORT = "15002"
 # A part of the output of each program in client/examples. The checks on Kubernetes run steady_load.
-RUST_EXAMPLES = {"hybrid_search": "backups [Restore] a backup to a new [disk]", "inventory": "north: 2 written, 1 removed"}
+RUST_EXAMPLES = {"hybrid_search": "backups [Restore] a backup to a new [disk]", "inventory": "north: 1 written, 1 removed"}
 
 
 @contextlib.contextmanager

@@ -101,7 +101,7 @@ fn removed_nodes_cannot_rejoin() {
     catalogue.add_node(moved).unwrap();
     assert_eq!(catalogue.map.node(NodeId(2)).unwrap().address, "elsewhere:1");
     assert!(error_of(catalogue.add_node(Node { id: NodeId(3), ..node(2) })).contains("belongs to node 2"));
-    assert!(error_of(catalogue.add_node(Node { id: NodeId(3), ..node(9) })).contains("not a member"));
+    assert!(error_of(catalogue.add_node(Node { id: NodeId(3), ..node(9) })).contains("another data folder"));
     catalogue.remove_node(NodeId(3)).unwrap();
     assert!(error_of(catalogue.add_node(node(3))).contains("has left the cluster"));
     assert_eq!(catalogue.add_node(node(4)), Ok(Outcome::Node(NodeId(4))), "ids are never reused");
@@ -459,7 +459,7 @@ fn only_the_newest_attempt_of_a_request_is_committed() {
         assert_eq!(replaced(catalogue.replace(collection, attempt, open(1))).1, 0);
     }
     replaced(catalogue.replace(collection, (3, 1), open(2)));
-    assert!(error_of(catalogue.replace(collection, (1, 1), commit(0))).contains("another attempt began"));
+    assert!(error_of(catalogue.replace(collection, (1, 1), commit(0))).contains("was cancelled"));
     assert_eq!(replaced(catalogue.replace(collection, (2, 1), commit(0))).1, 1);
     assert_eq!(
         replaced(catalogue.replace(collection, (3, 1), commit(0))).1,

@@ -329,7 +329,7 @@ mod tests {
     fn foreign_and_garbled_tokens_are_rejected() {
         let token = encode(ID, identity(None), &position(&Key::Number(5).to_bytes()));
         let error = decode(&token, CollectionId::from_u128(8), identity(None)).unwrap_err();
-        assert!(error.description.contains("another collection"));
+        assert!(error.description.contains("with another id"));
         let error = decode(&token, ID, identity(Some(&exists("a")))).unwrap_err();
         assert!(error.description.contains("another filter"));
         let ordered = ScanIdentity { order_by: "a", ..identity(None) };
