@@ -109,7 +109,7 @@ def typed_list(column: Any) -> list[Any]:
 def _convert(values: list[Any], kind: Any) -> list[Any]:
     """`kind` is a type of Arrow, or a type without children of another library."""
     # The text of a NumPy type also shows a foreign byte order.
-    name = kind.name if isinstance(kind, numpy.dtype) else str(kind).lower()
+    name = kind.name if hasattr(kind, "byteorder") else str(kind).lower()
     if not re.search(r"float(?!64)|arrow\.json", name):
         return values
     present = drop_nulls(values)
