@@ -22,6 +22,13 @@ use crate::manifest::SegmentOrigin;
 use crate::sealed::{Draft, SealedSegment, Source};
 use crate::{Fault, StoredRow, digest};
 
+/// The buffers of all partitions of a collection start with the size of this number of full segments.
+const FULL_BUFFERS: u32 = 4;
+/// Smaller segments would need too many file maps.
+const BUFFER_BYTES_MIN: u64 = 1 << 20;
+/// A buffer may always have this fraction of the staged bytes, so that a large set has few segments: 1/64.
+const STAGED_BYTES_DIVISOR: u64 = 64;
+
 pub(super) struct StagedSegment {
     segment: Arc<SealedSegment>,
     set: u64,
@@ -42,8 +49,14 @@ impl StagedSegment {
 
 impl Store {
     /// Whether this number of rows, or their size in bytes, is sufficient for [`Store::stage`].
+    /// A replacement fills the buffers of all partitions at once, so their size depends on the number of partitions.
     pub fn is_worth_staging(&self, rows: usize, bytes: u64) -> bool {
-        rows >= self.options.stage_rows || bytes >= self.options.seal_bytes as u64
+        let state = self.state.lock();
+        let seal_bytes = self.options.seal_bytes as u64;
+        let share = seal_bytes / u64::from(state.spec.partitions.div_ceil(FULL_BUFFERS).max(1));
+        let bytes_max =
+            share.max(BUFFER_BYTES_MIN).max(state.staged_bytes() / STAGED_BYTES_DIVISOR).min(seal_bytes);
+        rows >= self.options.stage_rows || bytes >= bytes_max
     }
 
     /// Writes the rows as a segment of `set`, by the command at `index`. Their keys must be distinct, and new in the set.
@@ -182,5 +195,24 @@ impl State {
             self.busy.remove(&segment.number());
         }
         segments
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_model::schema::CollectionSpec;
+
+    use super::*;
+    use crate::Options;
+
+    #[test]
+    fn buffers_shrink_with_the_number_of_partitions() {
+        for (partitions, mib) in [(1, 32), (4, 32), (16, 8), (1_024, 1)] {
+            let dir = tempfile::tempdir().unwrap();
+            let spec = Arc::new(CollectionSpec { partitions, ..CollectionSpec::default() });
+            let (store, _) = Store::open(dir.path(), spec, Options::default()).unwrap();
+            assert!(store.is_worth_staging(1, mib << 20), "{partitions} partitions");
+            assert!(!store.is_worth_staging(1, (mib << 20) - 1), "{partitions} partitions");
+        }
     }
 }
