@@ -1,10 +1,11 @@
 //! `flotilla-bench engine`: measures the vector index alone, in this process.
 //!
-//! It builds an index over the vectors of a file, searches it with the queries of another file, and prints one JSON line per
-//! `ef` with recall and queries per second. The results contain no cost of network, log or records, so they are the upper
-//! limit of the whole system. With `--records` the benchmark builds a sealed segment with payloads and searches it like a
-//! partition, optionally with a filter ([`segment`](super::segment)). The same applies to sparse vectors and multi vectors,
-//! which the index alone does not support.
+//! It builds an index over the vectors of a file, searches it with the queries of another file, and prints
+//! one JSON line per `ef` with recall and queries per second. The results contain no cost of network, log or
+//! records, so they are the upper limit of the whole system. With `--records` the benchmark builds a sealed
+//! segment with payloads and searches it like a partition, optionally with a filter
+//! ([`segment`](super::segment)). The same applies to sparse vectors and multi vectors, which the index alone
+//! does not support.
 
 use std::time::Instant;
 

@@ -13,8 +13,8 @@ pub struct EngineArgs {
     /// Vectors to search for, one per row (.npy).
     #[arg(long, value_name = "FILE")]
     pub queries: PathBuf,
-    /// Row numbers of each query's true neighbors, nearest first (.npy, at least `limit` columns) [default: computed by an
-    /// exact scan].
+    /// Row numbers of each query's true neighbors, nearest first (.npy, at least `limit` columns) [default:
+    /// computed by an exact scan].
     #[arg(long, value_name = "FILE")]
     pub truth: Option<PathBuf>,
     /// Number of neighbors to return.
@@ -59,7 +59,8 @@ pub struct EngineArgs {
     /// Number of measured passes over the queries, after one warm-up pass.
     #[arg(long, default_value_t = 3)]
     pub passes: usize,
-    /// Measure a sealed segment with these records (.parquet, .jsonl; one per vector). Field types are inferred.
+    /// Measure a sealed segment with these records (.parquet, .jsonl; one per vector). Field types are
+    /// inferred.
     #[arg(long, value_name = "FILE")]
     pub records: Option<PathBuf>,
     /// Search only records that match this filter. The truth must belong to the same filter.

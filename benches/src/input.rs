@@ -1,7 +1,7 @@
 //! Input of `flotilla-bench engine`: vectors, queries, and the true neighbors of each query.
 //!
-//! By default each row of a file is a dense vector. [`FormName`] defines how rows form other kinds of vectors. If no file
-//! contains the true neighbors, an exact scan computes them.
+//! By default each row of a file is a dense vector. [`FormName`] defines how rows form other kinds of
+//! vectors. If no file contains the true neighbors, an exact scan computes them.
 
 use std::path::Path;
 
@@ -33,7 +33,8 @@ pub(super) struct Query {
     pub(super) vector: Vec<f32>,
     /// Row numbers of the true neighbors, nearest first.
     truth: Vec<i64>,
-    /// Distance of the last true neighbor plus a rounding tolerance. All hits within this distance are correct.
+    /// Distance of the last true neighbor plus a rounding tolerance. All hits within this distance are
+    /// correct.
     bound: f32,
 }
 
@@ -52,8 +53,8 @@ impl Query {
         self.truth.len()
     }
 
-    /// Returns the number of correct hits. A hit with the same distance as the last true neighbor also counts, because the
-    /// order of equal distances is arbitrary.
+    /// Returns the number of correct hits. A hit with the same distance as the last true neighbor also
+    /// counts, because the order of equal distances is arbitrary.
     pub(super) fn hits(&self, found: &[Neighbor]) -> usize {
         let is_true =
             |hit: &&Neighbor| hit.distance <= self.bound || self.truth.contains(&i64::from(hit.row));

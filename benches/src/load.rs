@@ -1,7 +1,8 @@
 //! `flotilla-bench load`: writes records to a running server, or reads them, with concurrent clients.
 //!
-//! Each client has its own connection and sends its next call after the response to the previous one. The result counts calls
-//! that were acknowledged during the run. The latency includes sending the request and receiving the response.
+//! Each client has its own connection and sends its next call after the response to the previous one. The
+//! result counts calls that were acknowledged during the run. The latency includes sending the request and
+//! receiving the response.
 
 use std::io::Write as _;
 use std::time::Duration;

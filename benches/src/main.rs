@@ -1,4 +1,5 @@
-//! `flotilla-bench` measures the vector index alone, a running server, and the workload of a file and segment index.
+//! `flotilla-bench` measures the vector index alone, a running server, and the workload of a file and segment
+//! index.
 
 use std::process::ExitCode;
 

@@ -8,8 +8,8 @@ use anyhow::{Context as _, Result};
 use flotilla_node::env::clock::{self, Instant};
 use tokio::sync::Semaphore;
 
-/// Releases queries at a fixed rate. A separate thread waits for the due times, because the timer of the runtime can be 1 ms
-/// late, which exceeds the latency of many queries.
+/// Releases queries at a fixed rate. A separate thread waits for the due times, because the timer of the
+/// runtime can be 1 ms late, which exceeds the latency of many queries.
 #[derive(Clone, Debug)]
 pub(super) struct RateLimiter {
     started: Instant,
@@ -18,8 +18,8 @@ pub(super) struct RateLimiter {
 }
 
 impl RateLimiter {
-    /// Starts the rate limiter with `rate` queries per second. After the last query it releases each client once more, so
-    /// that the clients can stop.
+    /// Starts the rate limiter with `rate` queries per second. After the last query it releases each client
+    /// once more, so that the clients can stop.
     pub(super) fn start(rate: u32, queries: u64, clients: usize) -> Result<RateLimiter> {
         let started = clock::now();
         let due = Arc::new(Semaphore::new(0));

@@ -1,8 +1,9 @@
 //! `flotilla-bench search`: measures searches on a running server over the network.
 //!
-//! Each client has its own connection and sends its next query after the response to the previous one. For each `ef`, one
-//! pass measures recall and warms up, and further passes are timed. The result is one JSON line per `ef`. The CPU time is
-//! that of the server, so `cpu_qps` requires a server process on this machine and `--server-pid`.
+//! Each client has its own connection and sends its next query after the response to the previous one. For
+//! each `ef`, one pass measures recall and warms up, and further passes are timed. The result is one JSON
+//! line per `ef`. The CPU time is that of the server, so `cpu_qps` requires a server process on this machine
+//! and `--server-pid`.
 
 use std::collections::HashSet;
 use std::io::Write as _;
@@ -156,8 +157,8 @@ impl BenchSearchArgs {
     }
 }
 
-/// Returns the user and system time in `/proc/PID/stat`, in seconds. The command name may contain spaces and ends at the last
-/// `)`.
+/// Returns the user and system time in `/proc/PID/stat`, in seconds. The command name may contain spaces and
+/// ends at the last `)`.
 fn cpu_seconds(stat: &str) -> Option<f64> {
     let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11);
     let ticks = fields.next()?.parse::<u64>().ok()? + fields.next()?.parse::<u64>().ok()?;
@@ -212,7 +213,8 @@ impl SearchWorkload {
     }
 }
 
-/// Reads the true neighbors of each query. Negative row numbers are placeholders, because a filter may match fewer records.
+/// Reads the true neighbors of each query. Negative row numbers are placeholders, because a filter may match
+/// fewer records.
 fn read_truth(path: &Path, queries: usize, limit: usize) -> anyhow::Result<Vec<HashSet<u64>>> {
     let mut file = vector_file::open(path)?;
     ensure!(file.rows() == queries as u64, "the truth has {} rows, the queries {queries}", file.rows());

@@ -1,7 +1,9 @@
-//! `flotilla-bench engine --records` or `--form`: builds one sealed segment with payloads and searches it like a partition.
+//! `flotilla-bench engine --records` or `--form`: builds one sealed segment with payloads and searches it
+//! like a partition.
 //!
-//! The results include the filter, the query plan, the index search or scan, and the keys of the hits. They do not include
-//! the network and the log. The segment is memory-mapped from a temporary folder, as on a server.
+//! The results include the filter, the query plan, the index search or scan, and the keys of the hits. They
+//! do not include the network and the log. The segment is memory-mapped from a temporary folder, as on a
+//! server.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -83,7 +85,8 @@ pub(super) fn measure_segment(args: &EngineArgs, input: &mut Input) -> Result<Ve
     Ok(lines)
 }
 
-/// Builds a sealed and indexed segment. Returns the schema, the store and the duration of the index build in seconds.
+/// Builds a sealed and indexed segment. Returns the schema, the store and the duration of the index build in
+/// seconds.
 fn build(args: &EngineArgs, input: &Input, folder: &Path) -> Result<(Arc<CollectionSpec>, Store, f64)> {
     let path = args.records.as_deref();
     let spec = Arc::new(collection_spec(args, input, path)?);

@@ -1,15 +1,16 @@
-//! `flotilla-bench segments`: measures the workload of an index of files and their segments, on a running server or in a
-//! temporary folder.
+//! `flotilla-bench segments`: measures the workload of an index of files and their segments, on a running
+//! server or in a temporary folder.
 //!
-//! The key of a segment consists of the file name, a slash and the segment number. The collection uses the slash as
-//! `shard_delimiter`, so that one partition contains all segments of a file under a common key prefix. A second collection
-//! stores the progress of uploads, because upload records would otherwise appear in prefix scans of a file. The rows follow
-//! from a seed ([`files`]), so that the benchmark can check every response ([`shapes`]). A wrong response ends the run with
-//! an error.
+//! The key of a segment consists of the file name, a slash and the segment number. The collection uses the
+//! slash as `shard_delimiter`, so that one partition contains all segments of a file under a common key
+//! prefix. A second collection stores the progress of uploads, because upload records would otherwise appear
+//! in prefix scans of a file. The rows follow from a seed ([`files`]), so that the benchmark can check every
+//! response ([`shapes`]). A wrong response ends the run with an error.
 //!
-//! Each client sends its next call after the response to the previous one. With `--rate`, queries start at fixed times, and
-//! the latency includes the time that a query waited for a free client. For each query type and number of clients, an untimed
-//! pass runs first. It has a quarter of the queries and compares complete records.
+//! Each client sends its next call after the response to the previous one. With `--rate`, queries start at
+//! fixed times, and the latency includes the time that a query waited for a free client. For each query type
+//! and number of clients, an untimed pass runs first. It has a quarter of the queries and compares complete
+//! records.
 
 mod files;
 mod shapes;

@@ -1,11 +1,13 @@
-//! Writes and reads at a steady rate with the default options of the client, and verifies all acknowledged writes at the end.
+//! Writes and reads at a steady rate with the default options of the client, and verifies all acknowledged
+//! writes at the end.
 //!
-//! Usage: `steady_load URL COLLECTION WRITES_PER_SECOND`. The collection needs the vector `default` with 32 dimensions,
-//! and no records from an earlier run. A slow write does not delay the next one, so no outage stays unnoticed. The Kubernetes
-//! checks in `deploy/checks` run this program while they disturb a cluster.
+//! Usage: `steady_load URL COLLECTION WRITES_PER_SECOND`. The collection needs the vector `default` with 32
+//! dimensions, and no records from an earlier run. A slow write does not delay the next one, so no outage
+//! stays unnoticed. The Kubernetes checks in `deploy/checks` run this program while they disturb a cluster.
 //!
-//! Each line of the standard input is a number of additional clients that search without a pause. The load ends with the
-//! standard input, or after an hour. The program prints each failed or slow call, and then a summary as one line of JSON.
+//! Each line of the standard input is a number of additional clients that search without a pause. The load
+//! ends with the standard input, or after an hour. The program prints each failed or slow call, and then a
+//! summary as one line of JSON.
 
 use std::error::Error;
 use std::num::NonZeroU8;
@@ -99,7 +101,8 @@ impl Load {
         Some(write)
     }
 
-    /// Returns how many records of these writes are missing or have another payload; `None` if the read fails.
+    /// Returns how many records of these writes are missing or have another payload; `None` if the read
+    /// fails.
     async fn missing(&self, writes: &[u64]) -> Option<u64> {
         let expected: Vec<Record> = writes.iter().copied().flat_map(records).collect();
         let get = Get::new(expected.iter().map(|record| record.key.clone())).with(RecordParts::PAYLOAD);
@@ -110,7 +113,8 @@ impl Load {
         Some(missing.count() as u64)
     }
 
-    /// Sends exact searches, which cost the shard nodes much more than the router. No cache contains their results.
+    /// Sends exact searches, which cost the shard nodes much more than the router. No cache contains their
+    /// results.
     async fn search_without_pause(self: Arc<Load>) {
         loop {
             let search = Search::new(vector(self.exact_searches.fetch_add(1, Relaxed))).exact();

@@ -151,7 +151,8 @@ impl Aggregation {
         )
     }
 
-    /// Starts days in the time zone with this IANA name, such as `Europe/Berlin`. Only for [`Aggregation::by_date`].
+    /// Starts days in the time zone with this IANA name, such as `Europe/Berlin`. Only for
+    /// [`Aggregation::by_date`].
     pub fn time_zone(mut self, name: &str) -> Aggregation {
         if let Some(Kind::DateHistogram(histogram)) = &mut self.0.kind {
             histogram.time_zone = name.to_owned();
@@ -164,7 +165,8 @@ impl Aggregation {
         Aggregation::new(field, Kind::DateHistogram(DateHistogram { interval_ms, ..Default::default() }))
     }
 
-    /// Also returns empty buckets between the first and the last used one, at most 100,000. Only for histograms.
+    /// Also returns empty buckets between the first and the last used one, at most 100,000. Only for
+    /// histograms.
     pub fn with_empty(mut self) -> Aggregation {
         match &mut self.0.kind {
             Some(Kind::Histogram(histogram)) => histogram.with_empty = true,
@@ -174,8 +176,8 @@ impl Aggregation {
         self
     }
 
-    /// Maximum number of buckets: for terms, 1 to 10,000. Ranges and histograms return all buckets unless the request orders
-    /// them by a metric; set the order first.
+    /// Maximum number of buckets: for terms, 1 to 10,000. Ranges and histograms return all buckets unless the
+    /// request orders them by a metric; set the order first.
     pub fn size(mut self, size: u32) -> Aggregation {
         match (&mut self.0.kind, &mut self.0.order_by) {
             (Some(Kind::Terms(terms)), _) => terms.size = size,
@@ -185,7 +187,8 @@ impl Aggregation {
         self
     }
 
-    /// Orders buckets by the result of a nested aggregation, the largest first. An empty name is the number of records.
+    /// Orders buckets by the result of a nested aggregation, the largest first. An empty name is the number
+    /// of records.
     ///
     /// ```
     /// use flotilla_client::Aggregation;
@@ -207,8 +210,8 @@ impl Aggregation {
         self
     }
 
-    /// Returns only buckets for which the result of a nested aggregation is in this range. An empty name is the number of
-    /// records. Several conditions must all hold.
+    /// Returns only buckets for which the result of a nested aggregation is in this range. An empty name is
+    /// the number of records. Several conditions must all hold.
     ///
     /// ```
     /// use flotilla_client::{Aggregation, Value};

@@ -38,7 +38,8 @@ use crate::{Error, ErrorKind, ReadOptions, ReadPreference, Result, Tokens};
 
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
-/// Creates the `send` argument of a call: a closure that calls `$method` on the gRPC client `$service(channel)`.
+/// Creates the `send` argument of a call: a closure that calls `$method` on the gRPC client
+/// `$service(channel)`.
 macro_rules! rpc {
     ($service:path, $method:ident) => {
         |channel, request| async move { $service(channel).$method(request).await }
@@ -51,10 +52,11 @@ pub(crate) use rpc;
 pub struct Options {
     /// Timeout of a call including all retries. Default: 30 s.
     pub timeout: Duration,
-    /// Timeout of one attempt, after which the client retries the call. With several addresses, an attempt also gets at
-    /// most half of the remaining time. Default: 10 s. See also [`Client::with_long_timeout`].
+    /// Timeout of one attempt, after which the client retries the call. With several addresses, an attempt
+    /// also gets at most half of the remaining time. Default: 10 s. See also [`Client::with_long_timeout`].
     pub try_timeout: Duration,
-    /// Default read options, used where a read does not set its own. Default: master, linearizable, no partial answers.
+    /// Default read options, used where a read does not set its own. Default: master, linearizable, no
+    /// partial answers.
     pub read: ReadOptions,
 }
 
@@ -82,7 +84,8 @@ pub struct Client {
     trace: Option<Hop>,
 }
 
-/// A server that runs in this process and is owned by its clients. It may stop when the last client is dropped.
+/// A server that runs in this process and is owned by its clients. It may stop when the last client is
+/// dropped.
 pub trait OwnedServer: std::fmt::Debug + Send + Sync {
     /// Stops the server: waits for running calls and returns once all resources are closed. Idempotent.
     fn close(&self) -> futures::future::BoxFuture<'_, Result<()>>;
@@ -99,14 +102,15 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// Returns [`ErrorKind::FixRequest`] if `url` is invalid, and [`ErrorKind::Retry`] if the connection fails.
+    /// Returns [`ErrorKind::FixRequest`] if `url` is invalid, and [`ErrorKind::Retry`] if the connection
+    /// fails.
     pub async fn connect(url: &str) -> Result<Client> {
         let hosts = Hosts { master: vec![url.to_owned()], replicas: Vec::new() };
         Client::connect_hosts(&hosts, ReadPreference::Master).await
     }
 
-    /// Connects to several routers. Each call first uses a router with the matching role and fails over to the others.
-    /// `preference` is the default for reads that do not set one.
+    /// Connects to several routers. Each call first uses a router with the matching role and fails over to
+    /// the others. `preference` is the default for reads that do not set one.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), flotilla_client::Error> {
@@ -121,8 +125,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// Returns [`ErrorKind::FixRequest`] if an address is invalid or `hosts` is empty, and [`ErrorKind::Retry`] if no router is
-    /// reachable.
+    /// Returns [`ErrorKind::FixRequest`] if an address is invalid or `hosts` is empty, and
+    /// [`ErrorKind::Retry`] if no router is reachable.
     pub async fn connect_hosts(hosts: &Hosts, preference: ReadPreference) -> Result<Client> {
         Client::connect_with(hosts, preference, &Credentials::default()).await
     }
@@ -142,8 +146,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// Returns the errors of [`Client::connect_hosts`], and [`ErrorKind::FixRequest`] if a certificate or key file cannot be
-    /// read.
+    /// Returns the errors of [`Client::connect_hosts`], and [`ErrorKind::FixRequest`] if a certificate or key
+    /// file cannot be read.
     pub async fn connect_with(
         hosts: &Hosts,
         preference: ReadPreference,
@@ -177,8 +181,8 @@ impl Client {
         self
     }
 
-    /// Stops the server if this client owns it (see [`Client::with_owned_server`]). Clones stop working too, and the database folder
-    /// can be opened again. Does nothing for a remote router.
+    /// Stops the server if this client owns it (see [`Client::with_owned_server`]). Clones stop working too,
+    /// and the database folder can be opened again. Does nothing for a remote router.
     ///
     /// # Errors
     /// Returns an error if a part of the server had already stopped on its own.
@@ -195,8 +199,8 @@ impl Client {
         self
     }
 
-    /// Sets the timeout of each call, and lets one attempt use all of it. For calls that a retry would start again, such as those
-    /// that wait for a model.
+    /// Sets the timeout of each call, and lets one attempt use all of it. For calls that a retry would start
+    /// again, such as those that wait for a model.
     pub fn with_long_timeout(mut self, timeout: Duration) -> Client {
         self.options.timeout = timeout;
         self.options.try_timeout = timeout;
@@ -209,8 +213,8 @@ impl Client {
         self
     }
 
-    /// Makes all calls part of the trace in a W3C `traceparent` header. By default, calls belong to the current
-    /// OpenTelemetry context (`Context::current()`), if there is one.
+    /// Makes all calls part of the trace in a W3C `traceparent` header. By default, calls belong to the
+    /// current OpenTelemetry context (`Context::current()`), if there is one.
     ///
     /// # Errors
     /// Returns [`ErrorKind::FixRequest`] if `traceparent` is invalid.
@@ -233,21 +237,22 @@ impl Client {
         }
     }
 
-    /// Returns a client that remembers the commit tokens of its writes. Reads by it and its clones see these writes on any
-    /// replica. The original client is unchanged.
+    /// Returns a client that remembers the commit tokens of its writes. Reads by it and its clones see these
+    /// writes on any replica. The original client is unchanged.
     pub fn session(&self) -> Client {
         Client { session: Some(Arc::default()), ..self.clone() }
     }
 
-    /// Returns a client that sends its reads, and those of its clones, over one shared stream per router instead of as
-    /// separate calls. This reduces server load and latency for small reads. Responses arrive in request order and the
-    /// server processes 16 reads at once, so a short read waits for long ones before it. Use a separate client for long
-    /// reads.
+    /// Returns a client that sends its reads, and those of its clones, over one shared stream per router
+    /// instead of as separate calls. This reduces server load and latency for small reads. Responses arrive
+    /// in request order and the server processes 16 reads at once, so a short read waits for long ones before
+    /// it. Use a separate client for long reads.
     pub fn pipelined(&self) -> Client {
         Client { pipelines: Some(Arc::default()), ..self.clone() }
     }
 
-    /// Returns the connection to the preferred router, for calls with encoded messages. It sends the credentials, and retries nothing.
+    /// Returns the connection to the preferred router, for calls with encoded messages. It sends the
+    /// credentials, and retries nothing.
     pub fn channel(&self) -> AuthenticatedChannel {
         let hosts = self.channels.order(ReadPreference::Master);
         self.channels.channel(hosts.first().copied().unwrap_or_default())
@@ -283,7 +288,8 @@ impl Client {
         self.request_ids.reserve()
     }
 
-    /// Completes the options of a read with the client's defaults and, in a session, the commit tokens of `collection`.
+    /// Completes the options of a read with the client's defaults and, in a session, the commit tokens of
+    /// `collection`.
     pub(crate) fn resolve_read(&self, collection: &str, read: ReadOptions) -> ReadOptions {
         let read = read.or(&self.options.read);
         match &self.session {
@@ -372,7 +378,8 @@ impl Client {
         self.call_despite_overload(message, preference, |_| false, send).await
     }
 
-    /// Like `call_with_retries`, but also repeats the call while the server is overloaded and `waits` returns true for its error.
+    /// Like `call_with_retries`, but also repeats the call while the server is overloaded and `waits` returns
+    /// true for its error.
     pub(crate) async fn call_despite_overload<M, T, F>(
         &self,
         message: M,
@@ -402,7 +409,8 @@ impl Client {
         }
     }
 
-    /// Like `call_with_retries`, for reads. Uses the shared stream if the client is pipelined and the call is not traced.
+    /// Like `call_with_retries`, for reads. Uses the shared stream if the client is pipelined and the call is
+    /// not traced.
     pub(crate) async fn call_read<Q: PipelinedRead>(
         &self,
         read: Q,
@@ -420,8 +428,8 @@ impl Client {
         .await
     }
 
-    /// Tries all hosts in the order of `preference`, with backoff between rounds, until one responds or the timeout
-    /// expires.
+    /// Tries all hosts in the order of `preference`, with backoff between rounds, until one responds or the
+    /// timeout expires.
     async fn retry_hosts<T, F>(
         &self,
         preference: ReadPreference,
@@ -500,7 +508,8 @@ impl Client {
     }
 }
 
-/// The messages of a call, shared by its attempts. An attempt without a connection reads none, so the next host receives all.
+/// The messages of a call, shared by its attempts. An attempt without a connection reads none, so the next
+/// host receives all.
 pub(crate) struct MessageStream<M>(Arc<Mutex<BoxStream<'static, M>>>);
 
 impl<M> Stream for MessageStream<M> {
@@ -511,7 +520,8 @@ impl<M> Stream for MessageStream<M> {
     }
 }
 
-/// Returns a random duration between half of `backoff` and `backoff`, so that clients do not retry all at once.
+/// Returns a random duration between half of `backoff` and `backoff`, so that clients do not retry all at
+/// once.
 fn jitter(backoff: Duration) -> Duration {
     let random = getrandom::u32().unwrap_or(u32::MAX);
     backoff / 2 + (backoff / 2).mul_f64(f64::from(random) / f64::from(u32::MAX))

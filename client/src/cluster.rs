@@ -35,18 +35,21 @@ impl Client {
             .await
     }
 
-    /// Like [`Client::status`], for an operator. Its limits and metrics determine the desired number for the next minute.
+    /// Like [`Client::status`], for an operator. Its limits and metrics determine the desired number for the
+    /// next minute.
     pub async fn operate(&self, message: v1::OperateRequest) -> Result<v1::StatusResponse> {
         self.call_with_retries(message, ReadPreference::Master, rpc!(Client::cluster, operate)).await
     }
 
-    /// Returns which nodes respond, their leaderships, their replicas that are behind, and whether they may restart.
+    /// Returns which nodes respond, their leaderships, their replicas that are behind, and whether they may
+    /// restart.
     pub async fn nodes(&self) -> Result<v1::NodesResponse> {
         self.call_with_retries(v1::NodesRequest {}, ReadPreference::Master, rpc!(Client::cluster, nodes))
             .await
     }
 
-    /// Returns problems with their remedies, nodes, moves, backups, traffic and slow queries. Needs no quorum.
+    /// Returns problems with their remedies, nodes, moves, backups, traffic and slow queries. Needs no
+    /// quorum.
     pub async fn summary(&self) -> Result<v1::SummaryResponse> {
         self.call_with_retries(v1::SummaryRequest {}, ReadPreference::Master, rpc!(Client::cluster, summary))
             .await
@@ -57,7 +60,8 @@ impl Client {
         self.call_with_retries(message, ReadPreference::Master, rpc!(Client::cluster, partitions)).await
     }
 
-    /// Requests a number of shard nodes; nodes with higher ordinals are drained. `None` cancels an earlier request.
+    /// Requests a number of shard nodes; nodes with higher ordinals are drained. `None` cancels an earlier
+    /// request.
     pub async fn scale(&self, to: Option<u32>) -> Result<v1::StatusResponse> {
         let response = self.call_once(v1::ScaleRequest { to }, rpc!(Client::cluster, scale)).await?;
         Ok(response.status.unwrap_or_default())
@@ -73,15 +77,17 @@ impl Client {
         .await
     }
 
-    /// Returns the usage and limits of tenants: by default the caller's tenant, or all tenants for an operator.
+    /// Returns the usage and limits of tenants: by default the caller's tenant, or all tenants for an
+    /// operator.
     pub async fn usage(&self, tenant: Option<&str>) -> Result<Vec<v1::TenantUsage>> {
         let message = v1::UsageRequest { tenant: tenant.unwrap_or_default().to_owned() };
         let call = self.call_with_retries(message, ReadPreference::Master, rpc!(Client::cluster, usage));
         Ok(call.await?.tenants)
     }
 
-    /// Compares the replicas of each partition at the same log index, for one collection or, with `None`, for all. `deep`
-    /// reads every record. The stream contains one response per collection and must end within [`crate::Options::timeout`].
+    /// Compares the replicas of each partition at the same log index, for one collection or, with `None`, for
+    /// all. `deep` reads every record. The stream contains one response per collection and must end within
+    /// [`crate::Options::timeout`].
     pub async fn verify(
         &self,
         collection: Option<&str>,

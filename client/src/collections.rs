@@ -24,7 +24,8 @@ pub struct Collection {
     pub epoch: Epoch,
     /// Present number of voting replicas of each partition; the smallest one if partitions differ.
     pub replicas: u32,
-    /// Only from [`Client::create_collection`]: for example, that the collection has fewer replicas because a node is down.
+    /// Only from [`Client::create_collection`]: for example, that the collection has fewer replicas because a
+    /// node is down.
     pub warnings: Vec<String>,
 }
 
@@ -50,7 +51,8 @@ impl Collection {
 
 impl Client {
     /// Creates a collection. When this returns, the connected server can already use it. With the strategy
-    /// [`Strategy::SERVER_DEFAULT`](crate::Strategy::SERVER_DEFAULT), the configuration of the server selects the partitioning.
+    /// [`Strategy::SERVER_DEFAULT`](crate::Strategy::SERVER_DEFAULT), the configuration of the server selects
+    /// the partitioning.
     pub async fn create_collection(&self, spec: &CollectionSpec) -> Result<Collection> {
         let message = v1::CreateCollectionRequest { spec: Some(spec_to_wire(spec)) };
         let response = self.call_once(message, rpc!(Client::collections, create)).await?;
@@ -85,23 +87,25 @@ impl Client {
         Ok(call.await?.aliases)
     }
 
-    /// Changes aliases in order, all or none. Each later call uses either the old or the new collection of an alias.
+    /// Changes aliases in order, all or none. Each later call uses either the old or the new collection of an
+    /// alias.
     pub async fn update_aliases(&self, changes: impl IntoIterator<Item = AliasChange>) -> Result<()> {
         let message =
             v1::UpdateAliasesRequest { changes: changes.into_iter().map(alias_change_to_wire).collect() };
         self.call_once(message, rpc!(Client::collections, update_aliases)).await.map(drop)
     }
 
-    /// Adds and drops fields and vectors, and changes search defaults and the replication factor. Keeps everything else.
+    /// Adds and drops fields and vectors, and changes search defaults and the replication factor. Keeps
+    /// everything else.
     pub async fn update_collection(&self, name: &str, change: &CollectionChange) -> Result<Collection> {
         let message = collection_change_to_wire(name, change);
         let response = self.call_once(message, rpc!(Client::collections, update)).await?;
         Collection::from_wire(response.collection)
     }
 
-    /// Starts to remove the deleted and replaced records of a collection from the disks of all nodes. `None` selects all
-    /// collections, including deleted ones. Pass the previous response as `progress` until its `pending` is empty; then the data
-    /// that was deleted before the first call is gone.
+    /// Starts to remove the deleted and replaced records of a collection from the disks of all nodes. `None`
+    /// selects all collections, including deleted ones. Pass the previous response as `progress` until its
+    /// `pending` is empty; then the data that was deleted before the first call is gone.
     pub async fn compact_collection(
         &self,
         name: Option<&str>,

@@ -11,8 +11,8 @@ use tonic_types::StatusExt as _;
 /// How the caller should react to an error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
-    /// The unchanged call fails again. Fix the request, whose invalid fields are in [`Error::violations`], or the cause that the
-    /// message names, such as a full quota.
+    /// The unchanged call fails again. Fix the request, whose invalid fields are in [`Error::violations`], or
+    /// the cause that the message names, such as a full quota.
     FixRequest,
     /// The collection or other resource does not exist.
     NotFound,
@@ -100,8 +100,8 @@ impl From<Status> for Error {
     }
 }
 
-/// Returns whether the outcome of the call is unknown, and a retry may soon succeed. A retry is safe if it has a request id. After
-/// the loss of a quorum, retries fail until an operator acts.
+/// Returns whether the outcome of the call is unknown, and a retry may soon succeed. A retry is safe if it
+/// has a request id. After the loss of a quorum, retries fail until an operator acts.
 pub(crate) fn is_unknown(status: &Status) -> bool {
     (matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded) && !is_quorum_lost(status))
         || is_timeout(status)
@@ -117,7 +117,8 @@ fn is_timeout(status: &Status) -> bool {
     status.code() == Code::Cancelled && status.message() == "Timeout expired"
 }
 
-/// Returns whether the client created the status because of a broken connection. Otherwise the server sent it.
+/// Returns whether the client created the status because of a broken connection. Otherwise the server sent
+/// it.
 fn is_broken_connection(status: &Status) -> bool {
     status.source().is_some() && matches!(status.code(), Code::Unknown | Code::Internal | Code::Cancelled)
 }

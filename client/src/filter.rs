@@ -1,10 +1,10 @@
 //! Filter expressions.
 //!
-//! Filters are built with functions, such as `eq("cpu", 4).and(exists("owner"))`, or parsed from text, such as
-//! `parse("cpu = 4 and exists owner")?` (see [`text`]).
+//! Filters are built with functions, such as `eq("cpu", 4).and(exists("owner"))`, or parsed from text, such
+//! as `parse("cpu = 4 and exists owner")?` (see [`text`]).
 //!
-//! A field is a dotted path. A condition matches if any value at this path satisfies it. Nulls and missing fields never
-//! match.
+//! A field is a dotted path. A condition matches if any value at this path satisfies it. Nulls and missing
+//! fields never match.
 
 pub use flotilla_model::filter::text::{SyntaxError, parse};
 pub use flotilla_model::filter::{Bounds, Filter, text};
@@ -52,8 +52,8 @@ pub fn prefix(field: &str, prefix: &str) -> Filter {
     Filter::Prefix(field.to_owned(), prefix.to_owned())
 }
 
-/// The whole text matches the glob pattern: `*` matches any characters, `?` a single one, `\*` and `\?` the characters
-/// themselves.
+/// The whole text matches the glob pattern: `*` matches any characters, `?` a single one, `\*` and `\?` the
+/// characters themselves.
 pub fn glob(field: &str, pattern: &str) -> Filter {
     Filter::Glob(field.to_owned(), pattern.to_owned())
 }
@@ -83,13 +83,14 @@ pub fn within(field: &str, lat: f64, lon: f64, radius_m: f64) -> Filter {
     Filter::Within { field: field.to_owned(), lat, lon, radius_m }
 }
 
-/// The geo point is inside the box from `top` to `bottom` and from `left` eastwards to `right`. The box may cross the 180°
-/// meridian.
+/// The geo point is inside the box from `top` to `bottom` and from `left` eastwards to `right`. The box may
+/// cross the 180° meridian.
 pub fn within_box(field: &str, top: f64, left: f64, bottom: f64, right: f64) -> Filter {
     Filter::WithinBox { field: field.to_owned(), top, left, bottom, right }
 }
 
-/// The geo point is inside the first ring and outside the others. A ring lists its corners as latitude and longitude, in degrees.
+/// The geo point is inside the first ring and outside the others. A ring lists its corners as latitude and
+/// longitude, in degrees.
 pub fn within_polygon(field: &str, rings: impl IntoIterator<Item = Ring>) -> Filter {
     Filter::WithinPolygon(field.to_owned(), rings.into_iter().collect())
 }
@@ -104,12 +105,14 @@ pub fn has_null(field: &str) -> Filter {
     Filter::HasNull(field.to_owned())
 }
 
-/// The field has `min` to `max` values. A list counts its elements; null and a missing field have 0, other values 1.
+/// The field has `min` to `max` values. A list counts its elements; null and a missing field have 0, other
+/// values 1.
 pub fn value_count(field: &str, min: u64, max: Option<u64>) -> Filter {
     Filter::ValueCount { field: field.to_owned(), min, max }
 }
 
-/// One element of the list `field` matches all of `filter`. The conditions of `filter` use whole paths, such as `disks.gb`.
+/// One element of the list `field` matches all of `filter`. The conditions of `filter` use whole paths, such
+/// as `disks.gb`.
 pub fn element(field: &str, filter: Filter) -> Filter {
     Filter::Element { field: field.to_owned(), index: None, filter: Box::new(filter) }
 }

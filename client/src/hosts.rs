@@ -1,7 +1,8 @@
 //! The addresses of the routers, and the order in which the client tries them.
 //!
-//! Every router can serve every call, so the roles only set the order: writes and master reads first use the `master`
-//! addresses, replica reads first use the `replicas` addresses. A host that failed moves to the end of the order for 2 s.
+//! Every router can serve every call, so the roles only set the order: writes and master reads first use the
+//! `master` addresses, replica reads first use the `replicas` addresses. A host that failed moves to the end
+//! of the order for 2 s.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -27,8 +28,8 @@ const LATENCY_SMOOTHING: f64 = 0.2;
 /// Port of an address that has neither a scheme nor a port: that of `flotilla up`.
 const PORT_DEFAULT: u16 = 15_002;
 
-/// Router addresses by role, such as `http://router-0:15010`. An address without a scheme, such as `localhost:15002`, uses TLS if the
-/// credentials contain a CA file.
+/// Router addresses by role, such as `http://router-0:15010`. An address without a scheme, such as
+/// `localhost:15002`, uses TLS if the credentials contain a CA file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Hosts {
     /// Preferred for writes and for reads from masters.
@@ -137,7 +138,8 @@ impl HostChannels {
         order
     }
 
-    /// Returns the reason for `status` if the connection failed, and all hosts reject all connections of this client.
+    /// Returns the reason for `status` if the connection failed, and all hosts reject all connections of this
+    /// client.
     pub(crate) fn rejection(&self, status: &Status) -> BoxFuture<'_, Option<Error>> {
         let is_connection_error = is_connection_error(status);
         Box::pin(async move {

@@ -1,5 +1,5 @@
-//! Rust client for Flotilla. The same [`Client`] works with a remote router and with a database folder opened in this
-//! process.
+//! Rust client for Flotilla. The same [`Client`] works with a remote router and with a database folder opened
+//! in this process.
 //!
 //! ```no_run
 //! use flotilla_client::{Client, Search, filter, filter::Combine as _};
@@ -30,13 +30,13 @@
 //! # }
 //! ```
 //!
-//! Each write carries a random client id and a serial number. If the outcome of a write is unknown, the client retries it
-//! with the same pair until the timeout, and the server applies it only once. [`Error::kind`] defines how callers should react
-//! to an error: fix the request, wait, retry, or give up.
+//! Each write carries a random client id and a serial number. If the outcome of a write is unknown, the
+//! client retries it with the same pair until the timeout, and the server applies it only once.
+//! [`Error::kind`] defines how callers should react to an error: fix the request, wait, retry, or give up.
 //!
-//! Reads are linearizable and use the master by default; [`ReadOptions`] changes this per call or per client. To read your own
-//! writes from replicas, pass the commit tokens of the write ([`UpsertResult::tokens`]), or use a [`Client::session`], which
-//! does so automatically.
+//! Reads are linearizable and use the master by default; [`ReadOptions`] changes this per call or per client.
+//! To read your own writes from replicas, pass the commit tokens of the write ([`UpsertResult::tokens`]), or
+//! use a [`Client::session`], which does so automatically.
 //!
 //! The client has no placement map and no cache, and does not split requests. The router does this.
 

@@ -87,7 +87,8 @@ impl ReadPipelines {
         let timeout_ms = u32::try_from(time.as_millis()).unwrap_or(u32::MAX).max(1);
         let request = v1::PipelineRequest { timeout_ms, request: Some(read.into_stream_request()) };
         let response = async {
-            // A stream may end normally before all reads are answered. The host is healthy, so retry once on a new stream.
+            // A stream may end normally before all reads are answered. The host is healthy, so retry once on
+            // a new stream.
             for _ in 0..2 {
                 let (response_tx, response_rx) = oneshot::channel();
                 let queue = self.open_stream(host, channel.clone());
@@ -127,7 +128,8 @@ impl ReadPipelines {
     }
 }
 
-/// Runs one stream until the server or the last client closes it. If the stream fails, all pending reads receive the error.
+/// Runs one stream until the server or the last client closes it. If the stream fails, all pending reads
+/// receive the error.
 async fn run(channel: AuthenticatedChannel, reads: mpsc::Receiver<PendingRead>) {
     let waiting: Arc<Mutex<VecDeque<_>>> = Arc::default();
     let pending = waiting.clone();

@@ -12,7 +12,8 @@ use crate::{
     SearchResult, TextQuery, Value,
 };
 
-/// A way to score and order records. A `vector_name` may be empty for the only vector of a collection, or for `default`.
+/// A way to score and order records. A `vector_name` may be empty for the only vector of a collection, or for
+/// `default`.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Source(SourceKind);
@@ -28,7 +29,8 @@ impl Source {
         }))
     }
 
-    /// By the distance to the embedding of `text`. An empty `vector_name` selects the derived vector of the collection.
+    /// By the distance to the embedding of `text`. An empty `vector_name` selects the derived vector of the
+    /// collection.
     pub fn near_text(vector_name: &str, text: &str) -> Source {
         Source(SourceKind::Nearest(v1::Nearest {
             vector_name: vector_name.to_owned(),
@@ -61,7 +63,8 @@ impl Source {
         Source::examples(vector_name, v1::examples::Objective::Recommend(examples.wire))
     }
 
-    /// By the number of pairs with the first record nearer than the second one, then by the similarity to the record `target`.
+    /// By the number of pairs with the first record nearer than the second one, then by the similarity to the
+    /// record `target`.
     pub fn discover(vector_name: &str, target: Option<Key>, pairs: &[(Key, Key)]) -> Source {
         let pairs = pairs.iter().map(|(positive, negative)| v1::discover::Pair {
             positive: Some(example(positive)),
@@ -114,7 +117,8 @@ impl Stage {
         Stage::of(Kind::Source(v1::Source { kind: Some(source.0) }))
     }
 
-    /// Reciprocal rank fusion: each input contributes `1 / (k + rank / weight)`. `k` is usually 60. Without `weights`, all are 1.
+    /// Reciprocal rank fusion: each input contributes `1 / (k + rank / weight)`. `k` is usually 60. Without
+    /// `weights`, all are 1.
     pub fn rank_fusion(inputs: impl IntoIterator<Item = Stage>, k: u32, weights: &[f32]) -> Stage {
         Stage::fuse(inputs, v1::fuse::Method::Rank(v1::RankFusion { k: Some(k), weights: weights.to_vec() }))
     }
@@ -129,8 +133,9 @@ impl Stage {
         Stage::fuse(inputs, v1::fuse::Method::Weighted(v1::WeightedFusion { weights: weights.to_vec() }))
     }
 
-    /// Computes the scores with a formula, such as `$score + 0.1 * ln(1 + stars) + 0.2 * $in_stock`. `$name` is 1 if the condition with
-    /// this name holds, else 0. `defaults` contains values for records without a field.
+    /// Computes the scores with a formula, such as `$score + 0.1 * ln(1 + stars) + 0.2 * $in_stock`. `$name`
+    /// is 1 if the condition with this name holds, else 0. `defaults` contains values for records without a
+    /// field.
     pub fn formula(
         inputs: impl IntoIterator<Item = Stage>,
         expression: &str,
@@ -162,8 +167,8 @@ impl Stage {
         Stage::of(Kind::Rerank(v1::Rerank { inputs: to_wire(inputs), by: Some(reranker.wire) }))
     }
 
-    /// Selects hits of `input` with different vectors (maximal marginal relevance). `diversity` is 0 (only the score counts) to 1. The
-    /// limit of the input is at most 1,000.
+    /// Selects hits of `input` with different vectors (maximal marginal relevance). `diversity` is 0 (only
+    /// the score counts) to 1. The limit of the input is at most 1,000.
     pub fn diversify(input: Stage, vector_name: &str, diversity: f32) -> Stage {
         let input = Some(Box::new(input.0));
         Stage::of(Kind::Diversify(Box::new(v1::Diversify {
@@ -179,7 +184,8 @@ impl Stage {
         self
     }
 
-    /// Like [`Search::statistics_filter`](crate::Search::statistics_filter), for the source of this stage only.
+    /// Like [`Search::statistics_filter`](crate::Search::statistics_filter), for the source of this stage
+    /// only.
     pub fn statistics_filter(mut self, filter: Filter) -> Stage {
         self.0.statistics_filter = Some(filter_to_wire(&filter));
         self
@@ -236,8 +242,8 @@ impl Query {
         self
     }
 
-    /// Groups the hits by the value of `field`, with at most `size` hits each. The limit of the last stage then counts groups, and the
-    /// limits of all other stages are multiplied by `size`.
+    /// Groups the hits by the value of `field`, with at most `size` hits each. The limit of the last stage
+    /// then counts groups, and the limits of all other stages are multiplied by `size`.
     pub fn group_by(mut self, field: &str, size: u32) -> Query {
         let offset = match &self.wire.page {
             Some(v1::query_request::Page::Offset(offset)) => *offset,

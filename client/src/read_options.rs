@@ -31,8 +31,8 @@ pub enum Consistency {
     Any,
 }
 
-/// Commit tokens: the log index of each partition at which it acknowledged a write. A read with these tokens sees the write
-/// on any replica.
+/// Commit tokens: the log index of each partition at which it acknowledged a write. A read with these tokens
+/// sees the write on any replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tokens(BTreeMap<PartitionId, LogIndex>);
 
@@ -105,8 +105,8 @@ impl ReadOptions {
         self
     }
 
-    /// Allows partial answers if some partitions do not respond in time; the coverage of the answer lists them. By default
-    /// the call fails instead.
+    /// Allows partial answers if some partitions do not respond in time; the coverage of the answer lists
+    /// them. By default the call fails instead.
     pub fn allow_partial(mut self, is_allowed: bool) -> ReadOptions {
         self.allow_partial = Some(is_allowed);
         self
@@ -132,7 +132,8 @@ impl ReadOptions {
             ReadPreference::Nearest => v1::ReadPreference::Nearest,
         };
         let (consistency, max_lag_ms) = match self.consistency {
-            // Only the master serves linearizable reads, so a preference for replicas implies bounded staleness.
+            // Only the master serves linearizable reads, so a preference for replicas implies bounded
+            // staleness.
             None if preference != v1::ReadPreference::Leader => (v1::Consistency::Bounded, 0),
             None | Some(Consistency::Linearizable) => (v1::Consistency::Linearizable, 0),
             Some(Consistency::Bounded(lag)) => {

@@ -51,14 +51,16 @@ impl Scan {
         self
     }
 
-    /// Limits the scan to records with a key that starts with `prefix`, which must not be empty. Cannot be combined with an
-    /// order by field. If the collection has a shard delimiter and `prefix` contains it, the scan reads only one partition.
+    /// Limits the scan to records with a key that starts with `prefix`, which must not be empty. Cannot be
+    /// combined with an order by field. If the collection has a shard delimiter and `prefix` contains it, the
+    /// scan reads only one partition.
     pub fn key_prefix(mut self, prefix: impl Into<String>) -> Scan {
         self.wire.key_prefix = Some(prefix.into());
         self
     }
 
-    /// Starts at this key, or at the next one if it does not exist. Cannot be combined with an order by field.
+    /// Starts at this key, or at the next one if it does not exist. Cannot be combined with an order by
+    /// field.
     pub fn starting_at(mut self, key: impl Into<Key>) -> Scan {
         self.wire.from_key = Some(key_to_wire(&key.into()));
         self
@@ -89,8 +91,8 @@ impl Scan {
         self
     }
 
-    /// Orders the records that are equal so far by this field. Requires an order by field, and adds at most 7 further ones. An empty
-    /// name is the key.
+    /// Orders the records that are equal so far by this field. Requires an order by field, and adds at most 7
+    /// further ones. An empty name is the key.
     pub fn then_by(mut self, field: &str) -> Scan {
         self.wire.then_by.push(v1::SortField { field: field.to_owned(), descending: false });
         self
@@ -144,8 +146,8 @@ pub struct ScanPage {
     pub next: Option<String>,
     /// Which partitions responded.
     pub coverage: v1::Coverage,
-    /// Whether this page or an earlier one shows a partition in another state than the first page. Together, the pages may then
-    /// lack records that always existed, or contain records of different states.
+    /// Whether this page or an earlier one shows a partition in another state than the first page. Together,
+    /// the pages may then lack records that always existed, or contain records of different states.
     pub state_changed: bool,
 }
 
@@ -285,8 +287,8 @@ impl Client {
         self.upsert_with(collection, records, WriteMode::Upsert).await
     }
 
-    /// Writes a stream of batches one after the other, with backpressure from the server. The client does not retry the
-    /// stream; an error contains the number of batches acknowledged before it.
+    /// Writes a stream of batches one after the other, with backpressure from the server. The client does not
+    /// retry the stream; an error contains the number of batches acknowledged before it.
     pub async fn upsert_stream(
         &self,
         collection: &str,
@@ -378,9 +380,9 @@ impl Client {
         ScanPage::from_response(self.call_read(message, preference).await?)
     }
 
-    /// Streams all records of a scan and fetches pages on demand. All records are from the state at the start of the scan. If the
-    /// server loses this state, the stream ends with an error. To accept records of a newer state, or to see the coverage of partial
-    /// answers, use [`Client::scan_pages`].
+    /// Streams all records of a scan and fetches pages on demand. All records are from the state at the start
+    /// of the scan. If the server loses this state, the stream ends with an error. To accept records of a
+    /// newer state, or to see the coverage of partial answers, use [`Client::scan_pages`].
     ///
     /// ```no_run
     /// # use flotilla_client::{Client, Scan, RecordParts};
@@ -404,8 +406,8 @@ impl Client {
         Ok(records.map_ok(|records| stream::iter(records).map(Ok)).try_flatten())
     }
 
-    /// Streams all pages of a scan on demand, each with its coverage. Only the token of the last page is useful: it
-    /// continues the scan after the limit.
+    /// Streams all pages of a scan on demand, each with its coverage. Only the token of the last page is
+    /// useful: it continues the scan after the limit.
     pub async fn scan_pages(
         &self,
         collection: &str,

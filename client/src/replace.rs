@@ -19,9 +19,11 @@ pub struct ReplaceResult {
     pub inserted: u64,
     /// Number of old records that matched the filter and are not in the new set.
     pub removed: u64,
-    /// Number of records of the set that equal the stored ones. They are not written, and keep their versions.
+    /// Number of records of the set that equal the stored ones. They are not written, and keep their
+    /// versions.
     pub unchanged: u64,
-    /// Number of records that were neither overwritten nor removed, because another call wrote them during the replacement.
+    /// Number of records that were neither overwritten nor removed, because another call wrote them during
+    /// the replacement.
     pub kept: u64,
     /// Warnings about kept records, unknown fields of the filter, and implausible datetimes.
     pub warnings: Vec<String>,
@@ -30,10 +32,10 @@ pub struct ReplaceResult {
 }
 
 impl Client {
-    /// Atomically replaces all records that match `filter` with the streamed set. Readers see either the old or the new
-    /// set. Each batch contains at most 1,000 records, and each record must match `filter`. The end of the stream commits
-    /// the set. If the future is dropped or an error occurs, nothing changes. Records that other calls write during the
-    /// stream are kept.
+    /// Atomically replaces all records that match `filter` with the streamed set. Readers see either the old
+    /// or the new set. Each batch contains at most 1,000 records, and each record must match `filter`. The
+    /// end of the stream commits the set. If the future is dropped or an error occurs, nothing changes.
+    /// Records that other calls write during the stream are kept.
     ///
     /// ```no_run
     /// # use flotilla_client::{Client, Record, filter};

@@ -1,9 +1,9 @@
 //! Request ids of writes: a client id and a serial number, by which servers detect retries.
 //!
-//! Servers remember a bounded number of serials per client id and reject a serial that arrives long after its successors.
-//! Writes with the same client id must therefore not overtake each other. Each running write reserves its own client id and
-//! releases it when it ends. The pool grows to the peak number of concurrent writes and reuses the most recently released
-//! id first.
+//! Servers remember a bounded number of serials per client id and reject a serial that arrives long after its
+//! successors. Writes with the same client id must therefore not overtake each other. Each running write
+//! reserves its own client id and releases it when it ends. The pool grows to the peak number of concurrent
+//! writes and reuses the most recently released id first.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -23,8 +23,8 @@ pub(crate) struct ReservedRequestId<'a> {
 }
 
 impl RequestIdPool {
-    /// Reserves a client id and increments its serial. Without random bytes from the operating system the client id is 0,
-    /// and the router assigns one.
+    /// Reserves a client id and increments its serial. Without random bytes from the operating system the
+    /// client id is 0, and the router assigns one.
     pub(crate) fn reserve(&self) -> ReservedRequestId<'_> {
         let free = self.free.lock().unwrap_or_else(PoisonError::into_inner).pop();
         let last = free.unwrap_or_else(new_client_id);

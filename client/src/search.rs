@@ -11,8 +11,9 @@ use crate::aggregate::{Aggregation, AggregationResult, results_from_response};
 use crate::records::record_from_response;
 use crate::{Client, Error, ReadOptions, ReadPreference, Result};
 
-/// Search by example: finds records similar to positive and dissimilar to negative examples. Requires at least one positive
-/// and allows at most 100 examples in total. Results exclude records given as examples by key.
+/// Search by example: finds records similar to positive and dissimilar to negative examples. Requires at
+/// least one positive and allows at most 100 examples in total. Results exclude records given as examples by
+/// key.
 #[derive(Clone, Debug, Default)]
 pub struct RecommendQuery {
     pub(crate) wire: v1::Recommend,
@@ -81,7 +82,8 @@ impl SearchedField {
     }
 }
 
-/// Full-text query on fields declared as text. By default, records match if they contain at least one of the words.
+/// Full-text query on fields declared as text. By default, records match if they contain at least one of the
+/// words.
 #[derive(Clone, Debug, Default)]
 pub struct TextQuery {
     pub(crate) wire: v1::TextQuery,
@@ -101,7 +103,8 @@ impl TextQuery {
         TextQuery { wire: v1::TextQuery { fields, query: query.to_owned(), ..Default::default() } }
     }
 
-    /// Runs the query in each field alone. A record gets the best of these scores, times the weight of the field.
+    /// Runs the query in each field alone. A record gets the best of these scores, times the weight of the
+    /// field.
     pub fn best_field(mut self) -> TextQuery {
         self.wire.combination = v1::FieldCombination::BestField.into();
         self
@@ -150,8 +153,8 @@ impl TextQuery {
         self
     }
 
-    /// Instead of [`TextQuery::fuzzy_edits`]: chooses the edit distance by the length of each word. Words with digits
-    /// must match exactly.
+    /// Instead of [`TextQuery::fuzzy_edits`]: chooses the edit distance by the length of each word. Words
+    /// with digits must match exactly.
     pub fn fuzzy_auto(mut self) -> TextQuery {
         self.wire.fuzzy_auto = true;
         self
@@ -179,8 +182,8 @@ impl Fusion {
         Fusion { wire: v1::Fusion { kind, vector_weight, text_weight, candidates: 0 } }
     }
 
-    /// Number of hits to combine from each search: offset + limit up to 10,000. All pages of a query need the same number.
-    /// Default: 100, and more for pages behind the 100th hit.
+    /// Number of hits to combine from each search: offset + limit up to 10,000. All pages of a query need the
+    /// same number. Default: 100, and more for pages behind the 100th hit.
     pub fn candidates(mut self, candidates: u32) -> Fusion {
         self.wire.candidates = candidates;
         self
@@ -232,7 +235,8 @@ pub struct Reranker {
 }
 
 impl Reranker {
-    /// `model` is a name from [`Client::list_models`]. By default, it reads the text and the fields of the search.
+    /// `model` is a name from [`Client::list_models`]. By default, it reads the text and the fields of the
+    /// search.
     pub fn new(model: &str) -> Reranker {
         Reranker { wire: v1::Reranker { model: model.to_owned(), ..Default::default() } }
     }
@@ -268,7 +272,8 @@ impl Search {
         Search { wire: v1::SearchRequest { vector, ..Default::default() }, read: ReadOptions::default() }
     }
 
-    /// Finds the ten records nearest in meaning to `text`. The collection needs a vector with an [`Embedding`](crate::Embedding).
+    /// Finds the ten records nearest in meaning to `text`. The collection needs a vector with an
+    /// [`Embedding`](crate::Embedding).
     pub fn near_text(text: &str) -> Search {
         Search {
             wire: v1::SearchRequest { near_text: text.to_owned(), ..Default::default() },
@@ -276,7 +281,8 @@ impl Search {
         }
     }
 
-    /// Finds the ten records nearest to the mean of the positive examples, shifted away from the mean of the negative ones.
+    /// Finds the ten records nearest to the mean of the positive examples, shifted away from the mean of the
+    /// negative ones.
     pub fn recommend(examples: RecommendQuery) -> Search {
         Search {
             wire: v1::SearchRequest { recommend: Some(examples.wire), ..Default::default() },
@@ -350,8 +356,8 @@ impl Search {
     }
 
     /// Groups the hits by the value of `field`, with at most `size` hits each. The response then contains
-    /// [`SearchResult::groups`] instead of [`SearchResult::hits`]. The limit and the offset count groups, and their
-    /// sum times `size` may be at most 10,000.
+    /// [`SearchResult::groups`] instead of [`SearchResult::hits`]. The limit and the offset count groups, and
+    /// their sum times `size` may be at most 10,000.
     pub fn group_by(mut self, field: &str, size: u32) -> Search {
         self.wire.group_by = field.to_owned();
         self.wire.group_size = size;
@@ -370,8 +376,8 @@ impl Search {
         self
     }
 
-    /// Weights the words, or the indices of a sparse vector with IDF, only by the records that match `filter`. It does
-    /// not restrict the hits.
+    /// Weights the words, or the indices of a sparse vector with IDF, only by the records that match
+    /// `filter`. It does not restrict the hits.
     pub fn statistics_filter(mut self, filter: Filter) -> Search {
         self.wire.statistics_filter = Some(filter_to_wire(&filter));
         self
@@ -383,7 +389,8 @@ impl Search {
         self
     }
 
-    /// Skips this many hits or groups; offset + limit may be at most 10,000. All pages of a query need the same limit.
+    /// Skips this many hits or groups; offset + limit may be at most 10,000. All pages of a query need the
+    /// same limit.
     pub fn offset(mut self, offset: u32) -> Search {
         self.wire.offset = offset;
         self
@@ -407,15 +414,15 @@ impl Search {
         self
     }
 
-    /// Searches with the effort needed to find this share of the nearest records: above 0, at most 1. Replaces
-    /// [`Search::ef`].
+    /// Searches with the effort needed to find this share of the nearest records: above 0, at most 1.
+    /// Replaces [`Search::ef`].
     pub fn target_recall(mut self, share: f32) -> Search {
         self.wire.target_recall = Some(share);
         self
     }
 
-    /// For quantized vectors: re-ranks `times` × limit candidates with the full vectors, 1 to 100. Higher values find more;
-    /// lower values read less from disk. Default: chosen by quantization type.
+    /// For quantized vectors: re-ranks `times` × limit candidates with the full vectors, 1 to 100. Higher
+    /// values find more; lower values read less from disk. Default: chosen by quantization type.
     pub fn oversampling(mut self, times: f32) -> Search {
         self.wire.oversampling = Some(times);
         self
@@ -427,8 +434,8 @@ impl Search {
         self
     }
 
-    /// Omits hits that score lower. The score is the cosine similarity, the dot product or the negative distance;
-    /// BM25 for text search; the fused score for hybrid search.
+    /// Omits hits that score lower. The score is the cosine similarity, the dot product or the negative
+    /// distance; BM25 for text search; the fused score for hybrid search.
     pub fn score_threshold(mut self, score: f32) -> Search {
         self.wire.score_threshold = Some(score);
         self
@@ -490,7 +497,8 @@ pub struct SearchResult {
     pub total: Option<u64>,
     /// Whether the total and the aggregations may lack matches, because a stage has reached a limit.
     pub matches_truncated: bool,
-    /// The time and the number of hits of each stage, if requested with `explain`. Each stage precedes its inputs.
+    /// The time and the number of hits of each stage, if requested with `explain`. Each stage precedes its
+    /// inputs.
     pub stages: Vec<v1::StagePlan>,
 }
 
@@ -501,8 +509,9 @@ impl Client {
         SearchResult::from_response(self.call_read(message, preference).await?)
     }
 
-    /// Runs up to 1,000 searches in one call and returns their results in the same order. It costs less than one call for each
-    /// search. The searches can return at most 10,000 hits together. If one of them fails, the call fails.
+    /// Runs up to 1,000 searches in one call and returns their results in the same order. It costs less than
+    /// one call for each search. The searches can return at most 10,000 hits together. If one of them fails,
+    /// the call fails.
     pub async fn search_batch(&self, collection: &str, searches: Vec<Search>) -> Result<Vec<SearchResult>> {
         let (searches, preferences): (Vec<_>, Vec<_>) =
             searches.into_iter().map(|search| self.search_to_wire(collection, search)).unzip();

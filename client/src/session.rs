@@ -19,14 +19,15 @@ impl Session {
         let mut tokens_by_collection =
             self.tokens_by_collection.lock().unwrap_or_else(PoisonError::into_inner);
         if tokens_by_collection.len() >= COLLECTIONS_MAX && !tokens_by_collection.contains_key(collection) {
-            // The limit exceeds the number of collections that can exist, so some entries belong to deleted ones.
+            // The limit exceeds the number of collections that can exist, so some entries belong to deleted
+            // ones.
             tokens_by_collection.clear();
         }
         let newest = tokens_by_collection.entry(collection.to_owned()).or_default();
         newest.merge(tokens);
         if newest.iter().count() > TOKENS_MAX {
-            // A read may not carry more tokens. Partition ids only grow, so the oldest belong to a deleted collection of
-            // the same name.
+            // A read may not carry more tokens. Partition ids only grow, so the oldest belong to a deleted
+            // collection of the same name.
             *newest = tokens.clone();
         }
     }

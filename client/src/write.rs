@@ -32,20 +32,23 @@ pub struct Conflict {
 pub struct PatchResult {
     /// Number of records changed.
     pub patched: u64,
-    /// Records left unchanged, at most 1,000. For patches by key, [`Conflict::index`] is the index of the patch.
+    /// Records left unchanged, at most 1,000. For patches by key, [`Conflict::index`] is the index of the
+    /// patch.
     pub conflicts: Vec<Conflict>,
     /// Total number of records left unchanged.
     pub conflict_count: u64,
-    /// Warnings about fields of the filter that neither the schema nor any record has, and about implausible datetimes.
+    /// Warnings about fields of the filter that neither the schema nor any record has, and about implausible
+    /// datetimes.
     pub warnings: Vec<String>,
     /// Commit tokens: a read with these tokens sees this write on any replica.
     pub tokens: Tokens,
 }
 
 impl Client {
-    /// Writes the records that meet the condition of `mode`. Accepts at most 1,000 records and checks them in order.
-    /// The others are not an error; [`UpsertResult::conflicts`] contains them. With [`WriteMode::IfVersion`], each record
-    /// carries the version that it replaces; 0 means that the key must not exist.
+    /// Writes the records that meet the condition of `mode`. Accepts at most 1,000 records and checks them in
+    /// order. The others are not an error; [`UpsertResult::conflicts`] contains them. With
+    /// [`WriteMode::IfVersion`], each record carries the version that it replaces; 0 means that the key must
+    /// not exist.
     ///
     /// ```no_run
     /// # use flotilla_client::{Client, Get, RecordParts, WriteMode};
@@ -68,8 +71,8 @@ impl Client {
         self.upsert_with_ttl(collection, records, mode, Duration::ZERO).await
     }
 
-    /// Like [`Client::upsert_with`]. Records without their own expiry time expire `ttl` after the write, by the server's
-    /// clock; zero means never. Expired records may remain visible for a few seconds.
+    /// Like [`Client::upsert_with`]. Records without their own expiry time expire `ttl` after the write, by
+    /// the server's clock; zero means never. Expired records may remain visible for a few seconds.
     pub async fn upsert_with_ttl(
         &self,
         collection: &str,
@@ -80,8 +83,9 @@ impl Client {
         self.upsert_despite_overload(collection, records, mode, ttl, |_| false).await
     }
 
-    /// Like [`Client::upsert_with_ttl`], but repeats the request while the server is overloaded and `waits` returns true for its
-    /// error. All attempts have the same request id, so the result counts each record only once, even if an earlier attempt wrote it.
+    /// Like [`Client::upsert_with_ttl`], but repeats the request while the server is overloaded and `waits`
+    /// returns true for its error. All attempts have the same request id, so the result counts each record
+    /// only once, even if an earlier attempt wrote it.
     pub async fn upsert_despite_overload(
         &self,
         collection: &str,
@@ -108,8 +112,8 @@ impl Client {
         })
     }
 
-    /// Changes parts of records. Accepts at most 1,000 patches and applies them in order. Missing records and patches that
-    /// do not apply are not an error; [`PatchResult::conflicts`] contains them.
+    /// Changes parts of records. Accepts at most 1,000 patches and applies them in order. Missing records and
+    /// patches that do not apply are not an error; [`PatchResult::conflicts`] contains them.
     ///
     /// ```no_run
     /// # use flotilla_client::{Client, Patch};
@@ -123,8 +127,8 @@ impl Client {
         self.patch_despite_overload(collection, patches, |_| false).await
     }
 
-    /// Like [`Client::patch`], but repeats the request while the server is overloaded and `waits` returns true for its error. All
-    /// attempts have the same request id, so each patch is applied only once.
+    /// Like [`Client::patch`], but repeats the request while the server is overloaded and `waits` returns
+    /// true for its error. All attempts have the same request id, so each patch is applied only once.
     pub async fn patch_despite_overload(
         &self,
         collection: &str,
@@ -136,8 +140,9 @@ impl Client {
             .await
     }
 
-    /// Changes all records that match `filter`. A partition changes more than 10,000 records in steps, and a retry starts
-    /// again. So an attempt can use the whole [timeout](crate::Options::timeout); raise it for a large patch.
+    /// Changes all records that match `filter`. A partition changes more than 10,000 records in steps, and a
+    /// retry starts again. So an attempt can use the whole [timeout](crate::Options::timeout); raise it for a
+    /// large patch.
     pub async fn patch_filter(
         &self,
         collection: &str,

@@ -10,11 +10,11 @@
 //!
 //! The crate `gpu` implements a trait of `index`. The program passes it in, so no layer depends on it.
 //!
-//! An **upsert** follows one path: `service` (gRPC, epoch check) -> `partition` (admission, propose) -> `raft` (append,
-//! replicate, commit) -> `machine` (deterministic apply) -> `storage` (growing segment).
+//! An **upsert** follows one path: `service` (gRPC, epoch check) -> `partition` (admission, propose) ->
+//! `raft` (append, replicate, commit) -> `machine` (deterministic apply) -> `storage` (growing segment).
 //!
-//! A **search** follows one path: `service` -> `partition` (read fence, immutable view) -> `query` (plan, execute per
-//! segment) -> `index` -> partial hits.
+//! A **search** follows one path: `service` -> `partition` (read fence, immutable view) -> `query` (plan,
+//! execute per segment) -> `index` -> partial hits.
 //!
 //! Background work runs in `worker`, never on these paths.
 

@@ -1,12 +1,13 @@
 //! The state machines of the Raft groups, which apply committed commands.
 //!
-//! A [`Machine`] is a deterministic function of its log: the same commands in the same order produce the same state and the
-//! same replies on every replica. It does not use clocks, random numbers or the network. A command that cannot be applied
-//! results in a **rejection**, which is a normal reply. A local failure is a [`Fault`](flotilla_storage::Fault); it stops
-//! this replica, but not the process.
+//! A [`Machine`] is a deterministic function of its log: the same commands in the same order produce the same
+//! state and the same replies on every replica. It does not use clocks, random numbers or the network. A
+//! command that cannot be applied results in a **rejection**, which is a normal reply. A local failure is a
+//! [`Fault`](flotilla_storage::Fault); it stops this replica, but not the process.
 //!
-//! After a restart, a state machine is rebuilt from its durable state and the log. The **mark** identifies the log position
-//! of a state. The Raft layer passes it with every batch and reads it at the next start. Its content is opaque here.
+//! After a restart, a state machine is rebuilt from its durable state and the log. The **mark** identifies
+//! the log position of a state. The Raft layer passes it with every batch and reads it at the next start. Its
+//! content is opaque here.
 
 pub mod command;
 mod dedup;

@@ -5,9 +5,9 @@
 //! read:  wait until fresh enough -> view ──> query ────> segments -> index
 //! ```
 //!
-//! A replica owns its store, its Raft group and its background worker; no other component uses them directly. Reads use a
-//! frozen [`View`](flotilla_storage::View). [`views`] keeps recent views by log index, so that the second phase of a search
-//! reads its payloads from the same state that the first phase searched.
+//! A replica owns its store, its Raft group and its background worker; no other component uses them directly.
+//! Reads use a frozen [`View`](flotilla_storage::View). [`views`] keeps recent views by log index, so that
+//! the second phase of a search reads its payloads from the same state that the first phase searched.
 
 mod admit;
 mod aggregate;
@@ -98,8 +98,9 @@ use crate::worker::{self, Worker};
 /// Maximum time that opening a replica waits for log replay. Later calls wait on their own.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A get of at most this number of keys runs on the calling task: a switch to a CPU thread and back takes longer than the
-/// read. Measured on 2026-11-22 with 64 clients, two cores and 200,000 records in memory: 22,200 gets/s instead of 14,400.
+/// A get of at most this number of keys runs on the calling task: a switch to a CPU thread and back takes
+/// longer than the read. Measured on 2026-11-22 with 64 clients, two cores and 200,000 records in memory:
+/// 22,200 gets/s instead of 14,400.
 const INLINE_KEYS_MAX: usize = 8;
 /// Interval at which expired views are dropped.
 const VIEW_EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -208,8 +209,8 @@ impl Replica {
         let group = Arc::new(
             Group::open(id, start, log, Box::new(machine), folder.clone(), shared.home.clone()).await?,
         );
-        // Other groups do not wait here: to elect a leader, they may need nodes that wait for this one. A new group may not know its
-        // members yet.
+        // Other groups do not wait here: to elect a leader, they may need nodes that wait for this one. A new
+        // group may not know its members yet.
         let members = group.members();
         if (members.is_only_voter(group.node()) || members.voters().is_empty() && is_created_alone)
             && group.has_reached_floor()
@@ -321,8 +322,8 @@ impl Replica {
         &self.published_state
     }
 
-    /// Takes the replica out of service: it rejects all requests, and its Raft group stops voting and leading. The reason is
-    /// stored in the replica's folder until the replica is rebuilt.
+    /// Takes the replica out of service: it rejects all requests, and its Raft group stops voting and
+    /// leading. The reason is stored in the replica's folder until the replica is rebuilt.
     pub fn quarantine(&self, reason: &str) {
         self.quarantine.enter(reason);
     }
@@ -342,7 +343,8 @@ impl Replica {
         self.quarantine_reason().map_or(Ok(()), |reason| Err(registry::quarantined(self.id, reason)))
     }
 
-    /// Proposes a step of a slot move. Returns its log index, or the reason for its rejection by the state machine.
+    /// Proposes a step of a slot move. Returns its log index, or the reason for its rejection by the state
+    /// machine.
     pub async fn propose_move_step(
         &self,
         step: MoveStep,
@@ -363,7 +365,8 @@ impl Replica {
         self.group.leader()
     }
 
-    /// Returns the log index that a linearizable read must reach; `None` unless this node leads the partition.
+    /// Returns the log index that a linearizable read must reach; `None` unless this node leads the
+    /// partition.
     pub async fn read_index(&self) -> Option<LogIndex> {
         self.group.read_index().await.ok()
     }
@@ -406,7 +409,8 @@ impl Replica {
         Ok((records?, log_index))
     }
 
-    /// Calls `visit` with each key that the partition owns and that exists in the current local state, in ascending order.
+    /// Calls `visit` with each key that the partition owns and that exists in the current local state, in
+    /// ascending order.
     pub async fn for_each_key(&self, mut visit: impl FnMut(Key)) -> Result<(), ApiError> {
         const KEYS_PER_PAGE: usize = 10_000;
         let view = self.store.view();
@@ -436,7 +440,8 @@ impl Replica {
         self.store.status()
     }
 
-    /// Returns the indexing rate in vectors per second, and the estimated time until all indexes are complete.
+    /// Returns the indexing rate in vectors per second, and the estimated time until all indexes are
+    /// complete.
     pub fn indexing_progress(&self, status: &StoreStatus) -> (Option<f64>, Option<Duration>) {
         let (rate, eta) = self.worker.indexing_progress(status.waiting_vectors);
         // The rate of vectors does not predict the time for the index of a field.
@@ -458,7 +463,8 @@ impl Replica {
         (self.group.log_metrics(), self.group.applied())
     }
 
-    /// Runs `work` on a CPU thread, within the node's limit for reads. Its argument returns true after a cancellation.
+    /// Runs `work` on a CPU thread, within the node's limit for reads. Its argument returns true after a
+    /// cancellation.
     async fn compute<T: Send + 'static>(
         &self,
         work: impl FnOnce(&dyn Fn() -> bool) -> Result<T, Fault> + Send + 'static,
@@ -466,8 +472,8 @@ impl Replica {
         Box::pin(self.compute_shared(Arc::new(()), false, work)).await
     }
 
-    /// Like [`Replica::compute`], but `work` is canceled only when all holders of `alive` have dropped it. Short work runs on the
-    /// calling thread.
+    /// Like [`Replica::compute`], but `work` is canceled only when all holders of `alive` have dropped it.
+    /// Short work runs on the calling thread.
     async fn compute_shared<T: Send + 'static>(
         &self,
         alive: Arc<()>,

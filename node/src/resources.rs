@@ -1,10 +1,12 @@
 //! The memory and disk limits of the node, and its CPU usage.
 //!
-//! Two tasks of the [`server`](crate::server) take samples several times per second; all other components only read the results.
-//! Memory pressure is the used share of the process's memory limit ([`memory`]), from 0 to 1. The [`pressure_step`] defines the
-//! countermeasures at each pressure. The disk has a **reserve**: writes are rejected if less space is free, so that seals,
-//! merges and deletes, which free space later, can continue. Writes are also rejected if no space would remain for the
-//! [`ReserveFile`](reserve_file::ReserveFile), which protects these jobs against other programs that fill the disk.
+//! Two tasks of the [`server`](crate::server) take samples several times per second; all other components
+//! only read the results. Memory pressure is the used share of the process's memory limit ([`memory`]), from
+//! 0 to 1. The [`pressure_step`] defines the countermeasures at each pressure. The disk has a **reserve**:
+//! writes are rejected if less space is free, so that seals, merges and deletes, which free space later, can
+//! continue. Writes are also rejected if no space would remain for the
+//! [`ReserveFile`](reserve_file::ReserveFile), which protects these jobs against other programs that fill the
+//! disk.
 //!
 //! If the limits of the machine are unknown, nothing is restricted.
 
@@ -45,7 +47,8 @@ pub struct Options {
 }
 
 impl Options {
-    /// Returns the memory limit of the process in bytes: the configured one, or that of the system. 0 means unknown.
+    /// Returns the memory limit of the process in bytes: the configured one, or that of the system. 0 means
+    /// unknown.
     pub fn memory_limit(&self) -> u64 {
         match self.memory_bytes {
             0 => memory::limit().unwrap_or(0),
@@ -72,7 +75,8 @@ pub struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// Returns the free bytes at which rejected writes are accepted again. Optional work leaves this much free.
+    /// Returns the free bytes at which rejected writes are accepted again. Optional work leaves this much
+    /// free.
     pub fn reserve_with_margin(&self) -> u64 {
         self.reserve.saturating_add(self.reserve / RESERVE_HYSTERESIS_DIVISOR)
     }
@@ -180,20 +184,22 @@ impl ResourceLimits {
         (before, now)
     }
 
-    /// Whether this much free space is so close to the reserve that the node needs a reserve file and frequent samples.
+    /// Whether this much free space is so close to the reserve that the node needs a reserve file and
+    /// frequent samples.
     pub fn is_disk_tight(&self, free: u64) -> bool {
         free / 2 < self.options.reserve_bytes
     }
 
-    /// Returns the size of the reserve file on a disk of `total` bytes: room for deletes, for the seals of all unsealed rows, and
-    /// for a rewrite of the largest segment.
+    /// Returns the size of the reserve file on a disk of `total` bytes: room for deletes, for the seals of
+    /// all unsealed rows, and for a rewrite of the largest segment.
     pub fn reserve_file_target(&self, total: u64, unsealed_bytes: u64, largest_segment_bytes: u64) -> u64 {
         let for_deletes = RESERVE_FILE_BYTES_MIN.min(total / RESERVE_DISK_DIVISOR);
         let for_rewrite = largest_segment_bytes / RESERVE_FILE_SEGMENT_DIVISOR;
         (for_deletes + unsealed_bytes + for_rewrite).min(self.options.reserve_bytes)
     }
 
-    /// Requests the space of the reserve file for work that frees space, and that lacks `missing_bytes` (0: unknown).
+    /// Requests the space of the reserve file for work that frees space, and that lacks `missing_bytes` (0:
+    /// unknown).
     pub fn request_space(&self, missing_bytes: u64) {
         self.requested_bytes.fetch_min(missing_bytes, Ordering::Relaxed);
     }
@@ -203,7 +209,8 @@ impl ResourceLimits {
         Some(self.requested_bytes.swap(u64::MAX, Ordering::Relaxed)).filter(|bytes| *bytes != u64::MAX)
     }
 
-    /// Whether the log, seals or rewrites need all free disk space, so that graph builds and merges must wait.
+    /// Whether the log, seals or rewrites need all free disk space, so that graph builds and merges must
+    /// wait.
     pub fn is_space_claimed(&self) -> bool {
         self.is_space_claimed.load(Ordering::SeqCst)
     }
@@ -213,7 +220,8 @@ impl ResourceLimits {
         self.is_space_claimed.swap(is_claimed, Ordering::SeqCst)
     }
 
-    /// Counts a write against the free space until the next sample, because fast writers can fill a small reserve sooner.
+    /// Counts a write against the free space until the next sample, because fast writers can fill a small
+    /// reserve sooner.
     pub fn count_write(&self, bytes: u64) {
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
@@ -253,8 +261,9 @@ impl ResourceLimits {
         }
     }
 
-    /// Returns the memory that optional work may use, in bytes: at most the memory limit divided by `parts`, and only as much as
-    /// does not cause countermeasures against memory pressure. Returns `u64::MAX` if the limit is unknown.
+    /// Returns the memory that optional work may use, in bytes: at most the memory limit divided by `parts`,
+    /// and only as much as does not cause countermeasures against memory pressure. Returns `u64::MAX` if the
+    /// limit is unknown.
     pub fn spare_memory(&self, parts: u64) -> u64 {
         let (used, limit) = self.memory();
         if limit == 0 {

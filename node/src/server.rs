@@ -1,6 +1,7 @@
 //! The node: data folder, log, meta group, replicas, and the gRPC services in front of them.
 //!
-//! [`Node::guarded_routes`] returns the services for routers, [`Node::guarded_peer_routes`] those for other nodes.
+//! [`Node::guarded_routes`] returns the services for routers, [`Node::guarded_peer_routes`] those for other
+//! nodes.
 
 mod contacts;
 mod decommission;
@@ -86,7 +87,8 @@ use crate::service::{
 };
 use crate::worker;
 
-/// A running node. Its methods return boxed futures, so that they are compiled here and not in each crate that awaits them.
+/// A running node. Its methods return boxed futures, so that they are compiled here and not in each crate
+/// that awaits them.
 pub struct Node {
     folder: DataFolder,
     lanes: Arc<Lanes>,
@@ -109,12 +111,14 @@ pub struct Node {
 }
 
 impl Node {
-    /// Opens the node. Without a cluster it returns when the replicas with data are open, or after 1 s. A member returns at
-    /// once: serve its routes ([`Node::guarded_peer_routes`], [`Node::guarded_routes`]), then await [`Node::wait_ready`].
+    /// Opens the node. Without a cluster it returns when the replicas with data are open, or after 1 s. A
+    /// member returns at once: serve its routes ([`Node::guarded_peer_routes`], [`Node::guarded_routes`]),
+    /// then await [`Node::wait_ready`].
     ///
     /// # Errors
-    /// If the folder is in use, not writable, has another format or is damaged as a whole, or if no member accepts a new
-    /// node. A single damaged partition is quarantined instead; requests to it return the reason.
+    /// If the folder is in use, not writable, has another format or is damaged as a whole, or if no member
+    /// accepts a new node. A single damaged partition is quarantined instead; requests to it return the
+    /// reason.
     pub fn open(options: Options) -> BoxFuture<'static, Result<Node, Fault>> {
         Box::pin(Node::start(options))
     }
@@ -288,7 +292,8 @@ impl Node {
         self.peers.node()
     }
 
-    /// Waits for all replicas. Fails with `Unavailable` after `timeout`, and with `PermissionDenied` if the node was removed.
+    /// Waits for all replicas. Fails with `Unavailable` after `timeout`, and with `PermissionDenied` if the
+    /// node was removed.
     pub fn wait_ready(&self, timeout: Duration) -> BoxFuture<'_, Result<(), ApiError>> {
         Box::pin(async move {
             let deadline = clock::now() + timeout;
@@ -300,8 +305,8 @@ impl Node {
         })
     }
 
-    /// Waits until another process has joined the cluster as this node, or a member answers that the cluster has removed it.
-    /// Returns the reason why this process must stop.
+    /// Waits until another process has joined the cluster as this node, or a member answers that the cluster
+    /// has removed it. Returns the reason why this process must stop.
     pub fn wait_replaced(&self) -> BoxFuture<'_, ApiError> {
         Box::pin(self.join_rejection.removed())
     }
@@ -377,12 +382,14 @@ impl Node {
         Box::pin(self.transfer_leaderships_until(clock::now() + timeout))
     }
 
-    /// Ends the map watches of routers and the append streams of nodes, which would otherwise block a graceful shutdown.
+    /// Ends the map watches of routers and the append streams of nodes, which would otherwise block a
+    /// graceful shutdown.
     pub fn end_watches(&self) {
         self.meta.end_watches();
     }
 
-    /// Groups that this node leads with a valid lease. At most one node has the lease of a group (invariant `one-lease`).
+    /// Groups that this node leads with a valid lease. At most one node has the lease of a group (invariant
+    /// `one-lease`).
     pub fn groups_led_with_lease(&self) -> Vec<PartitionId> {
         let replicas = self.registry.serving();
         let led = replicas
@@ -447,7 +454,8 @@ impl Node {
         self.meta.read_catalogue(|catalogue| catalogue.moves.all().cloned().collect())
     }
 
-    /// Differences between this node and the placement map: missing or extra replicas, leftover logs, unfinished slot moves.
+    /// Differences between this node and the placement map: missing or extra replicas, leftover logs,
+    /// unfinished slot moves.
     pub fn differences_from_map(&self) -> Vec<String> {
         let map = self.meta.map();
         let node_id = self.id();
@@ -496,7 +504,8 @@ impl Node {
         self.folder.path()
     }
 
-    /// Stops the replicas, the meta group and the log, in this order. All acknowledged writes are already on disk.
+    /// Stops the replicas, the meta group and the log, in this order. All acknowledged writes are already on
+    /// disk.
     pub fn stop(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.close())
     }

@@ -1,25 +1,31 @@
-//! The background worker of a replica: seals rows, builds graphs, merges segments, and triggers the purge of the log.
+//! The background worker of a replica: seals rows, builds graphs, merges segments, and triggers the purge of
+//! the log.
 //!
-//! Each replica has four [`Track`]s, which run concurrently until no work is left. **Sealing** starts when rows are frozen,
-//! and limits the size of memory and log regardless of other work. **Indexing** limits the vectors that searches must scan
-//! while segments are merged. **Merging** also checks stored data at a low rate, by reading one sealed segment at a time
-//! completely. Each job uses one of the node's [`WorkPermits`] and runs on a CPU thread, so that all replicas together stay
-//! within the node's share of cores. Shutdown interrupts jobs. The next start repeats their uncommitted work.
+//! Each replica has four [`Track`]s, which run concurrently until no work is left. **Sealing** starts when
+//! rows are frozen, and limits the size of memory and log regardless of other work. **Indexing** limits the
+//! vectors that searches must scan while segments are merged. **Merging** also checks stored data at a low
+//! rate, by reading one sealed segment at a time completely. Each job uses one of the node's [`WorkPermits`]
+//! and runs on a CPU thread, so that all replicas together stay within the node's share of cores. Shutdown
+//! interrupts jobs. The next start repeats their uncommitted work.
 //!
-//! **Rest.** If no write arrives for [`FREEZE_AFTER_IDLE`], the worker also freezes the growing rows, if there are enough to seal.
-//! After a longer pause, it merges all segments into one: see [`Store::merge_at_rest`].
+//! **Rest.** If no write arrives for [`FREEZE_AFTER_IDLE`], the worker also freezes the growing rows, if
+//! there are enough to seal. After a longer pause, it merges all segments into one: see
+//! [`Store::merge_at_rest`].
 //!
-//! **Bulk loads.** While writes arrive and searches do not, the store builds indexes rarely: see [`WorkConditions`].
+//! **Bulk loads.** While writes arrive and searches do not, the store builds indexes rarely: see
+//! [`WorkConditions`].
 //!
-//! **Reclaiming** removes deleted data from the segments and the log ([`reclaim`]). Another task deletes expired records ([`expiry`]).
+//! **Reclaiming** removes deleted data from the segments and the log ([`reclaim`]). Another task deletes
+//! expired records ([`expiry`]).
 //!
-//! **Backpressure.** Writes wait while sealing or indexing is too far behind ([`Worker::wait_while_behind`]). This limits the
-//! memory usage, and the number of vectors that searches scan during an import.
+//! **Backpressure.** Writes wait while sealing or indexing is too far behind ([`Worker::wait_while_behind`]).
+//! This limits the memory usage, and the number of vectors that searches scan during an import.
 //!
 //! **Memory pressure** stops graph builds and merges, but not seals: see [`crate::resources`].
 //!
-//! **Errors.** A job that fails for lack of disk space is retried after a pause. Any other error stops the worker and
-//! quarantines the replica, because its data may be incomplete after a failed sync or read. It is rebuilt from the others.
+//! **Errors.** A job that fails for lack of disk space is retried after a pause. Any other error stops the
+//! worker and quarantines the replica, because its data may be incomplete after a failed sync or read. It is
+//! rebuilt from the others.
 
 pub mod build_rate;
 pub(crate) mod expiry;
@@ -67,11 +73,13 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Options of the background workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// Interval at which a replica reads and checks its next sealed segment (default 300 s). Zero disables the checks.
+    /// Interval at which a replica reads and checks its next sealed segment (default 300 s). Zero disables
+    /// the checks.
     pub verify_every: Duration,
     /// Pause before the retry of a job that failed for lack of disk space (default 5 s).
     pub space_pause: Duration,
-    /// Maximum time that a write waits for background work (default 2 s). Must be shorter than the timeouts of callers.
+    /// Maximum time that a write waits for background work (default 2 s). Must be shorter than the timeouts
+    /// of callers.
     pub behind_max: Duration,
     /// Time without writes after which a replica frees the disk space of deleted data (default 10 s).
     pub reclaim_after: Duration,
@@ -98,9 +106,9 @@ pub struct WorkPermits {
 }
 
 impl WorkPermits {
-    /// Creates the permits. Two seals can run at a time: writes wait for them, and partitions with equal load are full at the
-    /// same time. Two graph builds or merges can run at a time, but only one merge, so that a missing graph never waits for
-    /// merges. No builds or merges start while memory is short.
+    /// Creates the permits. Two seals can run at a time: writes wait for them, and partitions with equal load
+    /// are full at the same time. Two graph builds or merges can run at a time, but only one merge, so that a
+    /// missing graph never waits for merges. No builds or merges start while memory is short.
     pub fn new(resources: Arc<ResourceLimits>) -> WorkPermits {
         let [sealing, building, merging] = [2, 2, 1].map(|count| Arc::new(Semaphore::new(count)));
         WorkPermits { resources, sealing, building, merging }
@@ -213,7 +221,8 @@ impl Worker {
         Worker { state, done: done_receiver, tasks }
     }
 
-    /// Waits while the store's background work is too far behind. This limits memory usage and the rows that searches scan.
+    /// Waits while the store's background work is too far behind. This limits memory usage and the rows that
+    /// searches scan.
     ///
     /// # Errors
     /// [`ApiError::Exhausted`] if the work does not catch up in time. Nothing was written.
@@ -247,7 +256,8 @@ impl Worker {
         }
     }
 
-    /// Returns the indexing rate in vectors per second, and the estimated time to index `waiting` vectors; see [`BuildRate`].
+    /// Returns the indexing rate in vectors per second, and the estimated time to index `waiting` vectors;
+    /// see [`BuildRate`].
     pub fn indexing_progress(&self, waiting: u64) -> (Option<f64>, Option<Duration>) {
         self.state.build_rate.estimate(waiting, self.state.indexing.done(), clock::now())
     }
@@ -356,8 +366,8 @@ impl WorkerState {
         }
     }
 
-    /// Waits until rows are ready to be sealed. After a time without writes, requests a freeze of the growing rows. If there are
-    /// too few of them, no timer runs until the next write.
+    /// Waits until rows are ready to be sealed. After a time without writes, requests a freeze of the growing
+    /// rows. If there are too few of them, no timer runs until the next write.
     async fn wait_for_frozen_rows(&self) {
         let mut written = self.group.applied();
         while tokio::time::timeout(FREEZE_AFTER_IDLE, self.wake.notified()).await.is_err() {
@@ -378,7 +388,8 @@ impl WorkerState {
         }
     }
 
-    /// Waits until segments may need an index. Nothing announces the end of a bulk load, so a timer runs during one.
+    /// Waits until segments may need an index. Nothing announces the end of a bulk load, so a timer runs
+    /// during one.
     async fn wait_for_unindexed_rows(&self) {
         while self.store.is_bulk_load() {
             match tokio::time::timeout(BULK_LOAD_INTERVAL, self.index_wake.notified()).await {
@@ -389,7 +400,8 @@ impl WorkerState {
         self.index_wake.notified().await;
     }
 
-    /// Passes the present conditions to the store, and resumes the work that the previous ones have postponed.
+    /// Passes the present conditions to the store, and resumes the work that the previous ones have
+    /// postponed.
     fn update_conditions(&self) {
         let is_searched = self.last_search.lock().is_some_and(|at| at.elapsed() < BULK_LOAD_AFTER);
         let is_paused = self.write_pause.elapsed(self.group.applied()) >= FREEZE_AFTER_IDLE;
@@ -542,7 +554,8 @@ impl WorkerState {
             Track::Merging => self.merging.reset(),
             Track::Reclaiming => self.reclaim.progress.reset(),
         }
-        // This check must follow `reset`: an earlier stop is detected here, and a later one cancels the work itself.
+        // This check must follow `reset`: an earlier stop is detected here, and a later one cancels the work
+        // itself.
         if self.is_stopping.load(Ordering::SeqCst) || self.must_yield_space(track) {
             return Err(Fault::Cancelled);
         }

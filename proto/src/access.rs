@@ -1,10 +1,11 @@
 //! Access rights: the right that each gRPC method requires.
 //!
-//! [`RULES`] contains one row for every method. [`Gate`] checks each call against it before the message is decoded. It rejects
-//! the call with `UNIMPLEMENTED` if the method has no row, and with `PERMISSION_DENIED` if the caller lacks the right. The port
-//! limits the rights of all callers: [`Rights::DATA`] on a data port, [`Rights::PEER`] on a peer port. With an [`Authenticator`],
-//! a caller also needs a grant for the right, and the gate rejects calls without valid credentials with `UNAUTHENTICATED`. The
-//! collection is part of the message, so the handler of the method checks it, with [`AuthorizedCall`].
+//! [`RULES`] contains one row for every method. [`Gate`] checks each call against it before the message is
+//! decoded. It rejects the call with `UNIMPLEMENTED` if the method has no row, and with `PERMISSION_DENIED`
+//! if the caller lacks the right. The port limits the rights of all callers: [`Rights::DATA`] on a data port,
+//! [`Rights::PEER`] on a peer port. With an [`Authenticator`], a caller also needs a grant for the right, and
+//! the gate rejects calls without valid credentials with `UNAUTHENTICATED`. The collection is part of the
+//! message, so the handler of the method checks it, with [`AuthorizedCall`].
 //!
 //! A test compares the table with the descriptors of the services.
 
@@ -182,8 +183,8 @@ pub fn required_right(method: &str) -> Option<Right> {
 /// Returns the row of a method.
 ///
 /// # Errors
-/// [`ApiError::Unimplemented`] if the method has no row. [`ApiError::PermissionDenied`] if it requires a right that `port` does not
-/// grant.
+/// [`ApiError::Unimplemented`] if the method has no row. [`ApiError::PermissionDenied`] if it requires a
+/// right that `port` does not grant.
 pub fn check_port(method: &str, port: Rights) -> Result<(&'static str, Right), ApiError> {
     let row = RULES.binary_search_by(|(name, _)| (*name).cmp(method)).ok().and_then(|row| RULES.get(row));
     match row {

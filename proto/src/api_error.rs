@@ -1,5 +1,5 @@
-//! The errors that cross a process boundary, as a gRPC status with `google.rpc` details. Each kind implies how the caller can
-//! react: fix the request, try another node, wait, or give up.
+//! The errors that cross a process boundary, as a gRPC status with `google.rpc` details. Each kind implies
+//! how the caller can react: fix the request, try another node, wait, or give up.
 
 mod trailer_limit;
 mod write_error;
@@ -56,7 +56,8 @@ pub enum ApiError {
     Unimplemented(String),
     /// The service is temporarily unavailable. A retry can succeed.
     Unavailable(String),
-    /// A Raft group has lost its quorum, or a router cannot reach its cluster. Retries fail until enough of the nodes are back.
+    /// A Raft group has lost its quorum, or a router cannot reach its cluster. Retries fail until enough of
+    /// the nodes are back.
     QuorumLost(String),
     /// A resource is exhausted. The caller must wait before it retries.
     Exhausted {
@@ -76,7 +77,8 @@ pub enum ApiError {
         /// Delay before a retry.
         retry_after: Duration,
     },
-    /// The data of the tenant would exceed a limit. Waiting does not help, so the status contains no retry delay.
+    /// The data of the tenant would exceed a limit. Waiting does not help, so the status contains no retry
+    /// delay.
     QuotaExceeded {
         /// Name of the tenant.
         tenant: String,
@@ -87,7 +89,8 @@ pub enum ApiError {
         /// The action that makes room for the request.
         advice: String,
     },
-    /// Like [`ApiError::QuotaExceeded`], for a limit of the server. The text names the limit, its value and the remedy.
+    /// Like [`ApiError::QuotaExceeded`], for a limit of the server. The text names the limit, its value and
+    /// the remedy.
     LimitReached(String),
     /// The request fails until an operator changes the server. The text names the change.
     FailedPrecondition(String),

@@ -17,7 +17,8 @@ pub fn of(metadata: &MetadataMap) -> Option<Duration> {
     parse(headers.get(&HEADER)?.to_str().ok()?)
 }
 
-/// Creates a request with this timeout. Faster than [`Request::set_timeout`], because it does not parse the name and the value.
+/// Creates a request with this timeout. Faster than [`Request::set_timeout`], because it does not parse the
+/// name and the value.
 pub fn request<M>(message: M, timeout: Duration) -> Request<M> {
     let mut headers = HeaderMap::with_capacity(1);
     if let Ok(value) = HeaderValue::try_from(format(timeout)) {

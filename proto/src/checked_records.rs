@@ -1,8 +1,9 @@
 //! Records of a write that this process has already decoded and checked.
 //!
-//! A router checks all records of a write before it sends any. A node checks them again, because it does not trust other
-//! processes. If both run in one process, the router attaches the decoded records to the request as an extension, and the node
-//! uses them. If the extension is missing, for example in a retry, the node decodes the request.
+//! A router checks all records of a write before it sends any. A node checks them again, because it does not
+//! trust other processes. If both run in one process, the router attaches the decoded records to the request
+//! as an extension, and the node uses them. If the extension is missing, for example in a retry, the node
+//! decodes the request.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -23,13 +24,13 @@ struct CheckedBatch {
     map: Arc<PlacementMap>,
     /// Index of the collection in the map.
     collection_index: usize,
-    /// The encoded and the decoded records, in the order of the request. A decoded record is `None` after it was taken, and if it
-    /// exceeded the [`PayloadAllowance`].
+    /// The encoded and the decoded records, in the order of the request. A decoded record is `None` after it
+    /// was taken, and if it exceeded the [`PayloadAllowance`].
     records: Mutex<Vec<(Bytes, Option<Record>)>>,
 }
 
-/// Limits the memory of the decoded payloads of a write that exist at once. A payload with many small maps takes 50 times its encoded
-/// size. The records beyond the limit are decoded again when they are needed.
+/// Limits the memory of the decoded payloads of a write that exist at once. A payload with many small maps
+/// takes 50 times its encoded size. The records beyond the limit are decoded again when they are needed.
 #[derive(Debug)]
 pub struct PayloadAllowance {
     /// `None`: the write is too small to matter.
@@ -88,8 +89,8 @@ pub fn decode_checked(spec: &CollectionSpec, n: usize, record: &[u8]) -> Result<
 }
 
 impl CheckedRecords {
-    /// Decodes all records of a request and checks them against the collection at index `collection_index` of the map. Calls
-    /// `visit` with each record.
+    /// Decodes all records of a request and checks them against the collection at index `collection_index` of
+    /// the map. Calls `visit` with each record.
     ///
     /// # Errors
     /// The error of [`decode_checked`] for the first invalid record.
@@ -115,7 +116,8 @@ impl CheckedRecords {
         &self.0.map.collections[self.0.collection_index].spec
     }
 
-    /// Takes the decoded records for `encoded`, a subsequence of the request's records. Returns `None` if one of them is missing.
+    /// Takes the decoded records for `encoded`, a subsequence of the request's records. Returns `None` if one
+    /// of them is missing.
     pub fn take(&self, encoded: &[Bytes]) -> Option<Vec<Record>> {
         let mut records = self.0.records.lock().unwrap_or_else(PoisonError::into_inner);
         let mut rest = records.iter_mut();

@@ -1,7 +1,7 @@
 //! A gRPC codec that allocates the exact size of each message.
 //!
-//! The codec of tonic starts with 8 KiB and doubles its buffer. That copies a large response several times, and the buffer uses
-//! up to twice the size of the response until the client has read it.
+//! The codec of tonic starts with 8 KiB and doubles its buffer. That copies a large response several times,
+//! and the buffer uses up to twice the size of the response until the client has read it.
 
 use std::marker::PhantomData;
 

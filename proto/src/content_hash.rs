@@ -1,9 +1,9 @@
-//! A hash of a write. The database stores it with the request id, and rejects another write with the same id instead of treating
-//! it as a retry.
+//! A hash of a write. The database stores it with the request id, and rejects another write with the same id
+//! instead of treating it as a retry.
 //!
-//! The hash covers the whole request, because the partitions can receive other parts of it when a client retries. A retry has
-//! the same hash in every process, even if the client has encoded its records again. The order of the records, keys and map
-//! entries does not matter.
+//! The hash covers the whole request, because the partitions can receive other parts of it when a client
+//! retries. A retry has the same hash in every process, even if the client has encoded its records again. The
+//! order of the records, keys and map entries does not matter.
 
 use bytes::Bytes;
 use flotilla_model::Violation;
@@ -57,7 +57,8 @@ impl ReplacementHash {
     }
 }
 
-/// Returns the error for a write with the id of another write. `effect` describes what the database has changed.
+/// Returns the error for a write with the id of another write. `effect` describes what the database has
+/// changed.
 pub fn reused_id_error(client: u64, serial: u64, effect: &str) -> Violation {
     let reason = format!(
         "client {client} has already used the number {serial} for another write. {effect}. Increase the number with each write"

@@ -1,5 +1,6 @@
-//! Conversion between wire messages and domain types, one file per kind of object. Conversions from the wire reject malformed
-//! messages. [`flotilla_model::schema`] and [`flotilla_model::filter`] perform the checks that depend on the collection.
+//! Conversion between wire messages and domain types, one file per kind of object. Conversions from the wire
+//! reject malformed messages. [`flotilla_model::schema`] and [`flotilla_model::filter`] perform the checks
+//! that depend on the collection.
 
 mod aggregate;
 mod backup;

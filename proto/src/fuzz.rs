@@ -1,7 +1,7 @@
 //! Entry points for fuzzing the decoders of wire messages.
 //!
-//! Compiled only for tests and with the feature `fuzz`. Each function accepts arbitrary bytes and panics if a promise is broken.
-//! The targets in `tests/fuzz` call them, and the tests below replay their corpora.
+//! Compiled only for tests and with the feature `fuzz`. Each function accepts arbitrary bytes and panics if a
+//! promise is broken. The targets in `tests/fuzz` call them, and the tests below replay their corpora.
 
 use std::fmt::Debug;
 
@@ -22,9 +22,10 @@ const MESSAGES: u8 = 26;
 
 /// Decodes and uses a message. The first byte selects the type, the others are the encoded message.
 ///
-/// **Invariants.** The result is an error or a value, never a panic. Converting a value to a message and back returns the same
-/// value. The key of a valid record survives its stored form. A compiled filter and its negation never agree. In a valid
-/// collection, each key has a partition, and the area of the partition contains the key.
+/// **Invariants.** The result is an error or a value, never a panic. Converting a value to a message and back
+/// returns the same value. The key of a valid record survives its stored form. A compiled filter and its
+/// negation never agree. In a valid collection, each key has a partition, and the area of the partition
+/// contains the key.
 pub fn wire(bytes: &[u8]) {
     let Some((kind, message)) = bytes.split_first() else { return };
     match kind % MESSAGES {
@@ -65,8 +66,8 @@ fn message_round_trip<W: Message + Default + Debug>(bytes: &[u8]) {
     }
 }
 
-/// Converts a message to a domain value. Checks that converting it back and forth returns the same value. Compares debug output,
-/// because NaN does not equal itself.
+/// Converts a message to a domain value. Checks that converting it back and forth returns the same value.
+/// Compares debug output, because NaN does not equal itself.
 fn convert_round_trip<W: Message + Default, D: Debug>(
     bytes: &[u8],
     from_wire: impl Fn(W) -> Result<D, Violation>,
@@ -176,8 +177,8 @@ fn filter(bytes: &[u8]) {
 
 /// Parses a filter text.
 ///
-/// **Invariants.** The parser never panics. An error contains a valid position. A parsed filter survives printing and parsing,
-/// conversion to a message and back, and never exceeds a limit of the compiler.
+/// **Invariants.** The parser never panics. An error contains a valid position. A parsed filter survives
+/// printing and parsing, conversion to a message and back, and never exceeds a limit of the compiler.
 pub fn filter_text(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let filter = match text::parse(&text) {

@@ -1,8 +1,9 @@
 //! Full-text search during a rolling upgrade from a version without [`shard::TermQuery`].
 //!
-//! A node converts the requests of an older router. A router first sends only the present form, which an older node
-//! [rejects](is_rejection). It then repeats the query with both forms, if the older one can express the query. Older nodes round
-//! the lengths of texts and weigh edits differently, so their scores can differ slightly.
+//! A node converts the requests of an older router. A router first sends only the present form, which an
+//! older node [rejects](is_rejection). It then repeats the query with both forms, if the older one can
+//! express the query. Older nodes round the lengths of texts and weigh edits differently, so their scores can
+//! differ slightly.
 
 use flotilla_model::fulltext::{Pattern, Role, TermQuery, bm25, edit_factor};
 use flotilla_model::limits::{FUZZY_EDITS_MAX, TEXT_EXPANSIONS_MAX, TEXT_WORDS_MAX};
@@ -65,7 +66,8 @@ pub fn downgrade_search(query: &TermQuery) -> Option<(v1::TextQuery, shard::Text
     let [field] = query.fields.as_slice() else { return None };
     let role = query.clauses.first()?.role;
     let phrase = query.patterns().any(|pattern| pattern.slots.len() > 1);
-    // The older form has one phrase. Its completions differ only in the last slot, and then score like the typed word.
+    // The older form has one phrase. Its completions differ only in the last slot, and then score like the
+    // typed word.
     let (_, first_slots) = query.patterns().next()?.slots.split_last()?;
     let has_first_slots =
         |pattern: &Pattern| pattern.slots.split_last().is_some_and(|(_, slots)| slots == first_slots);

@@ -1,9 +1,11 @@
-//! The wire: the messages and services between Flotilla processes, their errors ([`api_error`]) and access rights ([`access`]).
+//! The wire: the messages and services between Flotilla processes, their errors ([`api_error`]) and access
+//! rights ([`access`]).
 //!
 //! Pure: no I/O, no async runtime, no clock. [`flotilla_model`] defines the meaning of the data.
 //!
-//! A record has three representations: **wire** ([`v1::Record`]), **domain** ([`flotilla_model::record::Record`]) and **stored** (in
-//! the node). [`convert`] converts between wire and domain.
+//! A record has three representations: **wire** ([`v1::Record`]), **domain**
+//! ([`flotilla_model::record::Record`]) and **stored** (in the node). [`convert`] converts between wire and
+//! domain.
 
 pub mod access;
 pub mod api_error;
@@ -20,8 +22,8 @@ pub mod server_files;
 pub mod traffic;
 mod vector_message;
 
-/// The modules as the generator names them, because the generated code refers to them by relative paths. `tests/generated.rs`
-/// updates the files.
+/// The modules as the generator names them, because the generated code refers to them by relative paths.
+/// `tests/generated.rs` updates the files.
 #[allow(missing_docs, clippy::all)]
 mod wire {
     pub mod v1 {

@@ -1,7 +1,8 @@
-//! The services `Records` and `Search` with encoded records, for components that forward records without decoding them.
+//! The services `Records` and `Search` with encoded records, for components that forward records without
+//! decoding them.
 //!
-//! The methods and the wire format are the same as in [`v1::records_server`] and [`v1::search_server`]. The messages contain
-//! [`Bytes`] instead of [`Record`](v1::Record).
+//! The methods and the wire format are the same as in [`v1::records_server`] and [`v1::search_server`]. The
+//! messages contain [`Bytes`] instead of [`Record`](v1::Record).
 
 use std::collections::BTreeMap;
 
@@ -82,7 +83,8 @@ pub struct ScanResponse {
     pub state_changed: bool,
 }
 
-/// Implemented by hand, because a page can contain thousands of records. The derived code would clone each `Bytes` to copy it.
+/// Implemented by hand, because a page can contain thousands of records. The derived code would clone each
+/// `Bytes` to copy it.
 impl prost::Message for ScanResponse {
     fn encode_raw(&self, buf: &mut impl BufMut) {
         for item in &self.records {

@@ -1,5 +1,5 @@
-//! The message `flotilla.v1.Vector`. It is implemented by hand, because the derived code reads and writes the components one by
-//! one. In a search with 384 dims, that took 7 % of all instructions (2026-12).
+//! The message `flotilla.v1.Vector`. It is implemented by hand, because the derived code reads and writes the
+//! components one by one. In a search with 384 dims, that took 7 % of all instructions (2026-12).
 
 use bytes::{Buf, BufMut};
 use prost::DecodeError;
@@ -69,7 +69,8 @@ fn encode_floats(tag: u32, values: &[f32], buf: &mut impl BufMut) {
     }
 }
 
-/// Appends components. Copies them in one step if they are packed and in contiguous memory, which is the usual case.
+/// Appends components. Copies them in one step if they are packed and in contiguous memory, which is the
+/// usual case.
 fn merge_floats(
     kind: WireType,
     values: &mut Vec<f32>,
@@ -90,8 +91,8 @@ fn merge_floats(
     Ok(())
 }
 
-/// Returns the size of the length prefix, and the encoded components after it. Returns `None` if `bytes` does not contain all of
-/// them.
+/// Returns the size of the length prefix, and the encoded components after it. Returns `None` if `bytes` does
+/// not contain all of them.
 fn packed_floats(bytes: &[u8]) -> Option<(usize, &[[u8; 4]])> {
     let mut rest = bytes;
     let len = usize::try_from(encoding::decode_varint(&mut rest).ok()?).ok()?;

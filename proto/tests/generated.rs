@@ -1,8 +1,9 @@
-//! Checks that the committed code in `src/generated` and `router/qdrant/src/generated` matches the `.proto` files, or updates it.
+//! Checks that the committed code in `src/generated` and `router/qdrant/src/generated` matches the `.proto`
+//! files, or updates it.
 //!
-//! protox compiles the files, so no `protoc` is required. Normal builds use the committed code and do not need protox. The test
-//! only runs if the crate compiles: change a `.proto` file first, update the generated code, and then change the code that uses
-//! it.
+//! protox compiles the files, so no `protoc` is required. Normal builds use the committed code and do not
+//! need protox. The test only runs if the crate compiles: change a `.proto` file first, update the generated
+//! code, and then change the code that uses it.
 
 // Test helpers may panic.
 #![allow(clippy::unwrap_used)]
@@ -64,7 +65,8 @@ fn generate(out: &Path) {
     let messages = SHARED.into_iter().fold(configured(out), |builder, path| builder.bytes(path));
     let messages = messages.extern_path(".flotilla.v1.Vector", "crate::vector_message::VectorMessage");
     messages.compile_fds(descriptors.clone()).unwrap();
-    // Generate the services for records and searches a second time, with the messages that contain encoded records.
+    // Generate the services for records and searches a second time, with the messages that contain encoded
+    // records.
     let passing = out.join("passing");
     std::fs::create_dir(&passing).unwrap();
     descriptors.file.retain(|file| PASSED_FILES.contains(&file.name()));
@@ -74,8 +76,8 @@ fn generate(out: &Path) {
     service.extern_path(".flotilla.v1", "crate::v1").compile_fds(descriptors).unwrap();
 }
 
-/// Generates the content of `router/qdrant/src/generated` in `out`: only messages and their descriptors, because that crate serves all methods with the same
-/// code.
+/// Generates the content of `router/qdrant/src/generated` in `out`: only messages and their descriptors,
+/// because that crate serves all methods with the same code.
 fn generate_qdrant(out: &Path) {
     let descriptors = protox::compile(QDRANT_FILES, [env!("CARGO_MANIFEST_DIR")]).unwrap();
     // Without the comments, so that the file only changes with the messages.

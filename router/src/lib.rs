@@ -1,5 +1,5 @@
-//! The stateless front end. The router serves the public API (`flotilla.v1`), finds the partition that owns each key in the
-//! placement map, calls the shard nodes (`flotilla.shard.v1`) and merges their responses.
+//! The stateless front end. The router serves the public API (`flotilla.v1`), finds the partition that owns
+//! each key in the placement map, calls the shard nodes (`flotilla.shard.v1`) and merges their responses.
 //!
 //! **Layers**, top to bottom. Each is a folder, and imports only those below it. A test checks this.
 //!
@@ -13,12 +13,12 @@
 //! ```
 //!
 //! Invariants:
-//! - A request uses one pinned placement, so it covers each slot once. If a node reports that the placement is stale,
-//!   the request restarts with a newer placement.
+//! - A request uses one pinned placement, so it covers each slot once. If a node reports that the placement
+//!   is stale, the request restarts with a newer placement.
 //! - The router checks a whole batch before it sends any part of it.
 //! - Every response contains its coverage: the partitions that answered and those that did not.
-//! - A cancelled call stops its work, because a request runs inside its caller's future, or on a task that the future aborts. The
-//!   one exception is the task that closes an abandoned [`records::replace`].
+//! - A cancelled call stops its work, because a request runs inside its caller's future, or on a task that
+//!   the future aborts. The one exception is the task that closes an abandoned [`records::replace`].
 //!
 //! The router stores no data and makes no placement decisions. It can be killed at any time without loss.
 

@@ -1,4 +1,5 @@
-//! The [`Router`](crate::Router), and the steps that every request passes: access rights, limits, admission, warnings and logs.
+//! The [`Router`](crate::Router), and the steps that every request passes: access rights, limits, admission,
+//! warnings and logs.
 
 pub mod admission;
 pub(crate) mod datetime_warning;

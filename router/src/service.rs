@@ -1,4 +1,5 @@
-//! The public gRPC services, one file each. Every method passes its request on to the module of its operation.
+//! The public gRPC services, one file each. Every method passes its request on to the module of its
+//! operation.
 
 mod backups;
 mod cluster;
@@ -20,14 +21,15 @@ use crate::nodes::placement::PinnedPlacement;
 /// Implements the public services.
 ///
 /// Other APIs of the same port call its methods directly, without messages. A request with an
-/// [`AuthorizedCall`](flotilla_proto::access::AuthorizedCall) in its extensions has the rights and the tenant of that caller. Without
-/// one, it has all rights. Calls with the same [`RequestSteps`](crate::RequestSteps) are admitted together, and use the same collections.
+/// [`AuthorizedCall`](flotilla_proto::access::AuthorizedCall) in its extensions has the rights and the tenant
+/// of that caller. Without one, it has all rights. Calls with the same [`RequestSteps`](crate::RequestSteps)
+/// are admitted together, and use the same collections.
 #[derive(Clone, Debug)]
 pub struct PublicApi(pub(crate) Arc<Router>);
 
 impl PublicApi {
-    /// Returns the highest memory use among the nodes with replicas of a collection, in percent of the node's limit. Ignores nodes
-    /// that do not answer.
+    /// Returns the highest memory use among the nodes with replicas of a collection, in percent of the node's
+    /// limit. Ignores nodes that do not answer.
     pub async fn memory_percent(&self, collection: &PinnedPlacement) -> u64 {
         let Some(map) = self.0.placement.map() else { return 0 };
         let reports = self.0.reports.nodes(&map, self.0.deadline(&Default::default())).await;
@@ -39,8 +41,8 @@ impl PublicApi {
         percents.max().unwrap_or(0)
     }
 
-    /// Returns the schema and the partitions of a collection from the placement map. Calls no node, and does not count as a request
-    /// of the caller's tenant.
+    /// Returns the schema and the partitions of a collection from the placement map. Calls no node, and does
+    /// not count as a request of the caller's tenant.
     ///
     /// # Errors
     /// `PERMISSION_DENIED` if the caller may not access the collection, and `NOT_FOUND` if it does not exist.

@@ -1,8 +1,9 @@
 //! Golden scripts: statements with the expected results of the database, checked in every storage layout.
 //!
-//! [`run`] executes each file in `scripts` against an embedded database, with 1 and with 4 partitions, with growing segments
-//! and with segments that are sealed after each write. All results must equal the expected ones. [`sqlite`] compares random
-//! filters with SQLite. These tests compile as part of the package `flotilla-cli`, which formats the results:
+//! [`run`] executes each file in `scripts` against an embedded database, with 1 and with 4 partitions, with
+//! growing segments and with segments that are sealed after each write. All results must equal the expected
+//! ones. [`sqlite`] compares random filters with SQLite. These tests compile as part of the package
+//! `flotilla-cli`, which formats the results:
 //!
 //! ```text
 //! cargo test --workspace --lib golden

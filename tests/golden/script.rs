@@ -1,7 +1,8 @@
 //! The language of golden scripts.
 //!
-//! A script is a list of statements, separated by blank lines. Lines that start with `#` are comments. A statement consists
-//! of a line with a verb and its arguments, optional input lines, and `----` with the expected result:
+//! A script is a list of statements, separated by blank lines. Lines that start with `#` are comments. A
+//! statement consists of a line with a verb and its arguments, optional input lines, and `----` with the
+//! expected result:
 //!
 //! ```text
 //! create {"fields": {"cpu": "integer"}, "strict": false}
@@ -24,14 +25,14 @@
 //! 1
 //! ```
 //!
-//! `create` replaces the only collection of the script. Each line after `upsert` contains a key and a payload as JSON.
-//! `query` takes the paths of fields and returns one row per record, sorted by key. Values are JSON, and `-` marks a missing
-//! value. Errors are returned as `error:` with the message.
+//! `create` replaces the only collection of the script. Each line after `upsert` contains a key and a payload
+//! as JSON. `query` takes the paths of fields and returns one row per record, sorted by key. Values are JSON,
+//! and `-` marks a missing value. Errors are returned as `error:` with the message.
 //!
-//! `aggregate` and `search` take the arguments of the commands with these names, without the collection. `aggregate` returns
-//! the table without its last line, and `search` returns keys with scores and passages, then the total and the warnings.
-//! `analyze` and `update` do the same for `flotilla analyze` and `flotilla collections update`. In the arguments of `update`,
-//! `FILE` is a file with the input lines.
+//! `aggregate` and `search` take the arguments of the commands with these names, without the collection.
+//! `aggregate` returns the table without its last line, and `search` returns keys with scores and passages,
+//! then the total and the warnings. `analyze` and `update` do the same for `flotilla analyze` and
+//! `flotilla collections update`. In the arguments of `update`, `FILE` is a file with the input lines.
 
 use std::path::{Path, PathBuf};
 
@@ -153,7 +154,8 @@ fn verb(location: &str, first: &str, body: &[(usize, &str)]) -> Verb {
     let filter = |rest: &str| {
         let text =
             rest.strip_prefix("where ").unwrap_or_else(|| panic!("{location}: `{word}` requires `where`"));
-        // Keeps only the first line of the error. It contains the column, which the following lines show graphically.
+        // Keeps only the first line of the error. It contains the column, which the following lines show
+        // graphically.
         crate::filter_arg::parse(text)
             .map_err(|error| error.to_string().lines().next().unwrap_or("").to_owned())
     };

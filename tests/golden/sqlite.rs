@@ -1,12 +1,13 @@
 //! Compares random filters with SQLite.
 //!
-//! SQL has no conditions on words and distances, so the filters contain none. In Flotilla a condition on a null or missing value is
-//! false and its negation is true. Each SQL condition is therefore wrapped in `coalesce(.., 0)`, which gives two-valued
-//! logic. Values are comparable only within their type class, so each comparison first checks the class. The columns have no
-//! type affinity, because affinity would change values. Timestamps are microseconds.
+//! SQL has no conditions on words and distances, so the filters contain none. In Flotilla a condition on a
+//! null or missing value is false and its negation is true. Each SQL condition is therefore wrapped in
+//! `coalesce(.., 0)`, which gives two-valued logic. Values are comparable only within their type class, so
+//! each comparison first checks the class. The columns have no type affinity, because affinity would change
+//! values. Timestamps are microseconds.
 //!
-//! Between the queries the test writes rows and deletes rows by filter, on both sides. A failure prints the seed and the
-//! query.
+//! Between the queries the test writes rows and deletes rows by filter, on both sides. A failure prints the
+//! seed and the query.
 
 use flotilla_client::{
     Client, CollectionSpec, Distance, FieldType, Filter, IndexKind, Key, Record, Scan, Value, VectorSpec,
@@ -354,7 +355,8 @@ impl Condition {
                 self.text.push_str(&format!("coalesce(typeof({name}) = 'text' and {name} glob ?, 0)"));
                 self.values.push(Sql::Text(glob(pattern)));
             }
-            // SQLite converts only ASCII letters. The other letters of the texts and patterns are in lower case.
+            // SQLite converts only ASCII letters. The other letters of the texts and patterns are in lower
+            // case.
             Filter::GlobIgnoringCase(name, pattern) => {
                 self.text.push_str(&format!("coalesce(typeof({name}) = 'text' and lower({name}) glob ?, 0)"));
                 self.values.push(Sql::Text(glob(&pattern.to_ascii_lowercase())));

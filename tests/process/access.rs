@@ -1,5 +1,5 @@
-//! Access rules on the real ports: every method of the descriptors is available on its own port and refused on all others.
-//! Empty messages neither crash a process nor change data.
+//! Access rules on the real ports: every method of the descriptors is available on its own port and refused
+//! on all others. Empty messages neither crash a process nor change data.
 
 use std::time::Duration;
 

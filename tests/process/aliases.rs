@@ -39,7 +39,8 @@ fn start(dir: &tempfile::TempDir) -> (Server, Rest) {
     (server, rest)
 }
 
-/// Sends a request. Calls `interrupt` after its first step, when the server asks for the body. Returns the response as text.
+/// Sends a request. Calls `interrupt` after its first step, when the server asks for the body. Returns the
+/// response as text.
 fn send_interrupted(rest: &Rest, request: &str, body: Value, interrupt: impl FnOnce()) -> String {
     let body = body.to_string();
     let mut stream = BufReader::new(TcpStream::connect(rest.0).unwrap());

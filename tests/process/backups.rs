@@ -1,5 +1,5 @@
-//! Backups and restores of one server, through the commands. `cluster::backups` tests clusters, and `tests/clients` tests object
-//! storage.
+//! Backups and restores of one server, through the commands. `cluster::backups` tests clusters, and
+//! `tests/clients` tests object storage.
 
 mod compatibility;
 mod crashes;
@@ -37,7 +37,8 @@ impl TestRepository {
         format!("file://{}", self.folder.display())
     }
 
-    /// Returns a command with this repository and this server. `line` contains the arguments, separated by spaces.
+    /// Returns a command with this repository and this server. `line` contains the arguments, separated by
+    /// spaces.
     pub fn command(&self, server: &str, line: &str) -> std::process::Command {
         let mut command =
             command(crate::binary(), &line.split(' ').chain(["--output", "json"]).collect::<Vec<_>>());
@@ -125,7 +126,8 @@ async fn upsert_all(client: &Client, records: Vec<Record>) {
     }
 }
 
-/// Creates `docs` with sealed, unsealed, deleted and expiring records, an added and a dropped vector, and an alias.
+/// Creates `docs` with sealed, unsealed, deleted and expiring records, an added and a dropped vector, and an
+/// alias.
 async fn fill(client: &Client, count: u64) {
     create(client, "docs", 2).await;
     let with_second = |n| record(n).vector("dropped", unit_vector(n + 1, DIMS));

@@ -16,7 +16,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const SHARDS: usize = 3;
 const RECORDS: u64 = 50;
 
-/// Three shard nodes with the documented flags: all others are seeds, and the first node may create the cluster.
+/// Three shard nodes with the documented flags: all others are seeds, and the first node may create the
+/// cluster.
 struct Release {
     dir: tempfile::TempDir,
     /// Whether the nodes have a shard id, as in the Helm chart.
@@ -316,7 +317,8 @@ async fn router_does_not_use_the_map_of_a_restarted_node_without_a_quorum() {
     assert!(counted.stderr.contains("has lost its quorum"), "{counted:?}");
 }
 
-/// The map of a single process contains no cluster member, like that of a cluster whose first node has not registered yet.
+/// The map of a single process contains no cluster member, like that of a cluster whose first node has not
+/// registered yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_creates_no_cluster_if_the_router_returns_no_member() {
     let dir = crate::folder();

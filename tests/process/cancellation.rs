@@ -1,4 +1,5 @@
-//! Long requests end at their timeout, and when their client has left. Each request here would compute for minutes.
+//! Long requests end at their timeout, and when their client has left. Each request here would compute for
+//! minutes.
 
 use std::io::Write as _;
 use std::net::TcpStream;

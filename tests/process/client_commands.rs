@@ -1,5 +1,5 @@
-//! The common options of all client commands: address, collection, filter and output. Also groups of sales, completion scripts and
-//! manual pages.
+//! The common options of all client commands: address, collection, filter and output. Also groups of sales,
+//! completion scripts and manual pages.
 
 use std::path::Path;
 
@@ -22,7 +22,8 @@ fn last_json(output: &str) -> Value {
     serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {output}"))
 }
 
-/// Writes 3,000 sales of 1,000 shops. Shop 7 has a single sale, of the highest price. Every tenth sale has no shop.
+/// Writes 3,000 sales of 1,000 shops. Shop 7 has a single sale, of the highest price. Every tenth sale has no
+/// shop.
 fn write_sales(dir: &Path) -> String {
     let mut text = "id,shop,price,sold\n".to_owned();
     for row in 0..3_000 {

@@ -1,11 +1,12 @@
 //! Cluster tests: real nodes, replicas and routers under load, while faults are injected.
 //!
-//! Eight clients work on shared keys and record every answer. Meanwhile the tests kill, stop, drain, isolate or move nodes.
-//! At the end a client reads every key, the cluster compares its replicas, and `flotilla_tests::checker` checks the whole
-//! history: linearizability per key, no lost or duplicate writes, no deleted records that come back, and answers that match
-//! their log index.
+//! Eight clients work on shared keys and record every answer. Meanwhile the tests kill, stop, drain, isolate
+//! or move nodes. At the end a client reads every key, the cluster compares its replicas, and
+//! `flotilla_tests::checker` checks the whole history: linearizability per key, no lost or duplicate writes,
+//! no deleted records that come back, and answers that match their log index.
 //!
-//! The clients do not retry. Tests of operations that must not interrupt the service therefore require that no call fails.
+//! The clients do not retry. Tests of operations that must not interrupt the service therefore require that
+//! no call fails.
 //!
 //! Only one cluster runs at a time, so that clusters do not distort each other's measurements.
 
@@ -117,8 +118,8 @@ impl ClusterTest {
         Client::new(&self.recorder, &self.cluster.urls(), &self.seed, &self.work).await.unwrap()
     }
 
-    /// Ends a test: stops the clients, reads every key, checks the history, and compares the replicas. No process may have
-    /// panicked.
+    /// Ends a test: stops the clients, reads every key, checks the history, and compares the replicas. No
+    /// process may have panicked.
     async fn finish(&self, load: Workload) -> History {
         load.record_moved_keys().await.unwrap();
         load.stop().await;

@@ -1,5 +1,5 @@
-//! A cluster from one configuration file: every process runs `flotilla up --config FILE`, and the file or the environment
-//! defines its role.
+//! A cluster from one configuration file: every process runs `flotilla up --config FILE`, and the file or the
+//! environment defines its role.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};

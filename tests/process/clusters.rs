@@ -1,4 +1,5 @@
-//! Searches without options reach the target recall with graphs and with clusters, also after a crash and with a damaged index.
+//! Searches without options reach the target recall with graphs and with clusters, also after a crash and
+//! with a damaged index.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,7 +15,8 @@ const ROWS: u64 = 6_000;
 const QUERIES: u64 = 30;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Random directions, which are hard for every index. Half of the vectors are shifted far away, and one value is huge.
+/// Random directions, which are hard for every index. Half of the vectors are shifted far away, and one value
+/// is huge.
 fn vector(n: u64) -> Vec<f32> {
     let mut vector: Vec<f32> =
         unit_vector(n, DIMS).iter().map(|value| 8.0 * value + 30.0 * (n % 2) as f32).collect();
@@ -40,7 +42,8 @@ async fn wait_for_one_index(client: &Api) {
     indexed.await.unwrap();
 }
 
-/// Checks the recall of searches without options, with and without a filter. Returns the plan of the last one without.
+/// Checks the recall of searches without options, with and without a filter. Returns the plan of the last one
+/// without.
 async fn assert_recall(client: &Api) -> String {
     let keys = |response: &v1::SearchResponse| -> Vec<v1::Key> {
         response.hits.iter().filter_map(|hit| hit.record.as_ref()?.key.clone()).collect()

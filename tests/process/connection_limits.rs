@@ -1,5 +1,6 @@
-//! Too many connections, and slow, silent and malicious clients. Meanwhile the server must answer a well-behaved client, its
-//! memory must stay bounded, and every refusal must contain advice. Also tests connection limits that change at run time.
+//! Too many connections, and slow, silent and malicious clients. Meanwhile the server must answer a
+//! well-behaved client, its memory must stay bounded, and every refusal must contain advice. Also tests
+//! connection limits that change at run time.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -179,8 +180,8 @@ async fn send_slowly(address: SocketAddr, bytes: &'static [u8]) {
     }
 }
 
-/// Opens streams over a connection with a small receive window and never reads the first stream. Its data fills the window,
-/// so the other streams receive nothing until the server closes the connection.
+/// Opens streams over a connection with a small receive window and never reads the first stream. Its data
+/// fills the window, so the other streams receive nothing until the server closes the connection.
 async fn open_unread_streams(url: String, streams: usize) {
     let endpoint = Endpoint::from_shared(url).unwrap();
     let Ok(channel) = endpoint.initial_connection_window_size(RECEIVE_WINDOW).connect().await else { return };
@@ -238,8 +239,8 @@ fn start_attack(attack: &str, server: &Server) -> JoinSet<()> {
     match attack {
         "too many connections" => {
             for _ in 0..10 * CONNECTIONS_MAX {
-                // A client that sends nothing would not notice that the listener has dropped its connection. The
-                // unacknowledged byte reveals it.
+                // A client that sends nothing would not notice that the listener has dropped its connection.
+                // The unacknowledged byte reveals it.
                 connections.spawn(send_and_wait_for_close(address, b"P"));
             }
         }

@@ -1,4 +1,5 @@
-//! Imports files that people and other programs edited: exports without their schema, titles above the header, and names with commas.
+//! Imports files that people and other programs edited: exports without their schema, titles above the
+//! header, and names with commas.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Output that other programs read: columns of exports, exports with values of other types, and results in a pipe.
+//! Output that other programs read: columns of exports, exports with values of other types, and results in a
+//! pipe.
 
 use parquet::file::reader::{FileReader as _, SerializedFileReader};
 use serde_json::json;

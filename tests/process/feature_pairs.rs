@@ -1,10 +1,12 @@
 //! Compares real servers with a plain model, in rounds in which every pair of features overlaps.
 //!
-//! A round begins several [`features`] one after another, and then ends them. After each of these steps, all records of the
-//! server must equal those of the [`model`]. The [`plan`] chooses the rounds. A pair counts only if the first feature was still in
-//! progress when the second one began, and the test fails if a pair is missing.
+//! A round begins several [`features`] one after another, and then ends them. After each of these steps, all
+//! records of the server must equal those of the [`model`]. The [`plan`] chooses the rounds. A pair counts
+//! only if the first feature was still in progress when the second one began, and the test fails if a pair is
+//! missing.
 //!
-//! A seed determines the rounds and the requests, but not the timing of the server. So a failure prints the whole history.
+//! A seed determines the rounds and the requests, but not the timing of the server. So a failure prints the
+//! whole history.
 
 mod activity;
 mod deployment;

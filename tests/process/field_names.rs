@@ -1,4 +1,5 @@
-//! Names of fields on the command line: names with dots, from every kind of file, and names that no record has.
+//! Names of fields on the command line: names with dots, from every kind of file, and names that no record
+//! has.
 
 use std::path::Path;
 
@@ -31,7 +32,8 @@ impl Collection<'_> {
         run(command(crate::binary(), &["collections", "create", self.name, "--to", self.url])).unwrap();
     }
 
-    /// Checks all kinds of queries by the field `http.status_code`, which has the value 404 in two of three records.
+    /// Checks all kinds of queries by the field `http.status_code`, which has the value 404 in two of three
+    /// records.
     fn check_status_codes(&self) {
         assert_eq!(self.run_ok("query", &["http.status_code = 404", "--count"]), "2\n", "{}", self.name);
         assert_eq!(self.run_ok("query", &["`http.status_code` < 300", "--count"]), "1\n", "{}", self.name);

@@ -232,7 +232,8 @@ fn values_never_change_silently() {
     files.server.terminate().unwrap();
 }
 
-/// Written by h5py 3 with the datasets of an ANN benchmark. `train` has three vectors, `test` only the first one.
+/// Written by h5py 3 with the datasets of an ANN benchmark. `train` has three vectors, `test` only the first
+/// one.
 const HDF5: &[u8] = include_bytes!("../../client/formats/src/vector_file/tests/ann.hdf5");
 
 #[test]

@@ -1,5 +1,5 @@
-//! Checks the embedded tier with the cluster checkers: clients share keys, the server is killed repeatedly, and one history
-//! covers all restarts.
+//! Checks the embedded tier with the cluster checkers: clients share keys, the server is killed repeatedly,
+//! and one history covers all restarts.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! The HTTP side of the API with JSON: streams, compression, browsers, limits and broken connections. The cases in `tests/packages` call
-//! each method.
+//! The HTTP side of the API with JSON: streams, compression, browsers, limits and broken connections. The
+//! cases in `tests/packages` call each method.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
@@ -51,7 +51,8 @@ impl JsonServer {
         stream
     }
 
-    /// Compresses the request, and accepts a compressed response. Returns whether it was compressed, and its text.
+    /// Compresses the request, and accepts a compressed response. Returns whether it was compressed, and its
+    /// text.
     fn call_compressed(&self, method: &str, body: &str) -> (bool, String) {
         let mut compressed = Vec::new();
         GzEncoder::new(body.as_bytes(), flate2::Compression::fast()).read_to_end(&mut compressed).unwrap();

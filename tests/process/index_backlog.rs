@@ -1,5 +1,5 @@
-//! An import that is faster than indexing: the import is throttled, searches scan few unindexed records, the status shows the
-//! progress, and one graph remains.
+//! An import that is faster than indexing: the import is throttled, searches scan few unindexed records, the
+//! status shows the progress, and one graph remains.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ const ROWS: u64 = 12_000;
 const DIMS: usize = 64;
 const BACKLOG_MAX: u64 = 2_000;
 const SEAL_ROWS: u64 = 1_000;
-/// Tolerance: the batches in flight of two workers when the limit is reached, and one segment that is sealed at once.
+/// Tolerance: the batches in flight of two workers when the limit is reached, and one segment that is sealed
+/// at once.
 const BACKLOG_TOLERANCE: u64 = 2 * 100 + SEAL_ROWS;
 /// Number of searches for the recall measurement.
 const QUERIES: u64 = 40;

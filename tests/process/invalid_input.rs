@@ -1,8 +1,8 @@
-//! Invalid input over the real API: each request gets the right status, with a message that names the field and the limit,
-//! and writes nothing.
+//! Invalid input over the real API: each request gets the right status, with a message that names the field
+//! and the limit, and writes nothing.
 //!
-//! Each submodule contains the test cases for one group of verbs. All cases run against one server with a little data. At the
-//! end the data, the collections and the search results must be unchanged.
+//! Each submodule contains the test cases for one group of verbs. All cases run against one server with a
+//! little data. At the end the data, the collections and the search results must be unchanged.
 
 mod aggregations;
 mod collections;

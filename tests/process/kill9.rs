@@ -1,11 +1,12 @@
-//! Crash safety: an acknowledged write is complete and present exactly once after a crash of the process, and a deleted
-//! record stays deleted.
+//! Crash safety: an acknowledged write is complete and present exactly once after a crash of the process, and
+//! a deleted record stays deleted.
 //!
-//! Eight clients write to a bounded set of keys while the test kills the server with SIGKILL at random times, sometimes
-//! during the recovery from the previous kill. After each crash the test reads all data in every way (scan, get, count, count
-//! by filter, exact search) and compares it with an oracle. Segments seal at 200 rows and log files are small, so that seals,
-//! index builds, compactions and purges are interrupted too. A second test adds a partition to the collection after each
-//! restart, so that slots move during the writes and kills.
+//! Eight clients write to a bounded set of keys while the test kills the server with SIGKILL at random times,
+//! sometimes during the recovery from the previous kill. After each crash the test reads all data in every
+//! way (scan, get, count, count by filter, exact search) and compares it with an oracle. Segments seal at 200
+//! rows and log files are small, so that seals, index builds, compactions and purges are interrupted too. A
+//! second test adds a partition to the collection after each restart, so that slots move during the writes
+//! and kills.
 
 mod oracle;
 mod writer;
@@ -154,8 +155,8 @@ fn gauge(server: &Server, name: &str) -> f64 {
     samples.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
 }
 
-/// Runs all writers, optionally adds partitions at the same time, and kills the server after `write_time`. Returns the writers,
-/// which know the outcome of their writes.
+/// Runs all writers, optionally adds partitions at the same time, and kills the server after `write_time`.
+/// Returns the writers, which know the outcome of their writes.
 async fn write_until_killed(
     server: Server,
     writers: Vec<Writer>,
@@ -167,7 +168,8 @@ async fn write_until_killed(
     let growth = match partitions {
         Some(partitions) => {
             let client = server.client().await.unwrap();
-            // The kill may happen before the change is queued. The next round uses another number of partitions.
+            // The kill may happen before the change is queued. The next round uses another number of
+            // partitions.
             Some(tokio::spawn(async move { add_partitions(&client, partitions).await }))
         }
         None => None,

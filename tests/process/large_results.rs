@@ -1,4 +1,5 @@
-//! Small requests whose results would be huge fail before they allocate them, and large ordinary writes succeed.
+//! Small requests whose results would be huge fail before they allocate them, and large ordinary writes
+//! succeed.
 
 use flotilla_proto::v1;
 use flotilla_tests::api;

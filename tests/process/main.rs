@@ -1,5 +1,5 @@
-//! Process tests: start the real binary on a free loopback port with a temporary folder, call it only through its public
-//! port, and kill, drain and restart it. The harness is in `flotilla_tests`.
+//! Process tests: start the real binary on a free loopback port with a temporary folder, call it only through
+//! its public port, and kill, drain and restart it. The harness is in `flotilla_tests`.
 //!
 //! Environment variables:
 //! - `FLOTILLA_TEST_SEED` replays the random choices of a run.
@@ -86,8 +86,8 @@ fn folder() -> tempfile::TempDir {
     tempfile::tempdir().expect("a temporary folder")
 }
 
-/// Writes settings to `dir` under which a few hundred records cause seals, compactions and purges. Returns the path of the
-/// file.
+/// Writes settings to `dir` under which a few hundred records cause seals, compactions and purges. Returns
+/// the path of the file.
 fn small_settings(dir: &Path) -> String {
     let file = dir.join("flotilla.yaml");
     let text = "storage:\n  seal_rows: 200\nlog:\n  lanes: 2\n  segment_bytes: 1048576\n";

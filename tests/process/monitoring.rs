@@ -98,7 +98,8 @@ fn documented_metrics() -> BTreeSet<String> {
         .collect()
 }
 
-/// Compares the types and meanings in the reference with a metrics page. `UPDATE_GENERATED=1` updates the reference.
+/// Compares the types and meanings in the reference with a metrics page. `UPDATE_GENERATED=1` updates the
+/// reference.
 fn check_reference(page: &str) {
     let descriptions_of = |kind: &str| -> BTreeMap<String, String> {
         let lines = page.lines().filter_map(|line| line.strip_prefix(kind)?.split_once(' '));

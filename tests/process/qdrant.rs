@@ -1,4 +1,5 @@
-//! The REST API of Qdrant with the real program. The requests are those of Qdrant's clients and of libraries that use them.
+//! The REST API of Qdrant with the real program. The requests are those of Qdrant's clients and of libraries
+//! that use them.
 
 mod queries;
 

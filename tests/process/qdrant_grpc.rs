@@ -1,4 +1,5 @@
-//! The gRPC API of Qdrant with the real program. The calls are those of Qdrant's clients and of its migration tool.
+//! The gRPC API of Qdrant with the real program. The calls are those of Qdrant's clients and of its migration
+//! tool.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};

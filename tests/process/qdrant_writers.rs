@@ -1,4 +1,5 @@
-//! The partitions apply changes and conditions of the Qdrant API, so concurrent writers neither fail nor undo each other's changes.
+//! The partitions apply changes and conditions of the Qdrant API, so concurrent writers neither fail nor undo
+//! each other's changes.
 
 use flotilla_tests::server::Server;
 use serde_json::{Value, json};

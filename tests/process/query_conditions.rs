@@ -1,4 +1,5 @@
-//! No part of a query is dropped silently: long words, texts without words, misnamed members, and patterns of other languages.
+//! No part of a query is dropped silently: long words, texts without words, misnamed members, and patterns of
+//! other languages.
 
 use flotilla_tests::process::{Finished, command, run};
 use flotilla_tests::server::Server;

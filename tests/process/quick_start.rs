@@ -6,7 +6,8 @@ use std::process::Command;
 use flotilla_tests::process::run;
 
 const README: &str = include_str!("../../README.md");
-/// Runs the binary under test on a free port instead of the default port. Other commands use the port from the server's log.
+/// Runs the binary under test on a free port instead of the default port. Other commands use the port from
+/// the server's log.
 const WRAPPER: &str = r#"#!/bin/sh
 if [ "$1" = up ]; then
     exec "$FLOTILLA" "$@" --port 0

@@ -1,4 +1,5 @@
-//! Deleted data leaves the disk: by itself after a pause, on a full disk, and completely with `collections compact --wait`.
+//! Deleted data leaves the disk: by itself after a pause, on a full disk, and completely with
+//! `collections compact --wait`.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};

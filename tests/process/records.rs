@@ -1,5 +1,5 @@
-//! Records without vectors on the command line: import, aggregate, sort, text search and patch, with the same results after a
-//! kill.
+//! Records without vectors on the command line: import, aggregate, sort, text search and patch, with the same
+//! results after a kill.
 
 use std::path::Path;
 
@@ -15,8 +15,8 @@ fn run_ok(args: &[&str]) -> String {
     stdout
 }
 
-/// Writes a CSV file with machines of five teams, with 8 to 64 cores each. Every seventh row contains a note about a full
-/// disk.
+/// Writes a CSV file with machines of five teams, with 8 to 64 cores each. Every seventh row contains a note
+/// about a full disk.
 fn write_rows(dir: &Path) -> String {
     let mut text = "id,owner.team,cores,created,note\n".to_owned();
     for row in 0..ROWS {

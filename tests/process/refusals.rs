@@ -1,5 +1,5 @@
-//! Refusals name the cause and the solution, and arrive at once: long errors, wrong ports, lost quorums, impossible drains, and nodes
-//! that were removed.
+//! Refusals name the cause and the solution, and arrive at once: long errors, wrong ports, lost quorums,
+//! impossible drains, and nodes that were removed.
 
 use std::time::{Duration, Instant};
 
@@ -157,7 +157,8 @@ async fn failures_of_nodes_are_explained() {
     assert_refused(&count, &["has lost its quorum", "2 of its 3 replicas", "consistency `any` still work"]);
     let any = finish(&[&count[..], &["--consistency", "any", "--prefer", "replica"]].concat());
     assert!(any.code == Some(0) && any.stdout.contains("\"count\":200"), "{any:?}");
-    // A leader without a quorum accepts the write, but cannot commit it. The keys exist, so the number of records stays the same.
+    // A leader without a quorum accepts the write, but cannot commit it. The keys exist, so the number of
+    // records stays the same.
     let began = Instant::now();
     let error = client.upsert_records("c", rows(0..100)).await.unwrap_err();
     assert!(error.message().contains("has lost its quorum"), "{error}");

@@ -1,5 +1,5 @@
-//! Atomic replacement of record sets during reads: every answer contains exactly one generation, across partitions and after
-//! crashes.
+//! Atomic replacement of record sets during reads: every answer contains exactly one generation, across
+//! partitions and after crashes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -195,7 +195,8 @@ async fn request_id_identifies_one_set() {
     assert!(error.message().contains("request.serial: client 77 has already used the number 1"), "{error}");
     assert_eq!(generation_counts(&api).await, [(1, first.written)]);
 
-    // The client repeats a request with another set while the first attempt still runs. The two sets never mix.
+    // The client repeats a request with another set while the first attempt still runs. The two sets never
+    // mix.
     let (end_sender, end) = tokio::sync::oneshot::channel::<()>();
     let (started_sender, mut started) = tokio::sync::mpsc::channel(1);
     let begin = stream::iter(messages(id(2), &records_of(2)).into_iter().take(6));

@@ -1,4 +1,5 @@
-//! Request ids that clients of the API choose: a retry is applied once, and another write with the same id is rejected.
+//! Request ids that clients of the API choose: a retry is applied once, and another write with the same id is
+//! rejected.
 
 use flotilla_proto::v1;
 use flotilla_tests::api::{self, Api};

@@ -1,4 +1,5 @@
-//! The memory of requests and responses in a real server: the limit on decoding, the budget, the shares of callers, and compression.
+//! The memory of requests and responses in a real server: the limit on decoding, the budget, the shares of
+//! callers, and compression.
 
 mod compression;
 mod dense_json;
@@ -58,7 +59,8 @@ impl MeasuredServer {
         line.trim().trim_end_matches(" kB").parse::<usize>().unwrap() << 10
     }
 
-    /// Returns the result of `work`, and by how many bytes the server grew at most. Pages of the program's file do not count.
+    /// Returns the result of `work`, and by how many bytes the server grew at most. Pages of the program's
+    /// file do not count.
     async fn peak_growth<T>(&self, work: impl Future<Output = T>) -> (T, usize) {
         std::fs::write(format!("/proc/{}/clear_refs", self.service.id()), "5").unwrap();
         let before = self.status_bytes("RssAnon:");
@@ -72,7 +74,8 @@ fn decoding_limit(request_bytes: usize) -> usize {
     DECODING_FACTOR * request_bytes + DECODING_BYTES
 }
 
-/// Sends a request with a body of any content and size. Returns the whole response. Each line of `headers` ends with `\r\n`.
+/// Sends a request with a body of any content and size. Returns the whole response. Each line of `headers`
+/// ends with `\r\n`.
 fn send_json(address: SocketAddr, request: &str, headers: &str, body: &[u8]) -> String {
     let mut stream = std::net::TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(120))).unwrap();

@@ -1,9 +1,9 @@
-//! Low memory and low disk space: the server refuses writes with a retry delay, answers reads, accepts deletes, is not
-//! killed, and accepts writes again once resources are available.
+//! Low memory and low disk space: the server refuses writes with a retry delay, answers reads, accepts
+//! deletes, is not killed, and accepts writes again once resources are available.
 //!
-//! A control group limits the memory (`flotilla_tests::cluster::memory`), and a small file system limits the disk
-//! (`flotilla_tests::cluster::disk`). Without control groups the test sets the memory limit in the configuration. Without a
-//! separate disk the disk test prints a message and is skipped.
+//! A control group limits the memory (`flotilla_tests::cluster::memory`), and a small file system limits the
+//! disk (`flotilla_tests::cluster::disk`). Without control groups the test sets the memory limit in the
+//! configuration. Without a separate disk the disk test prints a message and is skipped.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -30,7 +30,8 @@ const WRITERS: u64 = 4;
 const MANY_WRITERS: u64 = 24;
 /// Text length per record, for about 4 KiB per record.
 const PAD_CHARS: usize = 3_000;
-/// The server must refuse a write before this number of rows, which needs several times the available memory and disk space.
+/// The server must refuse a write before this number of rows, which needs several times the available memory
+/// and disk space.
 const ROWS_MAX: u64 = 600_000;
 const DISK_MIB: u64 = 1_536;
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -184,7 +185,8 @@ async fn low_disk_space_refuses_writes_temporarily() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn memory_accounting_matches_process_growth() {
-    // `FLOTILLA_TEST_GROWTH`, or enough data to make the memory that the process releases after its start negligible.
+    // `FLOTILLA_TEST_GROWTH`, or enough data to make the memory that the process releases after its start
+    // negligible.
     let growth = std::env::var("FLOTILLA_TEST_GROWTH").unwrap_or_else(|_| "20000x1024".to_owned());
     let (rows, width) = growth.split_once('x').unwrap();
     let rows: u64 = rows.parse().unwrap();
@@ -202,7 +204,8 @@ async fn memory_accounting_matches_process_growth() {
     for from in (0..rows).step_by(BATCH as usize) {
         let record = |n| api::record(api::number_key(n), unit_vector(n, width), vec![]);
         client.upsert_records(COLLECTION, (from..from + BATCH).map(record).collect()).await.unwrap();
-        // A growing segment is sealed when the writer is slow, so the comparison uses the maximum of the accounted memory.
+        // A growing segment is sealed when the writer is slow, so the comparison uses the maximum of the
+        // accounted memory.
         let current = measure();
         if current[1] > last[1] {
             last = current;
@@ -211,8 +214,8 @@ async fn memory_accounting_matches_process_growth() {
     let values = (rows as usize * width * 4) as f64;
     let [_, accounted] = [0, 1].map(|i| last[i] - first[i]);
     assert!(accounted > values, "{accounted} bytes are accounted, expected more than {values}");
-    // The allocator returns the memory of the write path with a delay. A segment without writes is sealed and no longer
-    // counted.
+    // The allocator returns the memory of the write path with a delay. A segment without writes is sealed and
+    // no longer counted.
     let explained = eventually("the accounted memory matches the process growth", TIMEOUT, async || {
         let overwritten = api::record(api::number_key(0), unit_vector(0, width), vec![]);
         client.upsert_records(COLLECTION, vec![overwritten]).await.unwrap();

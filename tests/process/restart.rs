@@ -1,4 +1,5 @@
-//! A restart changes no answer: after a drain, without the derived store, after a kill, and in another folder.
+//! A restart changes no answer: after a drain, without the derived store, after a kill, and in another
+//! folder.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -46,7 +47,8 @@ async fn fill(client: &Api) {
     client.delete(request).await.unwrap();
 }
 
-/// Returns the answers to a fixed set of queries, without coverage, because log indexes grow with each election.
+/// Returns the answers to a fixed set of queries, without coverage, because log indexes grow with each
+/// election.
 async fn query_results(client: &Api) -> Vec<(String, String)> {
     let filters = [
         None,

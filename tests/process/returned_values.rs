@@ -13,7 +13,8 @@ use crate::query_conditions::Fixture;
 /// Seconds since 1970, in January 2026.
 const SECONDS: i64 = 1_767_225_600;
 
-/// Returns the ids and order values of pages with two points. Each page starts at the last value of the previous one.
+/// Returns the ids and order values of pages with two points. Each page starts at the last value of the
+/// previous one.
 fn pages(fixture: &Fixture, key: &str, direction: &str, mut start: Value) -> Vec<(u64, Value)> {
     let mut found = Vec::new();
     for _ in 0..10 {

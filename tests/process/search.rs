@@ -1,5 +1,5 @@
-//! Searches by example, with groups, with a score threshold and with query plans: four partitions return the same results as
-//! one partition and as a brute-force evaluation.
+//! Searches by example, with groups, with a score threshold and with query plans: four partitions return the
+//! same results as one partition and as a brute-force evaluation.
 
 use flotilla_proto::v1;
 use flotilla_tests::api::{self, Api};
@@ -11,7 +11,8 @@ const DIMS: usize = 8;
 const ROWS: u64 = 700;
 const COLLECTIONS: [(&str, u32); 2] = [("single", 1), ("partitioned", 4)];
 
-/// Returns the shelves of a row. The vector leans towards the first shelf. Some rows are on two shelves, some on none.
+/// Returns the shelves of a row. The vector leans towards the first shelf. Some rows are on two shelves, some
+/// on none.
 fn shelves(row: u64) -> Vec<String> {
     match row % 29 {
         0 => vec![],
@@ -145,7 +146,8 @@ async fn check_thresholds(client: &Api) {
         let rows = by_score(&query);
         for (name, _) in COLLECTIONS {
             let all = client.search(exact(name, &query, 60)).await.unwrap();
-            // With the exact score of a hit as threshold, this hit is included and all worse ones are excluded.
+            // With the exact score of a hit as threshold, this hit is included and all worse ones are
+            // excluded.
             let threshold = all.hits[30].score;
             let above_threshold =
                 v1::SearchRequest { score_threshold: Some(threshold), ..exact(name, &query, 60) };
@@ -228,7 +230,8 @@ async fn check_groups(client: &Api) {
     }
 }
 
-/// Aggregations over the hits match the returned records, and the response contains only the requested fields.
+/// Aggregations over the hits match the returned records, and the response contains only the requested
+/// fields.
 async fn check_aggregations(client: &Api) {
     use v1::aggregation::{Kind, Metric, Terms};
     let terms = Kind::Terms(Terms { size: 100, ..Default::default() });

@@ -1,7 +1,7 @@
 //! Authentication, authorization and encrypted connections of a real server.
 //!
-//! The binary itself creates and revokes API keys. Certificates come from authorities that the tests create. The tests also
-//! search the output of all processes for secrets.
+//! The binary itself creates and revokes API keys. Certificates come from authorities that the tests create.
+//! The tests also search the output of all processes for secrets.
 
 mod backup_jobs;
 mod backups;

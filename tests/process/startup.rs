@@ -1,5 +1,5 @@
-//! Startup errors: a server that cannot start prints one line to stderr, exits with code 1, and does not affect other
-//! servers.
+//! Startup errors: a server that cannot start prints one line to stderr, exits with code 1, and does not
+//! affect other servers.
 
 use std::net::TcpListener;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! Full-text and hybrid search with the real program: sentences in many scripts, and the pages of a hybrid search.
+//! Full-text and hybrid search with the real program: sentences in many scripts, and the pages of a hybrid
+//! search.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

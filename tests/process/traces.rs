@@ -1,5 +1,5 @@
-//! Traces of the real binary, received by a collector: one trace covers the client, the router, the leader and the
-//! replication of the log. Servers also work without a reachable collector.
+//! Traces of the real binary, received by a collector: one trace covers the client, the router, the leader
+//! and the replication of the log. Servers also work without a reachable collector.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -101,7 +101,8 @@ impl Collector {
         self.0.lock().unwrap().clear();
     }
 
-    /// Waits until the given span of the node and all of its ancestors up to the client's span have arrived. Returns all spans.
+    /// Waits until the given span of the node and all of its ancestors up to the client's span have arrived.
+    /// Returns all spans.
     async fn wait_for_trace(&self, last: &str) -> Vec<ReceivedSpan> {
         let condition = format!("the collector has the span {last} and its ancestors");
         let trace = eventually(&condition, TIMEOUT, async || {

@@ -1,4 +1,5 @@
-//! All notations of a UUID are one key, in all APIs, and also in collections that version 0.1.0 has filled with other notations.
+//! All notations of a UUID are one key, in all APIs, and also in collections that version 0.1.0 has filled
+//! with other notations.
 
 use std::path::Path;
 
@@ -17,8 +18,9 @@ const SHORT: &str = "a36fe38a02ff488d8d1780e46b2d3fc5";
 const SHORT_HYPHENATED: &str = "a36fe38a-02ff-488d-8d17-80e46b2d3fc5";
 const CANONICAL: &str = "b1422b0f-c91b-4c06-83f9-aaeb34bd4749";
 
-/// Starts a server with a folder of version 0.1.0. Its collection `c` has the keys `0 first`, [`UPPER`], [`SHORT`] and [`CANONICAL`].
-/// Its collection `twice` has [`SHORT`], [`SHORT_HYPHENATED`] and [`PLAIN`], with the values 1 to 3 in the field `n`.
+/// Starts a server with a folder of version 0.1.0. Its collection `c` has the keys `0 first`, [`UPPER`],
+/// [`SHORT`] and [`CANONICAL`]. Its collection `twice` has [`SHORT`], [`SHORT_HYPHENATED`] and [`PLAIN`],
+/// with the values 1 to 3 in the field `n`.
 fn start_with_old_folder(dir: &Path) -> Server {
     let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat/uuid-notations/data");
     assert!(std::process::Command::new("cp").arg("-R").args([&fixture, dir]).status().unwrap().success());

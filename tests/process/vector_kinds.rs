@@ -1,5 +1,5 @@
-//! Vectors of every kind over the real API and the command line: create, import, search, and the same results after a
-//! restart.
+//! Vectors of every kind over the real API and the command line: create, import, search, and the same results
+//! after a restart.
 
 use flotilla_proto::v1;
 use flotilla_tests::api::{self, Api};
@@ -70,7 +70,8 @@ fn score(name: &str, a: &v1::Vector, b: &v1::Vector) -> f32 {
     }
 }
 
-/// Checks that searches on each vector field return the same results as a brute-force evaluation of all records.
+/// Checks that searches on each vector field return the same results as a brute-force evaluation of all
+/// records.
 async fn check(client: &Api) {
     let all: Vec<v1::Record> = (0..ROWS).map(record).collect();
     for name in ["bits", "bytes", "halves", "streets", "words", "tokens"] {

@@ -1,4 +1,5 @@
-//! Imports files that wrap or encode their records: from Milvus, Chroma, Qdrant and pandas, compressed, and in folders.
+//! Imports files that wrap or encode their records: from Milvus, Chroma, Qdrant and pandas, compressed, and
+//! in folders.
 
 use std::io::Write as _;
 use std::sync::Arc;
@@ -116,7 +117,8 @@ fn results_of_chroma_and_qdrant_keep_keys_and_vectors() {
     files.server.terminate().unwrap();
 }
 
-/// Writes one row with the columns of Milvus' bulk writer, an image, and an index that pandas stores in the metadata.
+/// Writes one row with the columns of Milvus' bulk writer, an image, and an index that pandas stores in the
+/// metadata.
 fn write_encoded_columns(files: &Files) {
     let schema = "message schema {
         optional group v (LIST) { repeated group list { optional int32 element (INTEGER(8,false)); } }

@@ -1,4 +1,5 @@
-//! Reference implementation of aggregations: computes them over all records at once, for comparison with the product.
+//! Reference implementation of aggregations: computes them over all records at once, for comparison with the
+//! product.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,18 +1,22 @@
-//! Consistency checkers for a [`History`]. Each checker verifies one guarantee and reports the operations that violate it.
+//! Consistency checkers for a [`History`]. Each checker verifies one guarantee and reports the operations
+//! that violate it.
 //!
-//! - [`durable`]: every value read was written, no acknowledged write is lost, and no deleted record comes back.
-//! - [`indexes`]: a read returns exactly the state at the log index that it names. The index of a linearizable read is not
-//!   below any write acknowledged earlier, and the index of a read with commit tokens is not below the tokens. A client that
-//!   passes on its tokens therefore has monotonic reads.
-//! - [`sets`]: scans, exact searches, aggregations and counts over the whole collection contain every record that certainly
-//!   exists, no record that cannot exist, and no key twice.
-//! - [`sessions`]: session guarantees per key, checked by value. These also hold when keys move between partitions.
+//! - [`durable`]: every value read was written, no acknowledged write is lost, and no deleted record comes
+//!   back.
+//! - [`indexes`]: a read returns exactly the state at the log index that it names. The index of a
+//!   linearizable read is not below any write acknowledged earlier, and the index of a read with commit
+//!   tokens is not below the tokens. A client that passes on its tokens therefore has monotonic reads.
+//! - [`sets`]: scans, exact searches, aggregations and counts over the whole collection contain every record
+//!   that certainly exists, no record that cannot exist, and no key twice.
+//! - [`sessions`]: session guarantees per key, checked by value. These also hold when keys move between
+//!   partitions.
 //! - [`linear`]: the operations of each key are linearizable, including conditional writes.
-//! - [`cuts`]: a restored backup contains the state of one instant. It needs more than the history, so [`check`] omits it.
+//! - [`cuts`]: a restored backup contains the state of one instant. It needs more than the history, so
+//!   [`check`] omits it.
 //!
-//! Linearizability implies most of the other guarantees. The other checkers run first because they report the cause in one
-//! line. The checkers are sound: they accept every history of a correct system, whatever its timing. They cannot detect a
-//! lost write of unknown outcome that no client read.
+//! Linearizability implies most of the other guarantees. The other checkers run first because they report the
+//! cause in one line. The checkers are sound: they accept every history of a correct system, whatever its
+//! timing. They cannot detect a lost write of unknown outcome that no client read.
 
 pub mod cuts;
 pub mod durable;
@@ -83,11 +87,11 @@ pub fn check(history: &History) -> Result<CheckSummary, String> {
 
 /// Ignores versions and log positions that are ambiguous because keys moved between partitions.
 ///
-/// A version is a log index of one partition. After a key has moved, the same number may be the version of another record.
-/// Conditions on a version therefore only count as conditions on the existence of a record.
+/// A version is a log index of one partition. After a key has moved, the same number may be the version of
+/// another record. Conditions on a version therefore only count as conditions on the existence of a record.
 ///
-/// The router may have split a call during a move, and one partition may have received both parts. The log index in the
-/// answer then covers both parts, so it is not the position of any single key.
+/// The router may have split a call during a move, and one partition may have received both parts. The log
+/// index in the answer then covers both parts, so it is not the position of any single key.
 fn drop_positions_of_moved_keys(history: &History, keys: &mut BTreeMap<Key, Vec<Operation>>) {
     let moved = history.operations.iter().filter(|operation| history.moved_keys.contains(&operation.key));
     let split_calls: BTreeSet<(u64, u64)> = moved.map(|o| (o.client, o.invoked)).collect();
@@ -118,7 +122,8 @@ fn weaken_version_conditions(operations: &mut [Operation]) {
     }
 }
 
-/// Returns the interval in which an operation takes effect. For a read that may be stale, the interval begins earlier.
+/// Returns the interval in which an operation takes effect. For a read that may be stale, the interval begins
+/// earlier.
 fn interval(operation: &Operation) -> (u64, u64) {
     let begin = match operation.kind {
         OperationKind::Read(_, freshness) => earliest_read_time(operation.invoked, freshness),
@@ -127,8 +132,9 @@ fn interval(operation: &Operation) -> (u64, u64) {
     (begin, if operation.outcome == Outcome::Unknown { NEVER } else { operation.returned })
 }
 
-/// Returns whether an operation may have removed the record that `write` created, or a later version of it. A record cannot
-/// expire after `write` if its upsert finished before `write` began, unless `write` is a patch of that record.
+/// Returns whether an operation may have removed the record that `write` created, or a later version of it. A
+/// record cannot expire after `write` if its upsert finished before `write` began, unless `write` is a patch
+/// of that record.
 fn may_remove(operation: &Operation, write: &Operation, writes: &BTreeMap<u64, &Operation>) -> bool {
     match operation.kind {
         OperationKind::Delete { .. } => true,

@@ -1,12 +1,14 @@
-//! Runs a whole cluster as real processes: shard nodes, replicas and routers, each with its own ports and data folder.
+//! Runs a whole cluster as real processes: shard nodes, replicas and routers, each with its own ports and
+//! data folder.
 //!
-//! [`Cluster::start`] starts the processes and waits until every member is in the placement map. Tests can kill, pause, drain
-//! and restart each [`Member`] with the same ports and folder. The harness keeps the logs of all members and prints them when
-//! the test fails. Queries about internal state (leaders, applied log indexes) go to the status call of the nodes, not to a
-//! router.
+//! [`Cluster::start`] starts the processes and waits until every member is in the placement map. Tests can
+//! kill, pause, drain and restart each [`Member`] with the same ports and folder. The harness keeps the logs
+//! of all members and prints them when the test fails. Queries about internal state (leaders, applied log
+//! indexes) go to the status call of the nodes, not to a router.
 //!
-//! By default everything runs on loopback. Other members can reach nodes through proxies that inject link faults
-//! ([`member::Links`]). On a [`network::Network`] each node has its own address, and tests can cut the links between nodes.
+//! By default everything runs on loopback. Other members can reach nodes through proxies that inject link
+//! faults ([`member::Links`]). On a [`network::Network`] each node has its own address, and tests can cut the
+//! links between nodes.
 
 pub mod disk;
 pub mod member;
@@ -186,7 +188,8 @@ impl Cluster {
         Ok(index)
     }
 
-    /// Waits until the placement map contains `nodes` nodes, and the meta group has all voters: 3 shard nodes, or 1 if there are fewer.
+    /// Waits until the placement map contains `nodes` nodes, and the meta group has all voters: 3 shard
+    /// nodes, or 1 if there are fewer.
     async fn wait_until_complete(&self, nodes: usize) -> anyhow::Result<()> {
         let shards = self.nodes.iter().filter(|node| node.role() == Role::Node).count();
         let client = self.client().await?.with_deadline(Duration::from_secs(5));
@@ -255,7 +258,8 @@ impl Cluster {
         self.nodes[index].pause()
     }
 
-    /// Returns the panics in the logs of all nodes and routers: the line with the location and the line with the message.
+    /// Returns the panics in the logs of all nodes and routers: the line with the location and the line with
+    /// the message.
     pub fn panics(&self) -> Vec<String> {
         let panics_of = |member: &Member| {
             let log = member.log();
@@ -266,11 +270,12 @@ impl Cluster {
         self.nodes.iter().chain(&self.routers).flat_map(panics_of).collect()
     }
 
-    /// Cuts the power of a disk and of the nodes that use it, then mounts the disk again. The nodes stay down.
+    /// Cuts the power of a disk and of the nodes that use it, then mounts the disk again. The nodes stay
+    /// down.
     ///
-    /// The processes are frozen first, because a machine without power does not observe the failure of its disk. Otherwise a
-    /// sync that is in progress when ext4 shuts down may succeed although its data is lost (observed with Linux 6.18 in about
-    /// 10 % of cuts).
+    /// The processes are frozen first, because a machine without power does not observe the failure of its
+    /// disk. Otherwise a sync that is in progress when ext4 shuts down may succeed although its data is lost
+    /// (observed with Linux 6.18 in about 10 % of cuts).
     ///
     /// # Errors
     /// Returns an error if one of the nodes is not running, or if the host does not support power cuts.
@@ -283,8 +288,8 @@ impl Cluster {
         disk.restore_power()
     }
 
-    /// Cuts the power of a node's disk while the node keeps running. No system call of the node is in progress during the cut
-    /// (see [`Cluster::power_cut`]).
+    /// Cuts the power of a node's disk while the node keeps running. No system call of the node is in
+    /// progress during the cut (see [`Cluster::power_cut`]).
     ///
     /// # Errors
     /// Returns an error if the node is not running, or if the host does not support power cuts.
@@ -326,7 +331,8 @@ impl Cluster {
         self.nodes[index].spawn(&mut self.launch)
     }
 
-    /// Deletes the data folder of a node that has exited, and restarts the node with the same command. It joins with a new id.
+    /// Deletes the data folder of a node that has exited, and restarts the node with the same command. It
+    /// joins with a new id.
     ///
     /// # Errors
     /// Returns an error if the folder cannot be deleted, or if the node does not become ready.
@@ -343,7 +349,8 @@ impl Cluster {
         self.routers[index].start(&mut self.launch).await
     }
 
-    /// Restarts all nodes that have exited, at the same time. No node may depend on another one to become ready first.
+    /// Restarts all nodes that have exited, at the same time. No node may depend on another one to become
+    /// ready first.
     ///
     /// # Errors
     /// Returns an error if one does not become ready.
@@ -366,7 +373,8 @@ impl Cluster {
         responses.into_iter().flatten().map(|status| (status.node, status)).collect()
     }
 
-    /// Returns the leader node of each partition, as reported by the nodes. Group 0, if reported, is the meta group.
+    /// Returns the leader node of each partition, as reported by the nodes. Group 0, if reported, is the meta
+    /// group.
     pub async fn leaders(&self) -> BTreeMap<u64, u64> {
         let mut leaders = BTreeMap::new();
         for (node, status) in self.statuses().await {
@@ -398,7 +406,8 @@ impl Cluster {
         self.index_of(*busiest.0)
     }
 
-    /// Waits until every partition of a collection has a leader that is not in `excluded`. Returns the leaders by partition.
+    /// Waits until every partition of a collection has a leader that is not in `excluded`. Returns the
+    /// leaders by partition.
     ///
     /// # Errors
     /// Returns an error on timeout.
@@ -445,8 +454,8 @@ impl Cluster {
         .await
     }
 
-    /// Waits until all replicas of a collection have applied the same log index. Requires that all nodes run and no client
-    /// writes.
+    /// Waits until all replicas of a collection have applied the same log index. Requires that all nodes run
+    /// and no client writes.
     ///
     /// # Errors
     /// Returns an error on timeout, with the state of the replicas that differ.
@@ -462,7 +471,8 @@ impl Cluster {
         result.with_context(|| last)
     }
 
-    /// Compares the replicas through the cluster's own `verify` call. Repeats the call until every replica returns a digest.
+    /// Compares the replicas through the cluster's own `verify` call. Repeats the call until every replica
+    /// returns a digest.
     ///
     /// # Errors
     /// Returns an error if replicas differ, or if one does not answer before the timeout.
@@ -493,7 +503,8 @@ impl Cluster {
     }
 }
 
-/// Describes the replicas that differ from the others of their partition. Returns `None` if a node reports no status.
+/// Describes the replicas that differ from the others of their partition. Returns `None` if a node reports no
+/// status.
 fn describe_lagging_replicas(
     placement: &v1::CollectionPlacement,
     statuses: &BTreeMap<u64, peer::StatusResponse>,

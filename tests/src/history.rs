@@ -1,13 +1,14 @@
-//! The requests that clients sent and the answers that they received, with times. The checkers use only this data.
+//! The requests that clients sent and the answers that they received, with times. The checkers use only this
+//! data.
 //!
-//! A **call** is one request of one client. It becomes one **operation** for each key that it touches, because keys are
-//! independent registers. Every write has a unique value, so a value read identifies the write that created it. A patch
-//! replaces only the value; the **base** of a record is the value of the upsert below its patches. The outcome of a call is
-//! done, failed or unknown. A write with unknown outcome may take effect at any later time, or never, so its interval does
-//! not end.
+//! A **call** is one request of one client. It becomes one **operation** for each key that it touches,
+//! because keys are independent registers. Every write has a unique value, so a value read identifies the
+//! write that created it. A patch replaces only the value; the **base** of a record is the value of the
+//! upsert below its patches. The outcome of a call is done, failed or unknown. A write with unknown outcome
+//! may take effect at any later time, or never, so its interval does not end.
 //!
-//! Times are microseconds of one monotonic clock, taken before the client sends the request and after it has read the answer.
-//! Operations with touching intervals count as concurrent.
+//! Times are microseconds of one monotonic clock, taken before the client sends the request and after it has
+//! read the answer. Operations with touching intervals count as concurrent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -92,7 +93,8 @@ pub enum OperationKind {
         /// Whether the record existed, if the answer shows it.
         existed: Option<bool>,
     },
-    /// The expiry of the record that the upsert of this value created, patched or not. The server does not notify any client.
+    /// The expiry of the record that the upsert of this value created, patched or not. The server does not
+    /// notify any client.
     Expire(u64),
     /// A read that returned this value.
     Read(Value, Freshness),
@@ -166,11 +168,11 @@ pub struct Operation {
     pub invoked: u64,
     /// Time after the answer was read; [`NEVER`] if the outcome is unknown.
     pub returned: u64,
-    /// The log position of an acknowledged write, or the log position at which a read was answered. Known only if a single
-    /// partition answered the call.
+    /// The log position of an acknowledged write, or the log position at which a read was answered. Known
+    /// only if a single partition answered the call.
     pub position: Option<Position>,
-    /// The version of the record that was read, or that a refused write found. A version is the log index of the record's
-    /// last write.
+    /// The version of the record that was read, or that a refused write found. A version is the log index of
+    /// the record's last write.
     pub version: Option<u64>,
     /// For a read: the value of the upsert that created the record, patched or not.
     pub base: Option<u64>,
@@ -236,7 +238,8 @@ pub struct History {
     pub operations: Vec<Operation>,
     /// Complete answers that cover the whole collection.
     pub sets: Vec<SetAnswer>,
-    /// Answers that are invalid on their own, such as a record that mixes two writes, or a key that was not requested.
+    /// Answers that are invalid on their own, such as a record that mixes two writes, or a key that was not
+    /// requested.
     pub invalid_answers: Vec<String>,
     /// Keys in slots that moved. Their log indexes belong to the logs of several partitions.
     pub moved_keys: BTreeSet<Key>,
@@ -275,7 +278,8 @@ impl History {
         verbs
     }
 
-    /// Returns the longest time without an acknowledged call that passes the filter, and the start of that time.
+    /// Returns the longest time without an acknowledged call that passes the filter, and the start of that
+    /// time.
     pub fn longest_gap(&self, passes: impl Fn(&Call) -> bool) -> (Duration, u64) {
         let done = self.calls.iter().filter(|call| call.outcome == Outcome::Done && passes(call));
         let mut ends: Vec<u64> = done.map(|call| call.returned).collect();

@@ -1,12 +1,12 @@
 //! Concurrent clients that call the cluster on shared keys and record every answer.
 //!
-//! A client numbers its writes, so that the router can retry them. It sends its commit tokens with its session reads, and
-//! switches to another router when its own does not answer. It never repeats a call by itself, so that the history contains
-//! each failure. The value of an upsert determines the whole record, so a record that mixes two writes is detected. A patch
-//! replaces only the value.
+//! A client numbers its writes, so that the router can retry them. It sends its commit tokens with its
+//! session reads, and switches to another router when its own does not answer. It never repeats a call by
+//! itself, so that the history contains each failure. The value of an upsert determines the whole record, so
+//! a record that mixes two writes is detected. A patch replaces only the value.
 //!
-//! Submodules contain the conditional writes and patches, records that expire, groups that are replaced at once, and reads of
-//! the whole collection (scan, exact search, count, aggregation).
+//! Submodules contain the conditional writes and patches, records that expire, groups that are replaced at
+//! once, and reads of the whole collection (scan, exact search, count, aggregation).
 
 mod collection_reads;
 mod expiring;
@@ -107,8 +107,8 @@ pub fn collection(name: &str, partitions: u32) -> v1::CollectionSpec {
     v1::CollectionSpec { partitions, ..api::collection(name, DIMS as u32, fields) }
 }
 
-/// Returns the key as sent to the server. Even keys are numbers and odd keys are text. Each kind sorts like the original
-/// numbers.
+/// Returns the key as sent to the server. Even keys are numbers and odd keys are text. Each kind sorts like
+/// the original numbers.
 pub fn wire_key(key: Key) -> v1::Key {
     if key.is_multiple_of(2) { api::number_key(key) } else { api::key(format!("key-{key:06}")) }
 }
@@ -344,7 +344,8 @@ impl Client {
         }
     }
 
-    /// Reads every key and every group with linearizable reads, at the end of a test. Returns the number of calls.
+    /// Reads every key and every group with linearizable reads, at the end of a test. Returns the number of
+    /// calls.
     pub async fn get_all(&mut self) -> usize {
         let keys: Vec<Key> = (1..=self.work.keys).collect();
         let calls = keys.chunks(BATCH_MAX * 4);
@@ -477,8 +478,8 @@ impl Client {
         self.record_call(verb, invoked, Some(freshness), tokens, result);
     }
 
-    /// Returns the effect of a read for each key, in the order of `keys`. Reports records that are invalid or were not
-    /// requested.
+    /// Returns the effect of a read for each key, in the order of `keys`. Reports records that are invalid or
+    /// were not requested.
     fn check_records(&self, keys: &[Key], records: &[v1::Record], freshness: Freshness) -> Vec<KeyEffect> {
         let mut rest = records.iter().peekable();
         let mut touched = Vec::new();

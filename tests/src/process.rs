@@ -1,7 +1,7 @@
 //! Child processes of the tests: commands that run to their end, and services that print a ready line.
 //!
-//! Every child, even a stopped one, ends with its owner. Signals are sent through `kill`, so that this module needs only the
-//! standard library.
+//! Every child, even a stopped one, ends with its owner. Signals are sent through `kill`, so that this module
+//! needs only the standard library.
 
 use std::io::{BufRead as _, BufReader, Read};
 use std::path::Path;
@@ -54,7 +54,8 @@ pub(crate) fn remove_configuration(command: &mut Command) -> &mut Command {
 /// Runs a command to its end.
 ///
 /// # Errors
-/// Returns an error if the command cannot be started or exceeds the timeout. In the latter case the process is killed.
+/// Returns an error if the command cannot be started or exceeds the timeout. In the latter case the process
+/// is killed.
 pub fn run(mut command: Command) -> anyhow::Result<Finished> {
     let mut child =
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().context("cannot start the command")?;
@@ -291,7 +292,8 @@ impl Service {
     /// Waits for the end of a drain that a signal has started. Returns the log.
     ///
     /// # Errors
-    /// Returns an error if the process exceeds the timeout, exits with a code other than 0, or has logged a panic.
+    /// Returns an error if the process exceeds the timeout, exits with a code other than 0, or has logged a
+    /// panic.
     pub fn wait_for_drain(mut self) -> anyhow::Result<String> {
         let exit = self.child.wait_for_exit("the process exits after SIGTERM", DRAIN_TIMEOUT);
         if exit.is_err() {

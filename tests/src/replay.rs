@@ -1,9 +1,9 @@
-//! Replays fuzz corpora as ordinary tests: passes every stored input, and mutated copies of it, to a parser. The mutations
-//! are the same in each run.
+//! Replays fuzz corpora as ordinary tests: passes every stored input, and mutated copies of it, to a parser.
+//! The mutations are the same in each run.
 //!
-//! The corpora are in `fuzz/corpus/<target>`, and `fuzz/README.md` describes the targets. The function under test takes bytes
-//! and panics if the parser violates its contract. In that case the replay prints the input and a command that adds it to the
-//! corpus.
+//! The corpora are in `fuzz/corpus/<target>`, and `fuzz/README.md` describes the targets. The function under
+//! test takes bytes and panics if the parser violates its contract. In that case the replay prints the input
+//! and a command that adds it to the corpus.
 #![allow(
     clippy::panic,
     reason = "only tests call this, and a corpus that cannot be read fails the test with its path"
@@ -54,8 +54,8 @@ pub fn store_input(target: &str, name: &str, bytes: &[u8]) {
 /// The environment variable that sets the number of mutated inputs, for long runs.
 pub const VARIABLE: &str = "FLOTILLA_TEST_CHANGES";
 
-/// Passes every stored input of `target` to `parse`, then `copies` mutated inputs. The environment can set the number of
-/// copies ([`VARIABLE`]) and the seed ([`crate::seed::VARIABLE`]).
+/// Passes every stored input of `target` to `parse`, then `copies` mutated inputs. The environment can set
+/// the number of copies ([`VARIABLE`]) and the seed ([`crate::seed::VARIABLE`]).
 pub fn replay(target: &str, copies: usize, parse: impl Fn(&[u8])) {
     let copies = std::env::var(VARIABLE).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(copies);
     let inputs = corpus(target);

@@ -28,8 +28,8 @@ pub fn methods() -> anyhow::Result<Vec<String>> {
     Ok(methods)
 }
 
-/// Calls a method with one message and returns the first message of the response. Returns `None` if the stream ends without a
-/// message or sends none before the timeout.
+/// Calls a method with one message and returns the first message of the response. Returns `None` if the
+/// stream ends without a message or sends none before the timeout.
 ///
 /// # Errors
 /// Returns the server's error status, or a connection error.

@@ -117,7 +117,8 @@ impl Server {
     /// Sends SIGTERM and waits for the end of the drain. Returns the log.
     ///
     /// # Errors
-    /// Returns an error if the process exceeds the timeout, exits with a code other than 0, or has logged a panic.
+    /// Returns an error if the process exceeds the timeout, exits with a code other than 0, or has logged a
+    /// panic.
     pub fn terminate(self) -> anyhow::Result<String> {
         self.signal_terminate()?;
         self.wait_for_drain()
@@ -126,7 +127,8 @@ impl Server {
     /// Waits for the end of a drain that a signal has started. Returns the log.
     ///
     /// # Errors
-    /// Returns an error if the process exceeds the timeout, exits with a code other than 0, or has logged a panic.
+    /// Returns an error if the process exceeds the timeout, exits with a code other than 0, or has logged a
+    /// panic.
     pub fn wait_for_drain(self) -> anyhow::Result<String> {
         self.service.wait_for_drain()
     }

@@ -1,6 +1,6 @@
-//! Checks conventions that the compiler does not enforce: layers, banned names and calls, file sizes, and dead links. The
-//! numeric limits may only decrease. If a change lowers a number, it also lowers the limit here. Raising a limit requires a
-//! discussion in the review.
+//! Checks conventions that the compiler does not enforce: layers, banned names and calls, file sizes, and
+//! dead links. The numeric limits may only decrease. If a change lowers a number, it also lowers the limit
+//! here. Raising a limit requires a discussion in the review.
 
 // Test helpers may panic like tests. Clippy exempts only functions marked as tests.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
@@ -59,7 +59,8 @@ const LONG_FILES: &[(&str, usize)] = &[];
 /// Maximum number of lines of a documentation page.
 const PAGE_LINES_MAX: usize = 300;
 
-/// The top-level modules of a source folder, lowest first. A module may use only lower ones. Cargo enforces the order of the crates.
+/// The top-level modules of a source folder, lowest first. A module may use only lower ones. Cargo enforces
+/// the order of the crates.
 const LAYERS: &[(&str, &[&str])] = &[
     ("node/src/", &["resources", "machine", "worker", "partition", "service", "server"]),
     ("router/src/", &["nodes", "request", "admin", "records", "query", "service"]),
@@ -266,8 +267,8 @@ fn files_do_not_import_each_other() {
     assert_no_findings(imports::mutual_imports(tree().rust()), "files that import each other");
 }
 
-/// Returns the imports between top-level modules of `folder` that are part of a cycle or connect two cycles, as `file:line:
-/// from -> to`.
+/// Returns the imports between top-level modules of `folder` that are part of a cycle or connect two cycles,
+/// as `file:line: from -> to`.
 fn import_cycles(folder: &str) -> Vec<String> {
     let mut imports = Vec::new();
     for file in tree().rust() {
@@ -280,8 +281,8 @@ fn import_cycles(folder: &str) -> Vec<String> {
             imports.extend(used.map(|used| (module, used, format!("{}:{number}", file.path))));
         }
     }
-    // Repeatedly removes imports that cannot be part of a cycle. In the end, each remaining module imports another one and is
-    // imported.
+    // Repeatedly removes imports that cannot be part of a cycle. In the end, each remaining module imports
+    // another one and is imported.
     loop {
         let importing: BTreeSet<&str> = imports.iter().map(|(from, ..)| *from).collect();
         let imported: BTreeSet<&str> = imports.iter().map(|(_, to, _)| *to).collect();

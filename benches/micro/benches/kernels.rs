@@ -1,6 +1,6 @@
-//! Compares the distance functions with those of numkong and simsimd: one query against rows in the cache, and against random
-//! rows outside of it. The other libraries compare one pair per call. Flotilla is measured with single pairs and with four
-//! rows per call, as in a search.
+//! Compares the distance functions with those of numkong and simsimd: one query against rows in the cache,
+//! and against random rows outside of it. The other libraries compare one pair per call. Flotilla is measured
+//! with single pairs and with four rows per call, as in a search.
 //!
 //! Run it with `cargo bench -p flotilla-micro --features peers --bench kernels`.
 

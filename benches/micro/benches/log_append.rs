@@ -1,7 +1,7 @@
 //! Synced appends to the WAL lanes: entries of 1.6 KB in batches of 1 and 100, from 1 and 64 groups at once.
 //!
-//! One iteration writes one durable batch per group, and the throughput counts entries. The benchmark uses a temporary folder
-//! below the current one, or below `FLOTILLA_BENCH_DIR`, because `/tmp` may be in memory.
+//! One iteration writes one durable batch per group, and the throughput counts entries. The benchmark uses a
+//! temporary folder below the current one, or below `FLOTILLA_BENCH_DIR`, because `/tmp` may be in memory.
 
 use std::path::PathBuf;
 use std::time::Duration;

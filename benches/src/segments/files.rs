@@ -1,9 +1,9 @@
 //! Generates files and their segments from a seed.
 //!
-//! The content of a file depends only on the seed and the file number. A larger set therefore starts with the smaller one,
-//! except that the last file of the smaller set is truncated. The same arguments create the same records on every machine.
-//! Rows are numbered by file and segment, which is also the order of their keys. This module also computes the correct
-//! answers to queries.
+//! The content of a file depends only on the seed and the file number. A larger set therefore starts with the
+//! smaller one, except that the last file of the smaller set is truncated. The same arguments create the same
+//! records on every machine. Rows are numbered by file and segment, which is also the order of their keys.
+//! This module also computes the correct answers to queries.
 
 use flotilla::demo::inventory::SplitMix64;
 use flotilla_model::record::{Key, Payload, Record, Value};
@@ -70,7 +70,8 @@ impl Files {
         self.starts[file as usize]..self.starts[file as usize + 1]
     }
 
-    /// Returns the common key prefix and all rows of the files with names that differ from this one only in the last digits.
+    /// Returns the common key prefix and all rows of the files with names that differ from this one only in
+    /// the last digits.
     pub(super) fn neighbors(&self, file: u64) -> (String, std::ops::Range<u64>) {
         let first = file / NEIGHBOR_FILES * NEIGHBOR_FILES;
         let last = self.len().min(first + NEIGHBOR_FILES);

@@ -1,7 +1,7 @@
 //! The query types of a file and segment index, with the expected responses.
 //!
-//! Each response is compared with the data in [`Files`]: the keys in every pass, and complete records in the untimed pass.
-//! The measured latency covers only the call, not the comparison.
+//! Each response is compared with the data in [`Files`]: the keys in every pass, and complete records in the
+//! untimed pass. The measured latency covers only the call, not the comparison.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicU64;
@@ -26,7 +26,8 @@ const TOP: u32 = 10;
 pub(super) enum QueryType {
     /// Gets a record by its key.
     Get,
-    /// Checks whether a segment exists, and its state, by file and segment number. Gets some fields of the composed key.
+    /// Checks whether a segment exists, and its state, by file and segment number. Gets some fields of the
+    /// composed key.
     Lookup,
     /// Scans all segments of a file by their key prefix.
     FileSegments,
@@ -91,7 +92,8 @@ impl QueryType {
         }
     }
 
-    /// Returns the number of queries of this type. Types with many calls or large responses get fewer queries.
+    /// Returns the number of queries of this type. Types with many calls or large responses get fewer
+    /// queries.
     pub(super) fn query_count(self, queries: u64) -> u64 {
         match self {
             QueryType::UploadProgress | QueryType::List(1_000..) => queries.div_ceil(4),
@@ -267,8 +269,8 @@ impl QueryContext {
         self.check(&page.records, rows.start..end, query)
     }
 
-    /// Runs one upload. The first client confirms some segments and stops before it sends its next write. Another client
-    /// reads the progress and resumes. The late write of the first client must change nothing.
+    /// Runs one upload. The first client confirms some segments and stops before it sends its next write.
+    /// Another client reads the progress and resumes. The late write of the first client must change nothing.
     async fn progress(
         &self,
         client: &Client,
@@ -315,8 +317,8 @@ struct Upload<'a> {
 }
 
 impl Upload<'_> {
-    /// Returns the record's version, the number of confirmed segments, and the client that confirmed the last one. Returns
-    /// zeros if there is no record yet.
+    /// Returns the record's version, the number of confirmed segments, and the client that confirmed the last
+    /// one. Returns zeros if there is no record yet.
     async fn read(&self, client: &Client) -> Result<(u64, u64, String)> {
         let get = Get::new([self.id.as_str()]).with(RecordParts::PAYLOAD);
         let Some(record) = client.get(self.collection, get).await?.records.pop() else {
@@ -343,7 +345,8 @@ impl Upload<'_> {
         Ok((Record { version, ..record }, confirmed))
     }
 
-    /// Confirms one segment: reads the progress and writes the next record, if no other client has changed it.
+    /// Confirms one segment: reads the progress and writes the next record, if no other client has changed
+    /// it.
     async fn confirm_segment(&self, client: &Client, by: &str, times: &mut Vec<Duration>) -> Result<u64> {
         let started = clock::now();
         let (record, confirmed) = self.next_record(client, by).await?;

@@ -33,13 +33,14 @@ impl CreateOptions {
     }
 }
 
-/// Creates a backup. It contains every write that was acknowledged before the call. Starts again if a node restarts.
+/// Creates a backup. It contains every write that was acknowledged before the call. Starts again if a node
+/// restarts.
 ///
 /// A backup of all collections also succeeds if some are not available: check [`BackupSummary::omitted`].
 ///
 /// # Errors
-/// If a collection does not exist, or the server or the store fails. The repository then has no new backup, but keeps the objects
-/// for the next attempt.
+/// If a collection does not exist, or the server or the store fails. The repository then has no new backup,
+/// but keeps the objects for the next attempt.
 pub async fn create(
     server: &Connection,
     repository: &Repository,
@@ -112,7 +113,8 @@ pub(crate) fn uploads(
     uploads
 }
 
-/// Copies objects from the nodes to the repository, and returns their size. Only uploads with a progress are throttled.
+/// Copies objects from the nodes to the repository, and returns their size. Only uploads with a progress are
+/// throttled.
 pub(crate) async fn upload(
     cut: &HeldCut,
     repository: &Repository,
@@ -133,7 +135,8 @@ pub(crate) async fn upload(
     Ok(bytes)
 }
 
-/// Reads files in small pieces, because searches wait while a server's thread copies a message. A node encodes a page as a whole.
+/// Reads files in small pieces, because searches wait while a server's thread copies a message. A node
+/// encodes a page as a whole.
 pub(crate) async fn read_chunk(
     cut: &HeldCut,
     content: v1::DescribeCutRequest,

@@ -1,13 +1,13 @@
-//! The stored form of an object. It binds the content to the object's name, so that changed, truncated and exchanged objects are
-//! detected.
+//! The stored form of an object. It binds the content to the object's name, so that changed, truncated and
+//! exchanged objects are detected.
 //!
 //! ```text
 //! without a key:  content | XXH3-128 of the content, seeded by the name
 //! with a key:     AES-256-GCM of the content, with the name as associated data | tag | salt (32 bytes)
 //! ```
 //!
-//! Each object has its own key, derived from the customer's key and the random salt by HKDF-SHA256 (RFC 5869). So the number of
-//! objects is not limited by the size of the nonce.
+//! Each object has its own key, derived from the customer's key and the random salt by HKDF-SHA256 (RFC
+//! 5869). So the number of objects is not limited by the size of the nonce.
 
 use anyhow::{Context as _, anyhow, ensure};
 use ring::rand::{SecureRandom as _, SystemRandom};

@@ -1,7 +1,7 @@
 //! Backups and restores that a node runs for callers of the API, in its configured repository.
 //!
-//! A call validates the request and queues the job. [`BackupJobs::run`] executes it, so a job outlives its call
-//! and ends with its node. A node runs one job at a time. Jobs never delete backups.
+//! A call validates the request and queues the job. [`BackupJobs::run`] executes it, so a job outlives its
+//! call and ends with its node. A node runs one job at a time. Jobs never delete backups.
 
 mod history;
 mod listing;

@@ -1,4 +1,5 @@
-//! Backups in object storage. This crate moves the data between a [`Repository`] and a server, which it calls through a client.
+//! Backups in object storage. This crate moves the data between a [`Repository`] and a server, which it calls
+//! through a client.
 //!
 //! ```text
 //! create:      cut ──> describe partitions ──> upload missing blobs ──> write the manifest
@@ -6,8 +7,9 @@
 //! restore:     manifest, markers ──> stage partitions on nodes ──> compare the content digest ──> commit
 //! ```
 //!
-//! **Invariants.** A manifest or a marker is written after all objects that it needs, so an interrupted run leaves no incomplete
-//! backup. An object never changes its content, and each read checks it. Only a holder of the exclusive lock deletes data.
+//! **Invariants.** A manifest or a marker is written after all objects that it needs, so an interrupted run
+//! leaves no incomplete backup. An object never changes its content, and each read checks it. Only a holder
+//! of the exclusive lock deletes data.
 //!
 //! Each operation can be repeated after a crash, and then skips the work that is done.
 

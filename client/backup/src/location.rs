@@ -1,5 +1,5 @@
-//! Opens the object store of a URL. Credentials, region and endpoint come from the standard environment variables of each
-//! provider, or from the identity of the machine or the pod.
+//! Opens the object store of a URL. Credentials, region and endpoint come from the standard environment
+//! variables of each provider, or from the identity of the machine or the pod.
 
 use std::sync::Arc;
 
@@ -46,8 +46,8 @@ fn parse(url: &str) -> anyhow::Result<Location<'_>> {
     }
 }
 
-/// Whether a text without a scheme is a path. A server's address, a mistyped URL such as `s3:/bucket`, and a `~` that no shell has
-/// expanded must not become the name of a new folder.
+/// Whether a text without a scheme is a path. A server's address, a mistyped URL such as `s3:/bucket`, and a
+/// `~` that no shell has expanded must not become the name of a new folder.
 fn is_folder(text: &str) -> bool {
     let first_part = text.split('/').next().unwrap_or_default();
     !text.is_empty() && !first_part.contains(':') && !first_part.starts_with('~')
@@ -97,7 +97,8 @@ pub(crate) fn open(url: &str, options: &RepositoryOptions) -> anyhow::Result<(Ar
             );
         }
     }
-    // `StoreClient` has the timeouts. These retries end earlier, so that errors contain the response of the store.
+    // `StoreClient` has the timeouts. These retries end earlier, so that errors contain the response of the
+    // store.
     let retry_timeout = options.retry_time / (ATTEMPTS + 1);
     let backoff = BackoffConfig {
         max_backoff: (retry_timeout / 4).max(BackoffConfig::default().init_backoff * 2),

@@ -1,8 +1,9 @@
-//! Locks that keep the deletion of data apart from running backups, which reuse objects that no manifest lists yet.
+//! Locks that keep the deletion of data apart from running backups, which reuse objects that no manifest
+//! lists yet.
 //!
-//! A holder writes an object, and then lists the others. Object stores are strongly consistent, so of two conflicting holders at
-//! least one sees the other. A lock is a lease: it ends [`LEASE`] after its last renewal, by the clock of the store. A holder that
-//! could not renew it in time fails.
+//! A holder writes an object, and then lists the others. Object stores are strongly consistent, so of two
+//! conflicting holders at least one sees the other. A lock is a lease: it ends [`LEASE`] after its last
+//! renewal, by the clock of the store. A holder that could not renew it in time fails.
 
 use std::time::Duration;
 
@@ -37,7 +38,8 @@ pub(crate) struct Lock<'a> {
 }
 
 impl<'a> Lock<'a> {
-    /// Waits for conflicting locks for a little longer than a lease, because their holders may have been killed.
+    /// Waits for conflicting locks for a little longer than a lease, because their holders may have been
+    /// killed.
     pub async fn take(repository: &'a Repository, kind: LockKind) -> anyhow::Result<Lock<'a>> {
         let name = format!(
             "locks/{}-{:016x}",
@@ -91,7 +93,8 @@ impl<'a> Lock<'a> {
         }
     }
 
-    /// Fails if the lease may have ended, for example because the process was suspended. Call it before each irreversible step.
+    /// Fails if the lease may have ended, for example because the process was suspended. Call it before each
+    /// irreversible step.
     pub fn check(&self) -> anyhow::Result<()> {
         let is_valid = self.name.is_none() || self.renewed_at.lock().elapsed() < VALIDITY;
         ensure!(

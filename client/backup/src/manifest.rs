@@ -1,5 +1,5 @@
-//! Manifests of backups and markers, and the objects that they need. A manifest is a protobuf message, compressed with zstd, so
-//! that later versions can add fields.
+//! Manifests of backups and markers, and the objects that they need. A manifest is a protobuf message,
+//! compressed with zstd, so that later versions can add fields.
 
 use std::io::Read as _;
 
@@ -190,8 +190,8 @@ pub(crate) fn owned_keys(schema: &v1::CollectionSchema) -> anyhow::Result<Vec<Ke
     Ok(slots.into_iter().map(|slots| KeySet::of(&spec.strategy, slots)).collect())
 }
 
-/// Returns the number of records of a collection, and their content digest as 32 hexadecimal digits. The first markers after a
-/// restart or a change of a leader can lack the digest.
+/// Returns the number of records of a collection, and their content digest as 32 hexadecimal digits. The
+/// first markers after a restart or a change of a leader can lack the digest.
 pub fn collection_totals(collection: &v1::CutCollection) -> anyhow::Result<(u64, Option<String>)> {
     totals(collection.schema.as_ref(), collection.partitions.iter().flat_map(|partition| &partition.content))
 }
@@ -236,7 +236,8 @@ impl Repository {
         self.read_manifest(&self.backup_name(id).await?).await
     }
 
-    /// Returns the name of an existing backup's manifest. So an id from a user never becomes a path unchecked.
+    /// Returns the name of an existing backup's manifest. So an id from a user never becomes a path
+    /// unchecked.
     pub(crate) async fn backup_name(&self, id: &str) -> anyhow::Result<String> {
         let exists = self.backup_ids().await?.iter().any(|other| other == id);
         ensure!(exists, "{} has no backup `{id}`; see `flotilla backup list`", self.url());

@@ -1,9 +1,10 @@
 //! Writes the markers of continuous backups.
 //!
-//! The last marker contains all that the next one needs. So a chain continues after a restart, and with other leaders. Nodes that
-//! still have the last cut use it, which makes their part of the marker smaller.
+//! The last marker contains all that the next one needs. So a chain continues after a restart, and with other
+//! leaders. Nodes that still have the last cut use it, which makes their part of the marker smaller.
 //!
-//! While a collection is not available, the markers repeat its last state. The first marker afterwards contains its changes.
+//! While a collection is not available, the markers repeat its last state. The first marker afterwards
+//! contains its changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,8 +25,8 @@ use crate::{BackupSummary, Connection, CreateOptions, Manifest, Omissions, Repos
 /// Time after which a marker stops waiting for a silent node, and takes another cut.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A sequence of cuts over all collections. Each marker contains the changes since the previous cut. A marker can be restored as
-/// soon as the repository has a backup of an earlier cut of the chain.
+/// A sequence of cuts over all collections. Each marker contains the changes since the previous cut. A marker
+/// can be restored as soon as the repository has a backup of an earlier cut of the chain.
 #[derive(Debug)]
 pub struct MarkerChain {
     repository: Repository,
@@ -75,7 +76,8 @@ impl MarkerChain {
     /// Returns the work that writes a backup of the last cut. The chain can advance meanwhile.
     ///
     /// # Errors
-    /// [`Omissions`] if the cut has any. Its backup would have another state of these collections than the markers continue.
+    /// [`Omissions`] if the cut has any. Its backup would have another state of these collections than the
+    /// markers continue.
     pub fn backup(&self) -> impl Future<Output = anyhow::Result<BackupSummary>> + Send + use<> {
         let cut = self.last.clone();
         let repository = self.repository.clone();
@@ -85,8 +87,9 @@ impl MarkerChain {
         }
     }
 
-    /// Takes a cut, and writes a marker for it. Returns its time in milliseconds since 1970, or `None` if the data does not continue
-    /// the last cut: in another cluster, after `ctl recover`, or in copies of the data folders.
+    /// Takes a cut, and writes a marker for it. Returns its time in milliseconds since 1970, or `None` if the
+    /// data does not continue the last cut: in another cluster, after `ctl recover`, or in copies of the data
+    /// folders.
     ///
     /// # Errors
     /// If no cut is possible, or the store fails. The next marker then also contains these changes.

@@ -1,7 +1,8 @@
 //! Collections that a cut has omitted, because a partition was not available.
 //!
-//! The manifest then contains the last stored state of the collection, and the time of that state. So the newest backup still has
-//! all that can be restored, and the retention never deletes the only state of such a collection.
+//! The manifest then contains the last stored state of the collection, and the time of that state. So the
+//! newest backup still has all that can be restored, and the retention never deletes the only state of such a
+//! collection.
 
 use flotilla_proto::v1;
 
@@ -58,7 +59,8 @@ impl std::fmt::Display for Omissions {
 impl std::error::Error for Omissions {}
 
 impl Manifest {
-    /// Adds the states in `earlier` of the omitted collections that have no state yet. A marker receives them without changes.
+    /// Adds the states in `earlier` of the omitted collections that have no state yet. A marker receives them
+    /// without changes.
     pub(crate) fn carry_over(&mut self, earlier: &v1::ConsistentCut) {
         let is_marker = self.parent != 0;
         let v1::ConsistentCut { omitted, collections, .. } = &mut self.cut;
@@ -82,7 +84,8 @@ impl Manifest {
         collections.sort_by(|a, b| name_of(a).cmp(name_of(b)));
     }
 
-    /// Adds the omitted collections from the newest backups that have them. The caller must hold a lock, so that their objects stay.
+    /// Adds the omitted collections from the newest backups that have them. The caller must hold a lock, so
+    /// that their objects stay.
     pub(crate) async fn carry_over_from_backups(&mut self, repository: &Repository) -> anyhow::Result<()> {
         if self.cut.omitted.is_empty() {
             return Ok(());

@@ -1,6 +1,7 @@
 //! Deletes backups, and then the objects that no remaining backup or marker needs.
 //!
-//! Manifests are deleted before their objects, so an interruption leaves only unused objects, which the next run deletes.
+//! Manifests are deleted before their objects, so an interruption leaves only unused objects, which the next
+//! run deletes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,14 +13,14 @@ use crate::store_client::ListedObject;
 use crate::{Repository, Timeline};
 
 const DAY_MS: u64 = 86_400_000;
-/// Markers and their pages stay at least this long, in milliseconds. Their writer holds no lock, so a listing can contain a new
-/// marker without its parent, or pages without their marker.
+/// Markers and their pages stay at least this long, in milliseconds. Their writer holds no lock, so a listing
+/// can contain a new marker without its parent, or pages without their marker.
 const MARKER_AGE_MS_MIN: i64 = 3_600_000;
 /// Number of objects that are deleted between two checks of the lock.
 const DELETIONS_AT_ONCE: usize = 1_000;
 
-/// Selects the backups to keep. Backups of selected collections form a separate series for each selection. The newest backup of each
-/// series always stays.
+/// Selects the backups to keep. Backups of selected collections form a separate series for each selection.
+/// The newest backup of each series always stays.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Retention {
     /// Number of the newest backups to keep.
@@ -100,7 +101,8 @@ impl Retention {
 /// Deletes the backups and markers that `retention` does not keep. A dry run only returns their ids.
 ///
 /// # Errors
-/// If a backup runs for longer than 70 s after the call, or if a manifest cannot be read. Nothing is deleted then.
+/// If a backup runs for longer than 70 s after the call, or if a manifest cannot be read. Nothing is deleted
+/// then.
 pub async fn prune(
     repository: &Repository,
     retention: Retention,
@@ -129,7 +131,8 @@ async fn plan(repository: &Repository, retention: Retention) -> anyhow::Result<(
     Ok((Deleted { backups, kept: kept.len(), bytes: 0 }, markers))
 }
 
-/// Deletes the backups with these ids, also damaged ones. Markers stay if an earlier backup of their chain exists.
+/// Deletes the backups with these ids, also damaged ones. Markers stay if an earlier backup of their chain
+/// exists.
 ///
 /// # Errors
 /// If an id does not exist, or as for [`prune`].
@@ -167,7 +170,8 @@ async fn read_intact(repository: &Repository) -> anyhow::Result<Timeline> {
     }
 }
 
-/// Deletes the objects that neither a backup of `timeline` nor a marker of these cuts needs. Returns their size.
+/// Deletes the objects that neither a backup of `timeline` nor a marker of these cuts needs. Returns their
+/// size.
 async fn remove_unused(
     repository: &Repository,
     lock: &Lock<'_>,

@@ -1,7 +1,8 @@
-//! Removes secrets from messages. Stores repeat tokens in their error responses, and URLs can contain signatures.
+//! Removes secrets from messages. Stores repeat tokens in their error responses, and URLs can contain
+//! signatures.
 
-/// Returns `text` on one line. Of an XML error response, only the code and the message remain. URLs lose their credentials and their
-/// query.
+/// Returns `text` on one line. Of an XML error response, only the code and the message remain. URLs lose
+/// their credentials and their query.
 pub(crate) fn without_secrets(text: &str) -> String {
     let text = match (text.split_once('<'), xml_element(text, "Code")) {
         (Some((before, _)), Some(code)) => {

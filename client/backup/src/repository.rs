@@ -37,7 +37,8 @@ pub struct RepositoryOptions {
     pub key: Option<EncryptionKey>,
     /// A private CA of the store. Default: none.
     pub ca: StoreCa,
-    /// Limit for the data of backups and restores, in bytes per second. Markers are exempt. Default 0: no limit.
+    /// Limit for the data of backups and restores, in bytes per second. Markers are exempt. Default 0: no
+    /// limit.
     pub bytes_per_second: u64,
     /// Number of objects in transit at once. Each takes up to 24 MiB of memory. Default 4.
     pub parallelism: usize,
@@ -71,10 +72,12 @@ pub struct Repository {
 }
 
 impl Repository {
-    /// Opens the repository in a folder, or at `file:///FOLDER`, `s3://BUCKET/PATH`, `gs://BUCKET/PATH` or `az://CONTAINER/PATH`.
+    /// Opens the repository in a folder, or at `file:///FOLDER`, `s3://BUCKET/PATH`, `gs://BUCKET/PATH` or
+    /// `az://CONTAINER/PATH`.
     ///
     /// # Errors
-    /// If the store is not reachable, contains no repository or one of a newer version, or if the key does not match.
+    /// If the store is not reachable, contains no repository or one of a newer version, or if the key does
+    /// not match.
     pub async fn open(url: &str, options: RepositoryOptions) -> anyhow::Result<Repository> {
         let (store, prefix) = location::open(url, &options)?;
         Repository::in_store(store, prefix, url, options).await

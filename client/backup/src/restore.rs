@@ -1,8 +1,8 @@
 //! Restores collections. Each one appears whole, after its content digest has been checked.
 //!
-//! If the partitions stay the same, their files are copied with the indexes. Otherwise this process opens each stored partition in a
-//! temporary folder, and sends its records to their new partitions, which build their indexes afterwards. In both cases, the pages of
-//! the backup and of the markers follow.
+//! If the partitions stay the same, their files are copied with the indexes. Otherwise this process opens
+//! each stored partition in a temporary folder, and sends its records to their new partitions, which build
+//! their indexes afterwards. In both cases, the pages of the backup and of the markers follow.
 
 pub(crate) mod download;
 pub(crate) mod replace;
@@ -47,7 +47,8 @@ pub struct RestoreOptions {
     pub name: Option<String>,
     /// Number of partitions of each collection. `None`: as in the backup.
     pub partitions: Option<u32>,
-    /// Number of replicas of each partition. `None`: as in the backup, or the default if the cluster has too few nodes for it.
+    /// Number of replicas of each partition. `None`: as in the backup, or the default if the cluster has too
+    /// few nodes for it.
     pub replication_factor: Option<u32>,
     /// A private folder with space for the largest partition. Only required if the partitions change.
     pub scratch: Option<PathBuf>,
@@ -66,7 +67,8 @@ pub struct Restored {
     pub partitions: u32,
     /// Whether an earlier run of the same restore has created the collection. It may have changed since.
     pub has_existed: bool,
-    /// The time of the restored state in milliseconds since 1970, if the collection was not available at the time of the others.
+    /// The time of the restored state in milliseconds since 1970, if the collection was not available at the
+    /// time of the others.
     pub earlier_state_ms: Option<u64>,
     /// Differences from the backup, as sentences.
     pub warnings: Vec<String>,
@@ -82,11 +84,12 @@ impl std::fmt::Display for NameInUse {
     }
 }
 
-/// Restores the collections of `point`. Call it again with the same arguments to continue after an interruption.
+/// Restores the collections of `point`. Call it again with the same arguments to continue after an
+/// interruption.
 ///
 /// # Errors
-/// Before any change, if a name is in use or an option is invalid. Later, if an object is damaged or the server fails. Collections
-/// that were complete by then stay.
+/// Before any change, if a name is in use or an option is invalid. Later, if an object is damaged or the
+/// server fails. Collections that were complete by then stay.
 pub async fn restore(
     server: &Connection,
     repository: &Repository,
@@ -346,7 +349,8 @@ impl RestoreRun<'_> {
         Ok(staged)
     }
 
-    /// Applies the deletions of all partitions first: a key that has moved is deleted in one partition and written in another.
+    /// Applies the deletions of all partitions first: a key that has moved is deleted in one partition and
+    /// written in another.
     async fn stage_pages(
         &self,
         manifest: &Manifest,
@@ -382,9 +386,9 @@ fn source_in<'a>(manifest: &'a Manifest, target: &RestoreTarget) -> Option<&'a v
     manifest.cut.collections.iter().find(|collection| is_same_collection(collection, &target.source))
 }
 
-/// Waits until the partitions of the restored collections have all replicas that the cluster has nodes for. Passes the present and
-/// the final number of replicas to `report` while some are missing. Fails if no replica is added for the timeout of `server`
-/// while a node does not respond.
+/// Waits until the partitions of the restored collections have all replicas that the cluster has nodes for.
+/// Passes the present and the final number of replicas to `report` while some are missing. Fails if no
+/// replica is added for the timeout of `server` while a node does not respond.
 pub async fn wait_for_replicas(
     server: &Connection,
     restored: &[Restored],

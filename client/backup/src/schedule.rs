@@ -1,11 +1,11 @@
 //! Scheduled and continuous backups. All nodes run the schedule, but only the leader of the meta group acts.
 //!
-//! The repository contains the state of the schedule: a backup is due when the newest one of all collections is older than the
-//! interval. So a new leader continues where the former one stopped, also with the markers. Two leaders that overlap write two valid
-//! backups, or two valid chains of markers.
+//! The repository contains the state of the schedule: a backup is due when the newest one of all collections
+//! is older than the interval. So a new leader continues where the former one stopped, also with the markers.
+//! Two leaders that overlap write two valid backups, or two valid chains of markers.
 //!
-//! A collection that is not available does not stop the backups of the others. It counts as a failure repeatedly, and a backup
-//! follows as soon as it is available again.
+//! A collection that is not available does not stop the backups of the others. It counts as a failure
+//! repeatedly, and a backup follows as soon as it is available again.
 
 mod lag;
 mod metrics;
@@ -32,9 +32,11 @@ use crate::{
     Repository, RepositoryOptions, Retention, StoreCa, Timeline, TransferProgress, create, prune,
 };
 
-/// Interval between markers. A marker is durable within about this time, so less than twice as much of the writes can be lost.
+/// Interval between markers. A marker is durable within about this time, so less than twice as much of the
+/// writes can be lost.
 const MARKER_INTERVAL: Duration = Duration::from_secs(4);
-/// A new leader first looks for markers of at most this age, in milliseconds. A listing of all markers can take many seconds.
+/// A new leader first looks for markers of at most this age, in milliseconds. A listing of all markers can
+/// take many seconds.
 const RECENT_MS: u64 = 600_000;
 /// After this many failed markers in a row, a backup that is due starts a new chain.
 const MARKER_FAILURES_MAX: u32 = 15;
@@ -69,7 +71,8 @@ pub struct Schedule {
 pub trait ScheduleHost: Sync {
     /// Whether this process leads the meta group.
     fn is_leader(&self) -> bool;
-    /// Opens a connection to the own cluster. The schedule calls it each time that this process becomes the leader.
+    /// Opens a connection to the own cluster. The schedule calls it each time that this process becomes the
+    /// leader.
     fn connect(&self) -> anyhow::Result<Connection>;
     /// Returns whether a cut would contain API keys of the routers.
     fn router_keys(&self) -> RouterKeys;
@@ -236,11 +239,12 @@ impl Leader<'_> {
         }
     }
 
-    /// Whether `last` was deleted, or a later backup exists beside its markers. The next backup then frees new markers from the
-    /// earlier ones, so a manual backup repairs a damaged chain.
+    /// Whether `last` was deleted, or a later backup exists beside its markers. The next backup then frees
+    /// new markers from the earlier ones, so a manual backup repairs a damaged chain.
     async fn is_replaced(&self, last: &BackupSummary) -> anyhow::Result<bool> {
         let ids = self.repository.backup_ids().await?;
-        // A backup from the future would also be later than each new one, and so start backups without a pause.
+        // A backup from the future would also be later than each new one, and so start backups without a
+        // pause.
         let now = id_prefix(clock::unix_millis());
         for id in ids.iter().filter(|id| self.schedule.is_continuous && **id > last.id && **id < now) {
             let later = self.repository.read_manifest(&format!("backups/{id}")).await;
@@ -278,8 +282,8 @@ impl Leader<'_> {
         }
     }
 
-    /// Writes a backup of the last cut of `chain`, which sets `has_backup`. While the chain omits a collection, the backup has its own
-    /// cut instead, and the markers continue their earlier backup.
+    /// Writes a backup of the last cut of `chain`, which sets `has_backup`. While the chain omits a
+    /// collection, the backup has its own cut instead, and the markers continue their earlier backup.
     fn write_backup<'a>(&'a self, chain: &MarkerChain, has_backup: &'a AtomicBool) -> BackupWork<'a> {
         let of_chain = chain.omissions().is_empty().then(|| chain.backup());
         self.metrics.count_failure(async move {
@@ -380,8 +384,8 @@ impl Leader<'_> {
     }
 }
 
-/// Fails if the newest backup belongs to another cluster. Otherwise an empty replacement of a lost cluster would become the newest
-/// state, and its retention would delete the backups that it needs.
+/// Fails if the newest backup belongs to another cluster. Otherwise an empty replacement of a lost cluster
+/// would become the newest state, and its retention would delete the backups that it needs.
 pub(crate) async fn check_same_cluster(
     server: &Connection,
     repository: &Repository,

@@ -8,7 +8,8 @@ use object_store::{Certificate, ClientOptions};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-/// Certificates that the connections to a store accept in addition to those of the system. The default contains none.
+/// Certificates that the connections to a store accept in addition to those of the system. The default
+/// contains none.
 #[derive(Clone, Debug, Default)]
 pub struct StoreCa(Vec<Certificate>);
 
@@ -34,7 +35,8 @@ impl StoreCa {
     }
 }
 
-/// The builders of the stores accept client options only as a whole, which would replace those from the environment.
+/// The builders of the stores accept client options only as a whole, which would replace those from the
+/// environment.
 impl HttpConnector for StoreCa {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let options = self.0.iter().cloned().fold(options.clone(), ClientOptions::with_root_certificate);

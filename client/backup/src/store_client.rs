@@ -1,7 +1,7 @@
 //! Requests to an object store, with timeouts and retries.
 //!
-//! `object_store` retries most errors itself. This layer adds attempts for responses that stall or break, and timeouts that grow
-//! with the size of an object.
+//! `object_store` retries most errors itself. This layer adds attempts for responses that stall or break, and
+//! timeouts that grow with the size of an object.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! The points in time that a repository can restore: its backups, and the markers that follow them without a gap.
+//! The points in time that a repository can restore: its backups, and the markers that follow them without a
+//! gap.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +34,8 @@ impl MarkerName {
 }
 
 impl Repository {
-    /// Returns the newest marker after `time_ms`, also if it lacks its backup. Does not list the earlier ones.
+    /// Returns the newest marker after `time_ms`, also if it lacks its backup. Does not list the earlier
+    /// ones.
     pub(crate) async fn newest_marker_after(&self, time_ms: u64) -> anyhow::Result<Option<Manifest>> {
         let first = MarkerName { time_ms, cut: 0, parent: 0 }.object();
         let listed = self.objects.list_after("markers", Some(&first)).await?;
@@ -155,8 +157,8 @@ impl Timeline {
         Ok(RestorePoint { backup: backup.id.clone(), time_ms: backup.time_ms, markers: Vec::new() })
     }
 
-    /// Returns the last state at or before `time_ms`. A backup of selected collections counts only if it contains `collections`, or
-    /// if `collections` is empty and no other backup exists.
+    /// Returns the last state at or before `time_ms`. A backup of selected collections counts only if it
+    /// contains `collections`, or if `collections` is empty and no other backup exists.
     ///
     /// # Errors
     /// If there is none, or if the manifest of a later backup before `time_ms` is damaged.
@@ -187,7 +189,8 @@ impl Timeline {
         Ok(RestorePoint { backup: self.backups[base].id.clone(), time_ms, markers })
     }
 
-    /// Returns the number of markers after `point` and up to `time_ms`. They lack their backup or an earlier marker.
+    /// Returns the number of markers after `point` and up to `time_ms`. They lack their backup or an earlier
+    /// marker.
     pub fn unusable_markers(&self, point: &RestorePoint, time_ms: u64) -> usize {
         self.markers
             .values()
@@ -214,7 +217,8 @@ pub(crate) mod tests {
 
     #[test]
     fn restore_point_is_the_last_state_without_a_gap() {
-        // The writer of 21 received an error and wrote 22 instead. 35 is a manual backup. The backup of 60 has failed.
+        // The writer of 21 received an error and wrote 22 instead. 35 is a manual backup. The backup of 60
+        // has failed.
         let timeline =
             timeline(&[10, 30, 35], &[(10, 20), (20, 21), (20, 22), (22, 30), (30, 40), (40, 50), (60, 70)]);
         let at = |time| {

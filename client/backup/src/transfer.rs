@@ -42,7 +42,8 @@ pub struct TransferProgress {
 }
 
 impl TransferProgress {
-    /// Returns the transferred and the expected number of bytes. The latter is 0 until it is known, and can grow.
+    /// Returns the transferred and the expected number of bytes. The latter is 0 until it is known, and can
+    /// grow.
     pub fn bytes(&self) -> (u64, u64) {
         (self.done.load(Ordering::Relaxed), self.total.load(Ordering::Relaxed))
     }

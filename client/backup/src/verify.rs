@@ -24,8 +24,8 @@ pub struct Verified {
     pub problems: Vec<String>,
 }
 
-/// Reads and checks all objects of a backup and of the markers that follow it. With a `scratch` folder, also opens each partition of
-/// the backup there, and compares its content digest.
+/// Reads and checks all objects of a backup and of the markers that follow it. With a `scratch` folder, also
+/// opens each partition of the backup there, and compares its content digest.
 ///
 /// # Errors
 /// If the manifest of the backup cannot be read. Other damage is part of the result.

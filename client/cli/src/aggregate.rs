@@ -80,12 +80,12 @@ struct AggregationArgs {
     /// Group by this field; can be used twice
     #[arg(long, value_name = "GROUPING")]
     by: Vec<Grouping>,
-    /// Maximum number of groups, 1 to 10,000. For every=N and dates, it applies only with --order count or METRIC:FIELD
-    /// [default: 10 in a terminal; 10,000 if the output is a file or a pipe]
+    /// Maximum number of groups, 1 to 10,000. For every=N and dates, it applies only with --order count or
+    /// METRIC:FIELD [default: 10 in a terminal; 10,000 if the output is a file or a pipe]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     limit: Option<u32>,
-    /// Order of the groups: count (largest group first), value (smallest value first), or METRIC:FIELD such as sum:price
-    /// (largest result first) [default: count; value for every=N and dates]
+    /// Order of the groups: count (largest group first), value (smallest value first), or METRIC:FIELD such
+    /// as sum:price (largest result first) [default: count; value for every=N and dates]
     #[arg(long, value_name = "ORDER", requires = "by")]
     order: Option<GroupOrder>,
     /// With --order count or METRIC:FIELD: smallest first
@@ -433,7 +433,8 @@ impl MetricArgs {
     }
 }
 
-/// Converts nested groups to rows, and adds the omitted records of each level. The groups divide `records` records.
+/// Converts nested groups to rows, and adds the omitted records of each level. The groups divide `records`
+/// records.
 fn flatten(
     groups: &AggregationResult,
     records: u64,

@@ -128,19 +128,22 @@ struct CreateArgs {
     target: Target,
     #[command(flatten)]
     name: CollectionName,
-    /// Vector definition, NAME:DIMS[/f16|/i8|/bit][/multi][:cosine|dot|euclidean|manhattan|hamming[:INDEX]]. INDEX is fast,
-    /// balanced, high_recall or maximum_recall (each with optional quantization /scalar (default), /binary, /product or
-    /// /none), lsh or flat; default: the server's. NAME:sparse defines a sparse vector, without INDEX
+    /// Vector definition, NAME:DIMS[/f16|/i8|/bit][/multi][:cosine|dot|euclidean|manhattan|hamming[:INDEX]].
+    /// INDEX is fast, balanced, high_recall or maximum_recall (each with optional quantization /scalar
+    /// (default), /binary, /product or /none), lsh or flat; default: the server's. NAME:sparse defines a
+    /// sparse vector, without INDEX
     #[arg(long = "vector", value_name = "VECTOR", value_parser = parse_vector)]
     vectors: Vec<(String, VectorSpec)>,
     #[command(flatten)]
     embedding: EmbeddingArgs,
-    /// Name of the vector of --embed. A --vector with this name and 0 dimensions sets its datatype, distance and index
+    /// Name of the vector of --embed. A --vector with this name and 0 dimensions sets its datatype, distance
+    /// and index
     #[arg(long, value_name = "NAME", default_value = "default", requires = "embed")]
     vector_name: String,
-    /// Field declaration, PATH:TYPE. TYPE is keyword, integer, float, bool, datetime, uuid, geo, text, or text:LANGUAGE
-    /// such as text:english, which adds stemming and stop words. After a text type, /ignore_accents makes `resume` equal
-    /// `résumé`, and /code finds identifiers such as ERR_DISK_FULL, camelCase and C++ as a whole and by their parts
+    /// Field declaration, PATH:TYPE. TYPE is keyword, integer, float, bool, datetime, uuid, geo, text, or
+    /// text:LANGUAGE such as text:english, which adds stemming and stop words. After a text type,
+    /// /ignore_accents makes `resume` equal `résumé`, and /code finds identifiers such as ERR_DISK_FULL,
+    /// camelCase and C++ as a whole and by their parts
     #[arg(long = "field", value_name = "FIELD", value_parser = parse_declaration)]
     fields: Vec<(String, FieldType)>,
     #[command(flatten)]
@@ -151,8 +154,8 @@ struct CreateArgs {
     /// Number of replicas per partition: 1, 2, 3 or 5 [default: the server's, or one per shard node, up to 3]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=5))]
     replicas: Option<u32>,
-    /// Store records with the same key prefix in one partition. The prefix ends at the first occurrence of this character,
-    /// such as / in file-17/000003. Cannot be changed later
+    /// Store records with the same key prefix in one partition. The prefix ends at the first occurrence of
+    /// this character, such as / in file-17/000003. Cannot be changed later
     #[arg(long, value_name = "CHARACTER", value_parser = parse_delimiter)]
     shard_delimiter: Option<u8>,
     /// The declared fields accept values of any type, and index those of the declared type
@@ -161,8 +164,9 @@ struct CreateArgs {
     /// Weight the searches of this sparse vector by inverse document frequency
     #[arg(long, value_name = "NAME")]
     idf: Vec<String>,
-    /// Share of the nearest records that searches without options find, [VECTOR:]SHARE, above 0 and at most 1. Without VECTOR, it
-    /// applies to all vectors with an approximate index [default: the server's, or 0.98 for up to 200,000 records and 0.95 for more]
+    /// Share of the nearest records that searches without options find, [VECTOR:]SHARE, above 0 and at
+    /// most 1. Without VECTOR, it applies to all vectors with an approximate index [default: the server's, or
+    /// 0.98 for up to 200,000 records and 0.95 for more]
     #[arg(long, value_name = "TARGET", value_parser = parse_target_recall)]
     target_recall: Vec<(String, Option<TargetRecall>)>,
     /// Reject undeclared fields
@@ -196,11 +200,12 @@ pub(crate) struct UpdateArgs {
     vectors: Vec<(String, VectorSpec)>,
     #[command(flatten)]
     embedding: EmbeddingArgs,
-    /// Name of the vector of --embed. A --vector with this name and 0 dimensions sets its datatype, distance and index
+    /// Name of the vector of --embed. A --vector with this name and 0 dimensions sets its datatype, distance
+    /// and index
     #[arg(long, value_name = "NAME", default_value = "default", requires = "embed")]
     vector_name: String,
-    /// Searches by text use this derived vector until the one of --embed is complete; '' for none [default: the one that they use
-    /// now, if it has the same fields]
+    /// Searches by text use this derived vector until the one of --embed is complete; '' for none [default:
+    /// the one that they use now, if it has the same fields]
     #[arg(long, value_name = "NAME", requires = "embed")]
     replaces: Option<String>,
     /// Remove this vector from the collection and from all records; requires --yes
@@ -215,8 +220,9 @@ pub(crate) struct UpdateArgs {
     /// Default number of candidates in graph searches (ef), VECTOR:N
     #[arg(long, value_name = "EF", value_parser = parse_ef_search)]
     ef_search: Vec<(String, u32)>,
-    /// Share of the nearest records that searches without options find, [VECTOR:]SHARE, as for `flotilla collections create`. With
-    /// the share `default`, the target follows the size of the collection again
+    /// Share of the nearest records that searches without options find, [VECTOR:]SHARE, as for
+    /// `flotilla collections create`. With the share `default`, the target follows the size of the collection
+    /// again
     #[arg(long, value_name = "TARGET", value_parser = parse_target_recall)]
     target_recall: Vec<(String, Option<TargetRecall>)>,
     /// Number of replicas per partition: 1, 2, 3 or 5. The cluster adds or removes them in the background

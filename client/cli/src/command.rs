@@ -53,7 +53,8 @@ pub enum Command {
 }
 
 impl Command {
-    /// Runs the command to its end. Must not be called from async code, because most commands start a Tokio runtime.
+    /// Runs the command to its end. Must not be called from async code, because most commands start a Tokio
+    /// runtime.
     pub fn run(self) -> anyhow::Result<()> {
         match self {
             Command::Status(args) => args.run(),

@@ -1,7 +1,7 @@
 //! `flotilla ctl`: shows nodes and partitions, and moves replicas between nodes.
 //!
-//! Commands that move data print their plan and queue it. With `--dry-run` they only print it, and with `--wait` they
-//! return when the moves have finished. `flotilla ctl moves` shows the progress.
+//! Commands that move data print their plan and queue it. With `--dry-run` they only print it, and with
+//! `--wait` they return when the moves have finished. `flotilla ctl moves` shows the progress.
 
 mod health;
 mod nodes;
@@ -95,14 +95,15 @@ enum CtlCommand {
     Replace {
         /// Id of the dead node
         node: u64,
-        /// Id of the node that receives the replicas. If it already has a replica of a partition, another node receives that one
-        /// [default: chosen by free capacity]
+        /// Id of the node that receives the replicas. If it already has a replica of a partition, another
+        /// node receives that one [default: chosen by free capacity]
         #[arg(long)]
         by: Option<u64>,
         #[command(flatten)]
         options: MoveArgs,
     },
-    /// Continues without nodes that are lost permanently, after a lost quorum; runs on the data folder of a stopped node
+    /// Continues without nodes that are lost permanently, after a lost quorum; runs on the data folder of a
+    /// stopped node
     Recover(RecoverArgs),
     /// Moves one replica
     #[command(after_help = "Examples:\n  flotilla ctl move 17 --from 1 --into 4")]
@@ -145,7 +146,8 @@ enum CtlCommand {
 }
 
 impl CtlArgs {
-    /// Returns the arguments of `ctl recover`. The caller must run this command itself, because it needs the code of a node.
+    /// Returns the arguments of `ctl recover`. The caller must run this command itself, because it needs the
+    /// code of a node.
     pub fn recovery(&self) -> Option<(&RecoverArgs, OutputFormat)> {
         if let CtlCommand::Recover(args) = &self.action { Some((args, self.output)) } else { None }
     }
@@ -249,7 +251,8 @@ impl CtlArgs {
         if options.dry_run {
             return Ok(());
         }
-        // While moves start and end, the map changes all the time. So the server plans again, behind the moves that are already queued.
+        // While moves start and end, the map changes all the time. So the server plans again, behind the
+        // moves that are already queued.
         let queued = client.apply(goal, 0).await?;
         if options.wait {
             moves::wait(client, &queued, |_| {}).await?;

@@ -1,13 +1,14 @@
 //! `flotilla export`: writes the records of a collection to a file.
 //!
-//! Records are streamed in key order and written page by page, so memory holds only one page, or one row group for Parquet.
-//! The pages show each partition in its state at the start of the export. After a connection error, the export continues after
-//! the last page written, in the same state. If the server no longer has this state, the export fails: the file could lack
-//! records that always existed.
+//! Records are streamed in key order and written page by page, so memory holds only one page, or one row
+//! group for Parquet. The pages show each partition in its state at the start of the export. After a
+//! connection error, the export continues after the last page written, in the same state. If the server no
+//! longer has this state, the export fails: the file could lack records that always existed.
 //!
-//! The file is written under a temporary name, synced and then renamed ([`export_output`]), so an incomplete file never
-//! has the final name. JSON Lines and Parquet contain the complete records and the schema, so `flotilla import --create`
-//! restores the collection. CSV is for other programs; the export fails if it cannot represent a value.
+//! The file is written under a temporary name, synced and then renamed ([`export_output`]), so an incomplete
+//! file never has the final name. JSON Lines and Parquet contain the complete records and the schema, so
+//! `flotilla import --create` restores the collection. CSV is for other programs; the export fails if it
+//! cannot represent a value.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
@@ -97,7 +98,8 @@ pub struct ExportArgs {
     pub summary: SummaryArgs,
 }
 
-/// Lines that the export has printed to standard error. An export to CSV or Parquet reads the records twice, with the same warnings.
+/// Lines that the export has printed to standard error. An export to CSV or Parquet reads the records twice,
+/// with the same warnings.
 #[derive(Default)]
 struct PrintedNotes(BTreeSet<String>);
 
@@ -305,8 +307,8 @@ impl ExportArgs {
         Ok(columns)
     }
 
-    /// Calls `write` with every page of records. Returns the number of partitions that did not answer, if partial results are
-    /// allowed.
+    /// Calls `write` with every page of records. Returns the number of partitions that did not answer, if
+    /// partial results are allowed.
     async fn pages(
         &self,
         client: &Client,

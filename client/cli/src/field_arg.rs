@@ -90,8 +90,8 @@ pub fn all(lists: &[FieldList]) -> Vec<String> {
     lists.iter().flat_map(|list| list.0.iter().cloned()).collect()
 }
 
-/// Removes the backquotes around the names of a path: `` `a b`.c `` is `a b.c`. Two backquotes within a quoted name are one.
-/// Returns the text unchanged if a backquote has no counterpart.
+/// Removes the backquotes around the names of a path: `` `a b`.c `` is `a b.c`. Two backquotes within a
+/// quoted name are one. Returns the text unchanged if a backquote has no counterpart.
 fn unquoted(argument: &str) -> String {
     let mut path = String::new();
     let mut rest = argument.trim();

@@ -1,7 +1,7 @@
 //! `flotilla grow`: adds partitions to a collection, online.
 //!
-//! The server does the work; this command plans and queues the moves and shows their progress. Both may be interrupted at
-//! any time: a repeated command finds the remaining moves and continues to watch them.
+//! The server does the work; this command plans and queues the moves and shows their progress. Both may be
+//! interrupted at any time: a repeated command finds the remaining moves and continues to watch them.
 
 use anyhow::{Context as _, bail};
 use clap::Args;
@@ -123,7 +123,8 @@ impl GrowArgs {
             let plan = client.plan(self.goal()).await?;
             match client.apply(self.goal(), plan.epoch).await {
                 Ok(moves) => return Ok(moves),
-                // The map changed or the response was lost. Either moves are already queued, or the plan must be repeated.
+                // The map changed or the response was lost. Either moves are already queued, or the plan must
+                // be repeated.
                 Err(error) if *error.kind() == ErrorKind::Retry => {
                     tokio::time::sleep(POLL_INTERVAL).await;
                     let open = self.open_moves(client).await?;

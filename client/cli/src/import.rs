@@ -1,17 +1,19 @@
 //! `flotilla import`: imports records and vectors from files into a collection.
 //!
-//! Row `i` of the records gets row `i` of the vectors. Both files are streamed, and their lengths are compared before
-//! anything is written. One thread reads the rows and cuts them into batches; several workers upsert the batches. A bounded
-//! channel between them limits memory to a few batches for any file size. A batch counts as written once the server has
-//! acknowledged it. Every run produces the same keys, so an interrupted import can simply be repeated. With a progress file
-//! ([`resume`]), a repeated import skips acknowledged rows.
+//! Row `i` of the records gets row `i` of the vectors. Both files are streamed, and their lengths are
+//! compared before anything is written. One thread reads the rows and cuts them into batches; several workers
+//! upsert the batches. A bounded channel between them limits memory to a few batches for any file size. A
+//! batch counts as written once the server has acknowledged it. Every run produces the same keys, so an
+//! interrupted import can simply be repeated. With a progress file ([`resume`]), a repeated import skips
+//! acknowledged rows.
 //!
 //! The first invalid row aborts the import, unless invalid rows are written to a rejects file ([`rejects`]).
-//! [`flotilla_formats::read`] parses JSON, CSV or Parquet, from files or standard input. [`dry_run`] checks the input without
-//! writing.
+//! [`flotilla_formats::read`] parses JSON, CSV or Parquet, from files or standard input. [`dry_run`] checks
+//! the input without writing.
 //!
-//! A new collection gets the schema that [`new_collection`] infers, or the one that an exported file contains. All rows of a file
-//! are checked before the collection is created. If the import still fails, an empty collection is deleted again.
+//! A new collection gets the schema that [`new_collection`] infers, or the one that an exported file
+//! contains. All rows of a file are checked before the collection is created. If the import still fails, an
+//! empty collection is deleted again.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -112,18 +114,19 @@ pub struct ImportArgs {
     /// Collection to write to
     #[arg(long, value_name = "NAME")]
     collection: String,
-    /// Record files or folders: JSON (.jsonl, .json), CSV (.csv, .tsv) or Parquet (.parquet). JSON and CSV can be compressed with
-    /// gzip or zstd; - reads standard input
+    /// Record files or folders: JSON (.jsonl, .json), CSV (.csv, .tsv) or Parquet (.parquet). JSON and CSV
+    /// can be compressed with gzip or zstd; - reads standard input
     #[arg(long, value_name = "PATH", num_args = 1.., required_unless_present = "vectors")]
     records: Vec<PathBuf>,
     #[command(flatten)]
     form: FormatArgs,
-    /// Vectors file with one row per record: .npy, .fvecs, .bvecs, .fbin, .u8bin, .i8bin or .hdf5 (FILE.hdf5:NAME selects a
-    /// dataset)
+    /// Vectors file with one row per record: .npy, .fvecs, .bvecs, .fbin, .u8bin, .i8bin or .hdf5
+    /// (FILE.hdf5:NAME selects a dataset)
     #[arg(long, value_name = "FILE")]
     vectors: Option<PathBuf>,
-    /// Record field that contains the vector: a list of numbers, a list of such lists (multi-vector), or a sparse vector
-    /// ({"indices": [...], "values": [...]} or {"7": 0.5}). The field is removed from the payload
+    /// Record field that contains the vector: a list of numbers, a list of such lists (multi-vector), or a
+    /// sparse vector ({"indices": [...], "values": [...]} or {"7": 0.5}). The field is removed from the
+    /// payload
     #[arg(long, value_name = "FIELD", value_parser = field, conflicts_with = "vectors")]
     vector_field: Option<String>,
     /// Allow records without vectors. An existing record with the same key loses its vectors
@@ -272,8 +275,8 @@ impl ImportArgs {
         }
     }
 
-    /// Deletes the new collection after an error if it contains no records, so that it does not block the corrected command.
-    /// Otherwise, adds the next steps to the error.
+    /// Deletes the new collection after an error if it contains no records, so that it does not block the
+    /// corrected command. Otherwise, adds the next steps to the error.
     async fn delete_if_empty(&self, client: &Client, error: anyhow::Error) -> anyhow::Error {
         let name = &self.collection;
         let records = match client.count(name, None).await {

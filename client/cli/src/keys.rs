@@ -42,7 +42,8 @@ enum KeysCommand {
         /// Name of the key owner
         #[arg(long)]
         name: String,
-        /// Permission: monitor, read, backup, write or admin, for all collections or for those listed after a colon; names may end in *
+        /// Permission: monitor, read, backup, write or admin, for all collections or for those listed after a
+        /// colon; names may end in *
         #[arg(long, value_name = "ROLE[:COLLECTION,...]", required = true, value_parser = GrantRow::parse)]
         grant: Vec<GrantRow>,
         /// Tenant of the key

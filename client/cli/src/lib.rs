@@ -1,8 +1,8 @@
 //! The user commands of the `flotilla` command line. They access the database only through `flotilla_client`.
 //!
-//! Each command has a module of the same name. Modules shared by several commands: [`collection_name`], [`record_selector`],
-//! [`field_arg`], [`filter_arg`], [`output`], [`progress`], [`read_args`], [`table`], [`target`]. `flotilla_formats` contains
-//! the file formats.
+//! Each command has a module of the same name. Modules shared by several commands: [`collection_name`],
+//! [`record_selector`], [`field_arg`], [`filter_arg`], [`output`], [`progress`], [`read_args`], [`table`],
+//! [`target`]. `flotilla_formats` contains the file formats.
 
 pub mod aggregate;
 pub mod aliases;

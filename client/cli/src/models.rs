@@ -74,7 +74,8 @@ impl EmbeddingArgs {
         field_arg::all(&self.embed)
     }
 
-    /// Returns the embeddings of a schema. Adds the vector `name` with default settings, unless `vectors` contains it.
+    /// Returns the embeddings of a schema. Adds the vector `name` with default settings, unless `vectors`
+    /// contains it.
     pub fn declare(
         &self,
         name: &str,

@@ -9,8 +9,8 @@ use crate::field_arg;
 #[derive(Args, Debug)]
 #[group(skip)]
 pub struct OrderArgs {
-    /// Sort by this field, or by FIELD:desc or FIELD:asc; records without it come last. Repeat it to sort equal records by further
-    /// fields. `key` is the key; write a field with this name in backquotes
+    /// Sort by this field, or by FIELD:desc or FIELD:asc; records without it come last. Repeat it to sort
+    /// equal records by further fields. `key` is the key; write a field with this name in backquotes
     #[arg(long, value_name = "FIELD", value_parser = sort_target)]
     order_by: Vec<SortTarget>,
     /// Sort in descending order, except by fields with :asc

@@ -32,7 +32,8 @@ pub enum SummaryFormat {
     Json,
 }
 
-/// The option `--output` of commands that always print a JSON summary. Scripts can thus use it with every command.
+/// The option `--output` of commands that always print a JSON summary. Scripts can thus use it with every
+/// command.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct SummaryArgs {
     /// Format of the summary
@@ -50,7 +51,8 @@ pub fn print(format: OutputFormat, text: &str, document: &serde_json::Value) -> 
     Ok(())
 }
 
-/// Returns whether standard output is a file or a pipe. Limits that only keep a terminal readable do not apply then.
+/// Returns whether standard output is a file or a pipe. Limits that only keep a terminal readable do not
+/// apply then.
 pub fn is_redirected() -> bool {
     !std::io::stdout().is_terminal()
 }
@@ -78,8 +80,8 @@ pub fn size_text(bytes: u64) -> String {
     unit.map_or_else(|| format!("{bytes} B"), |(size, unit)| format!("{:.1} {unit}", bytes as f64 / size))
 }
 
-/// Formats records and their optional scores as a table. If `fields` is empty, shows the first few payload fields. Missing
-/// values appear as a dash.
+/// Formats records and their optional scores as a table. If `fields` is empty, shows the first few payload
+/// fields. Missing values appear as a dash.
 pub fn records_table<'a>(
     rows: impl Iterator<Item = (&'a Record, Option<f32>)> + Clone,
     fields: &[&str],

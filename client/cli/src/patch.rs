@@ -85,7 +85,8 @@ impl PatchArgs {
         Ok(edit)
     }
 
-    /// Prints a warning for each field of --unset that neither the schema nor any record has. If the check fails, prints nothing.
+    /// Prints a warning for each field of --unset that neither the schema nor any record has. If the check
+    /// fails, prints nothing.
     async fn check_unset(&self, client: &Client) {
         if !(1..=PROJECTION_MAX).contains(&self.unset.len()) {
             return;

@@ -1,7 +1,8 @@
 //! `flotilla plan`: estimates the hardware for a given number of vectors, records and queries.
 //!
-//! The command works offline. It calculates a worksheet ([`estimate`]) from rules of thumb and from measured values
-//! ([`measurements`]), which [`index_costs`] scales to the workload, and prints it as a table or JSON ([`worksheet`]).
+//! The command works offline. It calculates a worksheet ([`estimate`]) from rules of thumb and from measured
+//! values ([`measurements`]), which [`index_costs`] scales to the workload, and prints it as a table or JSON
+//! ([`worksheet`]).
 
 mod estimate;
 mod index_costs;

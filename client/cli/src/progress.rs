@@ -1,7 +1,8 @@
-//! Progress display on stderr: a line with a bar in terminals, otherwise at most one line per second. A final line contains the
-//! total and the duration.
+//! Progress display on stderr: a line with a bar in terminals, otherwise at most one line per second. A final
+//! line contains the total and the duration.
 //!
-//! In terminals, the line has the default colors, and never wraps: a narrow terminal shows only its first part.
+//! In terminals, the line has the default colors, and never wraps: a narrow terminal shows only its first
+//! part.
 
 use std::io::IsTerminal as _;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -135,7 +136,8 @@ impl Progress {
     }
 }
 
-/// Returns the line for a terminal: the label, the numbers, and a bar in the remaining columns if the finished share is known.
+/// Returns the line for a terminal: the label, the numbers, and a bar in the remaining columns if the
+/// finished share is known.
 fn terminal_line(label: &str, numbers: &str, share: Option<f64>) -> String {
     let label: String = label.chars().take(LABEL_WIDTH_MAX).collect();
     let line = format!("{label}: {numbers}");
@@ -146,7 +148,8 @@ fn terminal_line(label: &str, numbers: &str, share: Option<f64>) -> String {
     format!("{line} [{filled:width$}]")
 }
 
-/// Formats the progress, the rate and the remaining time. Without finished items, the remaining time is unknown.
+/// Formats the progress, the rate and the remaining time. Without finished items, the remaining time is
+/// unknown.
 fn format_line(done: u64, total: Option<u64>, rate: f64) -> String {
     match total {
         None => format!("{done}, {rate:.0}/s"),

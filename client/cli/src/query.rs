@@ -1,7 +1,7 @@
 //! `flotilla query`: finds records by filter and shows them in a terminal or as JSON or CSV.
 //!
-//! Only the result goes to standard output; timing, missing partitions and `--explain` go to standard error. JSON and CSV
-//! are streamed page by page. A table has a maximum size, since its alignment requires all rows.
+//! Only the result goes to standard output; timing, missing partitions and `--explain` go to standard error.
+//! JSON and CSV are streamed page by page. A table has a maximum size, since its alignment requires all rows.
 
 use std::io::Write;
 use std::pin::pin;
@@ -56,12 +56,12 @@ pub struct QueryArgs {
     /// Same as FILTER
     #[arg(long = "filter", value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
     filter_option: Option<Filter>,
-    /// Fields to show, separated by commas; a name with a comma is in backquotes [default: the first few for table, all for json,
-    /// declared ones for csv]
+    /// Fields to show, separated by commas; a name with a comma is in backquotes [default: the first few for
+    /// table, all for json, declared ones for csv]
     #[arg(long = "fields", value_name = "PATHS", conflicts_with = "count", value_parser = field_arg::list)]
     field_lists: Vec<FieldList>,
-    /// Maximum number of records: up to 10,000 for table; 0 means unlimited for json and csv [default: 100 in a terminal; the
-    /// maximum if the output is a file or a pipe]
+    /// Maximum number of records: up to 10,000 for table; 0 means unlimited for json and csv [default: 100 in
+    /// a terminal; the maximum if the output is a file or a pipe]
     #[arg(long, value_name = "N")]
     limit: Option<u32>,
     #[command(flatten)]

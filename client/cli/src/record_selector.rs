@@ -1,4 +1,5 @@
-//! Options that select records by key or by filter, shared by `patch` and `delete`, and the check of filters before a change.
+//! Options that select records by key or by filter, shared by `patch` and `delete`, and the check of filters
+//! before a change.
 
 use anyhow::ensure;
 use clap::{ArgGroup, Args};
@@ -46,8 +47,8 @@ impl RecordSelector {
     }
 }
 
-/// Checks the response to a count before the matching records are changed. Returns its warnings about unknown fields as an error,
-/// or prints them if `allow_unknown_fields` is set.
+/// Checks the response to a count before the matching records are changed. Returns its warnings about unknown
+/// fields as an error, or prints them if `allow_unknown_fields` is set.
 pub fn check_warnings(coverage: &Coverage, allow_unknown_fields: bool) -> anyhow::Result<()> {
     ensure!(
         coverage.warnings.is_empty() || allow_unknown_fields,

@@ -80,7 +80,8 @@ pub struct SearchArgs {
     /// Filter for the hits, such as 'cpu >= 8'
     #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
     filter: Option<Filter>,
-    /// Compute the weights of words only from the records that match, such as those of one customer [default: all records]
+    /// Compute the weights of words only from the records that match, such as those of one customer [default:
+    /// all records]
     #[arg(long, value_name = "FILTER", allow_hyphen_values = true, value_parser = filter_arg::parse)]
     statistics_filter: Option<Filter>,
     /// Number of candidates in the graph search: more is slower and more accurate [default: the collection's]
@@ -89,7 +90,8 @@ pub struct SearchArgs {
     /// Target recall: the share of the nearest records to find, above 0 and at most 1. Replaces --ef
     #[arg(long, value_name = "SHARE", conflicts_with_all = ["ef", "exact"])]
     target_recall: Option<f32>,
-    /// Re-rank TIMES × --limit candidates with the full vectors; 1 to 100 [default: depends on the quantization]
+    /// Re-rank TIMES × --limit candidates with the full vectors; 1 to 100 [default: depends on the
+    /// quantization]
     #[arg(long, value_name = "TIMES", conflicts_with_all = ["target_recall", "exact"])]
     oversampling: Option<f32>,
     /// Scan all vectors instead of using the graph index
@@ -160,11 +162,12 @@ impl RerankArgs {
         .args(["vector", "vector_file", "key", "positive", "text", "near_text"])
 ))]
 struct SearchQueryArgs {
-    /// Query vector: a JSON list of numbers, a list of such lists (multi-vector), or {"indices": [...], "values": [...]}
-    /// (sparse). With --positive, it is one more positive example
+    /// Query vector: a JSON list of numbers, a list of such lists (multi-vector), or {"indices": [...],
+    /// "values": [...]} (sparse). With --positive, it is one more positive example
     #[arg(long, value_name = "JSON", allow_hyphen_values = true, conflicts_with_all = ["vector_file", "key"])]
     vector: Option<String>,
-    /// File that contains the query vector as a row: .npy, .fvecs, .fbin or .hdf5 (FILE.hdf5:test selects the dataset `test`)
+    /// File that contains the query vector as a row: .npy, .fvecs, .fbin or .hdf5 (FILE.hdf5:test selects the
+    /// dataset `test`)
     #[arg(long, value_name = "FILE", requires = "row", conflicts_with_all = ["key", "positive"])]
     vector_file: Option<PathBuf>,
     /// Row of --vector-file, starting at 0
@@ -173,8 +176,8 @@ struct SearchQueryArgs {
     /// Use the vector of the record with this key
     #[arg(long, value_name = "KEY", allow_hyphen_values = true, conflicts_with = "positive")]
     key: Option<String>,
-    /// Find records similar to this one; repeatable. The query is the mean of all positive examples, shifted away from the
-    /// mean of the negative ones
+    /// Find records similar to this one; repeatable. The query is the mean of all positive examples, shifted
+    /// away from the mean of the negative ones
     #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
     positive: Vec<String>,
     /// Find records dissimilar to this one; repeatable

@@ -75,8 +75,8 @@ impl Target {
     }
 }
 
-/// Replaces an alias by the name of its collection, so that all requests of a command use the same collection. Keeps the alias if the
-/// caller may not read the collection by its own name.
+/// Replaces an alias by the name of its collection, so that all requests of a command use the same
+/// collection. Keeps the alias if the caller may not read the collection by its own name.
 pub async fn bind_alias(client: &Client, name: &mut String) {
     if let Some(collection) = client.list_aliases().await.ok().and_then(|mut aliases| aliases.remove(name)) {
         *name = collection;

@@ -72,7 +72,8 @@ impl VerifyArgs {
     }
 }
 
-/// Compares each replica with the majority of its partition. Without a majority, all replicas count as different.
+/// Compares each replica with the majority of its partition. Without a majority, all replicas count as
+/// different.
 fn digest_matches(response: &VerifyResponse) -> Vec<(&ReplicaDigest, DigestMatch)> {
     response.replicas.iter().map(|replica| (replica, digest_match(response, replica))).collect()
 }

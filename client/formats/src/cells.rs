@@ -1,7 +1,7 @@
 //! Flattens payloads into cells, for exports and tables.
 //!
-//! A column is the dotted path of a field. A cell is the JSON form of the value, with text unquoted and null as `None`.
-//! Lists, and maps if requested, are cells with complete JSON.
+//! A column is the dotted path of a field. A cell is the JSON form of the value, with text unquoted and null
+//! as `None`. Lists, and maps if requested, are cells with complete JSON.
 
 use flotilla_model::record::{Payload, Value, visit_values};
 
@@ -39,12 +39,12 @@ pub fn value_at(payload: &Payload, path: &str) -> Option<Value> {
     (!found.is_empty()).then_some(Value::List(found))
 }
 
-/// Calls `each` with the path and value of every leaf. A leaf is any value except a map, or a map at a path for which
-/// `is_leaf` returns true.
+/// Calls `each` with the path and value of every leaf. A leaf is any value except a map, or a map at a path
+/// for which `is_leaf` returns true.
 ///
 /// # Errors
-/// Field names that are empty or contain a dot make paths ambiguous. The function still visits all leaves, and returns the path of
-/// the first such name.
+/// Field names that are empty or contain a dot make paths ambiguous. The function still visits all leaves,
+/// and returns the path of the first such name.
 pub fn for_each_leaf<'a>(
     payload: &'a Payload,
     is_leaf: &impl Fn(&str) -> bool,

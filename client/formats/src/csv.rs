@@ -1,12 +1,13 @@
 //! Reads and writes comma-separated values (RFC 4180).
 //!
-//! A quoted cell may contain delimiters, line breaks and doubled quotes. The reader accepts LF and CRLF, any ASCII
-//! delimiter, a byte order mark, and a last line without a line break. It skips blank lines. Misplaced quotes are errors,
-//! since they would shift all following cells: the reader returns the row as invalid, with its line and column, and
-//! continues with the next line. A row longer than [`ROW_BYTES_MAX`] is a fatal error, usually caused by an unclosed quote.
+//! A quoted cell may contain delimiters, line breaks and doubled quotes. The reader accepts LF and CRLF, any
+//! ASCII delimiter, a byte order mark, and a last line without a line break. It skips blank lines. Misplaced
+//! quotes are errors, since they would shift all following cells: the reader returns the row as invalid, with
+//! its line and column, and continues with the next line. A row longer than [`ROW_BYTES_MAX`] is a fatal
+//! error, usually caused by an unclosed quote.
 //!
-//! Many files with tabs have no quoting, so a cell can start with a quote that belongs to its text. Unless the user selects a
-//! [`Quoting`], it is a fatal error if such a quote joins lines that are complete rows.
+//! Many files with tabs have no quoting, so a cell can start with a quote that belongs to its text. Unless
+//! the user selects a [`Quoting`], it is a fatal error if such a quote joins lines that are complete rows.
 //!
 //! Each cell records whether it was quoted, to distinguish empty text (`""`) from a missing value.
 //!

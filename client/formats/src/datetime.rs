@@ -1,12 +1,13 @@
-//! Formats timestamps as RFC 3339 text, the format used in payloads, and parses durations from the command line.
+//! Formats timestamps as RFC 3339 text, the format used in payloads, and parses durations from the command
+//! line.
 
 use std::time::Duration;
 
 use flotilla_model::limits::TTL_MS_MAX;
 use time::OffsetDateTime;
 
-/// Formats microseconds since 1970 in UTC, such as `2026-01-31T07:08:09Z`, with a fraction if it is not 0. Returns `None`
-/// outside the years 0 to 9999, which RFC 3339 cannot represent.
+/// Formats microseconds since 1970 in UTC, such as `2026-01-31T07:08:09Z`, with a fraction if it is not 0.
+/// Returns `None` outside the years 0 to 9999, which RFC 3339 cannot represent.
 pub fn rfc3339(micros: i64) -> Option<String> {
     rfc3339_from_nanos(i128::from(micros) * 1_000)
 }

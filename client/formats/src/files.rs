@@ -91,8 +91,8 @@ pub fn is_within(path: &Path, folder: &Path) -> bool {
     parent.zip(fs::canonicalize(folder).ok()).is_some_and(|(parent, folder)| parent.starts_with(folder))
 }
 
-/// Replaces a file atomically. After a crash, it contains either the old or the new content. Writes `<path>.new`, syncs it,
-/// renames it and syncs the folder.
+/// Replaces a file atomically. After a crash, it contains either the old or the new content. Writes
+/// `<path>.new`, syncs it, renames it and syncs the folder.
 pub fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut staged = path.as_os_str().to_owned();
     staged.push(".new");

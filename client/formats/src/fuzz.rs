@@ -1,7 +1,8 @@
 //! Fuzz entry points for import files.
 //!
-//! Compiled only for tests and with the `fuzz` feature. Each entry point accepts any bytes and panics if the parser
-//! violates its invariants. The fuzz targets in `tests/fuzz` call them, and the tests here replay the corpora.
+//! Compiled only for tests and with the `fuzz` feature. Each entry point accepts any bytes and panics if the
+//! parser violates its invariants. The fuzz targets in `tests/fuzz` call them, and the tests here replay the
+//! corpora.
 
 // A fuzz target may panic if it cannot create its temporary folder.
 #![allow(clippy::expect_used)]
@@ -57,8 +58,8 @@ fn is_finite(payload: &Payload) -> bool {
 
 /// Reads a JSON Lines file.
 ///
-/// **Invariants.** The reader never panics: each line is a valid or an invalid row. The number of rows matches the earlier
-/// count. A row is unchanged after conversion to JSON and back.
+/// **Invariants.** The reader never panics: each line is a valid or an invalid row. The number of rows
+/// matches the earlier count. A row is unchanged after conversion to JSON and back.
 pub fn import_jsonl(bytes: &[u8]) {
     import("f.jsonl", bytes);
 }
@@ -79,8 +80,8 @@ pub fn import_parquet(bytes: &[u8]) {
 
 /// Reads a NumPy array, and the same bytes as other vector files.
 ///
-/// **Invariants.** The reader never panics and never allocates memory for missing rows. It returns as many values as the
-/// header declares, or an error.
+/// **Invariants.** The reader never panics and never allocates memory for missing rows. It returns as many
+/// values as the header declares, or an error.
 pub fn import_npy(bytes: &[u8]) {
     for name in ["f.npy", "f.hdf5", "f.fvecs", "f.u8bin"] {
         import_vectors(name, bytes);

@@ -64,7 +64,8 @@ pub fn key_to(key: &Key) -> serde_json::Value {
     }
 }
 
-/// Converts JSON to a key. Returns `None` unless it is non-empty text or an integer. `42.0` is the integer 42.
+/// Converts JSON to a key. Returns `None` unless it is non-empty text or an integer. `42.0` is the
+/// integer 42.
 pub fn key_from(json: &serde_json::Value) -> Option<Key> {
     match json {
         serde_json::Value::String(text) if !text.is_empty() => Some(text.as_str().into()),
@@ -83,8 +84,8 @@ pub fn key_of(value: &Value) -> Option<Key> {
     key_from(&value_to(value))
 }
 
-/// Converts a vector to JSON. A dense vector is a list of components, a multi-vector is a list of such lists, and a sparse
-/// vector is `{"indices": [...], "values": [...]}`.
+/// Converts a vector to JSON. A dense vector is a list of components, a multi-vector is a list of such lists,
+/// and a sparse vector is `{"indices": [...], "values": [...]}`.
 pub fn vector_to(vector: &Vector) -> serde_json::Value {
     match vector {
         Vector::Dense(values) => serde_json::json!(values),
@@ -98,7 +99,8 @@ pub fn vector_to(vector: &Vector) -> serde_json::Value {
 
 const VECTOR_FORMAT: &str = "a vector is a list of numbers, a list of such lists, {\"indices\": [...], \"values\": [...]}, or {\"7\": 0.5, ...}";
 
-/// Parses a vector from JSON, and sorts the pairs of a sparse vector by index. Returns the expected format as error.
+/// Parses a vector from JSON, and sorts the pairs of a sparse vector by index. Returns the expected format as
+/// error.
 pub fn vector_from(json: &serde_json::Value) -> Result<Vector, &'static str> {
     let vector = match json {
         serde_json::Value::Array(list) if list.first().is_some_and(serde_json::Value::is_array) => {
@@ -187,7 +189,8 @@ pub fn record_from(mut fields: Map<String, serde_json::Value>) -> Result<Record,
     Ok(record)
 }
 
-/// Returns the value at a dotted path. Paths lead only through maps, not through lists. The name of a field can contain dots.
+/// Returns the value at a dotted path. Paths lead only through maps, not through lists. The name of a field
+/// can contain dots.
 pub fn field<'a>(payload: &'a Payload, path: &str) -> Option<&'a Value> {
     payload.get(path).or_else(|| {
         path.match_indices('.').find_map(|(dot, _)| match payload.get(path.get(..dot)?)? {

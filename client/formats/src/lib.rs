@@ -1,7 +1,8 @@
 //! The file formats of imports and exports. This crate does not call a server.
 //!
-//! [`read`] and [`write`](mod@write) convert between files and records. [`vector_file`] reads matrices of vectors. The other modules
-//! contain the notations of single values and rows, which the commands also use for their output.
+//! [`read`] and [`write`](mod@write) convert between files and records. [`vector_file`] reads matrices of
+//! vectors. The other modules contain the notations of single values and rows, which the commands also use
+//! for their output.
 
 pub mod cells;
 pub mod csv;

@@ -1,7 +1,8 @@
 //! Reads records from JSON, CSV and Parquet.
 //!
-//! [`input`] finds the files of an import, and [`source`] opens one of them with the reader of its [`format`](mod@format). [`records`]
-//! returns the rows of all files as one sequence. An invalid [`row`] does not end this sequence.
+//! [`input`] finds the files of an import, and [`source`] opens one of them with the reader of its
+//! [`format`](mod@format). [`records`] returns the rows of all files as one sequence. An invalid [`row`] does
+//! not end this sequence.
 
 mod compression;
 pub mod csv;

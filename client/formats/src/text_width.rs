@@ -2,7 +2,8 @@
 
 use unicode_width::UnicodeWidthChar as _;
 
-/// Replaces control characters with spaces and truncates the text to `max_width` terminal columns, including the ellipsis.
+/// Replaces control characters with spaces and truncates the text to `max_width` terminal columns, including
+/// the ellipsis.
 pub fn truncate(text: &str, max_width: usize) -> String {
     let text: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     if width(&text) <= max_width {

@@ -7,8 +7,8 @@
 //! | `.fbin`, `.u8bin`, `.i8bin`, `.ibin` | the numbers of rows and columns, then the values |
 //! | `.hdf5`, `.h5` | a dataset of an HDF5 file ([`hdf5`]); `base.hdf5:test` selects the dataset `test` |
 //!
-//! The size of a row is limited, and the file must contain all values that its header declares. So an invalid header cannot cause
-//! large allocations.
+//! The size of a row is limited, and the file must contain all values that its header declares. So an invalid
+//! header cannot cause large allocations.
 
 use std::fs::File;
 use std::io::{BufReader, Read, Seek, SeekFrom};
@@ -102,7 +102,8 @@ pub struct Matrix {
 /// Opens a file. Its extension determines the format; without a known one, it is a NumPy array.
 ///
 /// # Errors
-/// Returns an error if the file cannot be read, has an unsupported format, or is shorter than its header declares.
+/// Returns an error if the file cannot be read, has an unsupported format, or is shorter than its header
+/// declares.
 pub fn open(path: &Path) -> Result<VectorFileReader<BufReader<File>>> {
     let (path, dataset) = split_dataset(path);
     open_dataset(path, dataset).with_context(|| format!("reading {}", path.display()))
@@ -166,7 +167,8 @@ fn layout_with_row_lengths(source: &mut (impl Read + Seek), number_type: NumberT
     Ok(MatrixLayout { has_row_lengths: true, ..layout })
 }
 
-/// Reads the layout of files that start with the numbers of rows and columns. Rejects files with further values.
+/// Reads the layout of files that start with the numbers of rows and columns. Rejects files with further
+/// values.
 fn layout_with_counts(source: &mut (impl Read + Seek), number_type: NumberType) -> Result<MatrixLayout> {
     let counts = [read_array(source)?, read_array(source)?];
     let [rows, columns] = counts.map(|count| u64::from(u32::from_le_bytes(count)));
@@ -278,7 +280,8 @@ impl<R: Read + Seek> VectorFileReader<R> {
         Ok(())
     }
 
-    /// Replaces `row` with the next row, converted to the nearest `f32` values. Returns false after the last row.
+    /// Replaces `row` with the next row, converted to the nearest `f32` values. Returns false after the last
+    /// row.
     ///
     /// # Errors
     /// Returns an error if the source cannot be read.

@@ -1,5 +1,5 @@
-//! `flotilla backup`: creates, lists, verifies and deletes backups. [`restore`] contains `flotilla restore`, and [`schedule`] the
-//! automatic backups of servers.
+//! `flotilla backup`: creates, lists, verifies and deletes backups. [`restore`] contains `flotilla restore`,
+//! and [`schedule`] the automatic backups of servers.
 
 mod apply_files;
 mod arguments;
@@ -39,7 +39,8 @@ pub struct BackupArgs {
 
 #[derive(Subcommand, Debug)]
 enum BackupAction {
-    /// Copies all or some collections at one instant, while the server runs. Sends only data that the repository lacks
+    /// Copies all or some collections at one instant, while the server runs. Sends only data that the
+    /// repository lacks
     #[command(after_help = "Examples:
   flotilla backup create --into ./backups
   flotilla backup create --into s3://acme-backups/prod --to router:15010 --key-file backup.key
@@ -134,7 +135,8 @@ struct DeletionArgs {
     /// Only list the backups to delete
     #[arg(long)]
     dry_run: bool,
-    /// Write no lock, for a store that rejects all writes. Stop all backups first: a running one can lose its data
+    /// Write no lock, for a store that rejects all writes. Stop all backups first: a running one can lose its
+    /// data
     #[arg(long)]
     no_lock: bool,
 }

@@ -32,7 +32,8 @@ pub struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Runs a demo: generates an inventory, imports and searches it, restarts from disk and compares the results
+    /// Runs a demo: generates an inventory, imports and searches it, restarts from disk and compares the
+    /// results
     Demo(demo::DemoArgs),
     /// Runs the whole database on one data folder until Ctrl-C
     Up(up::UpArgs),
@@ -46,7 +47,8 @@ enum Command {
     Router(router::RouterArgs),
     /// Runs the Kubernetes operator, which scales and restarts the shard nodes and grows their volumes
     Operator(operator::OperatorArgs),
-    /// Lets an AI agent search and change the records of a server, with the Model Context Protocol on standard input and output
+    /// Lets an AI agent search and change the records of a server, with the Model Context Protocol on
+    /// standard input and output
     Mcp(mcp::McpArgs),
     /// The user commands.
     #[command(flatten)]
@@ -64,7 +66,8 @@ enum Command {
 }
 
 impl Cli {
-    /// Returns the log level for the case that `RUST_LOG` is not set: servers log their actions, other commands only warnings.
+    /// Returns the log level for the case that `RUST_LOG` is not set: servers log their actions, other
+    /// commands only warnings.
     pub fn log_level(&self) -> &'static str {
         use Command::{Node, Operator, Replica, Router, Up};
         if matches!(self.command, Some(Up(_) | Node(_) | Replica(_) | Router(_) | Operator(_))) {

@@ -1,8 +1,8 @@
 //! Configuration of a server: environment variables override the YAML file, and flags override both.
 //!
-//! The type [`Config`] defines every key with its meaning, default, bounds and unit. An unknown key is an error, which suggests the
-//! most similar known key. All problems are reported at once, each with its location. This module does not use the network or the
-//! data folder.
+//! The type [`Config`] defines every key with its meaning, default, bounds and unit. An unknown key is an
+//! error, which suggests the most similar known key. All problems are reported at once, each with its
+//! location. This module does not use the network or the data folder.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -64,8 +64,8 @@ impl std::fmt::Display for Setting {
 pub struct ConfigProblem {
     /// `file:line`, the environment variable or the flag.
     pub location: String,
-    /// The key or section with the problem, which therefore counts as not set. For an unknown key, the most similar known one.
-    /// Empty: the whole file.
+    /// The key or section with the problem, which therefore counts as not set. For an unknown key, the most
+    /// similar known one. Empty: the whole file.
     pub key: String,
     /// Description with the key, the limit and the value.
     pub message: String,
@@ -93,8 +93,8 @@ impl std::fmt::Display for InvalidConfig {
 impl std::error::Error for InvalidConfig {}
 
 impl InvalidConfig {
-    /// Whether `other`, the result of a later check, can be a consequence of these problems: it names one of their keys, or one of
-    /// them changes the role of the process.
+    /// Whether `other`, the result of a later check, can be a consequence of these problems: it names one of
+    /// their keys, or one of them changes the role of the process.
     fn may_cause(&self, other: &str) -> bool {
         self.0.iter().any(|ConfigProblem { key, .. }| {
             let is_known = keys::find(key).is_some() || keys::is_section(key);
@@ -104,8 +104,8 @@ impl InvalidConfig {
     }
 }
 
-/// The content of a configuration file, or the reason why it cannot be read. A stream returns its content only once, so the same
-/// text must be used for every step.
+/// The content of a configuration file, or the reason why it cannot be read. A stream returns its content
+/// only once, so the same text must be used for every step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ConfigText {
     name: String,
@@ -124,7 +124,8 @@ impl ConfigText {
 pub struct Settings(BTreeMap<&'static str, (Setting, String)>);
 
 impl Settings {
-    /// Reads the file (if any), then the environment variables, then the flags. Later sources override earlier ones.
+    /// Reads the file (if any), then the environment variables, then the flags. Later sources override
+    /// earlier ones.
     pub fn load(
         file: Option<&Path>,
         environment: impl Iterator<Item = (String, String)>,

@@ -1,5 +1,5 @@
-//! `flotilla demo`: a five-minute tour. It generates an inventory of virtual machines, imports it into a temporary folder, runs
-//! four queries, waits for the index, restarts from disk and compares the results.
+//! `flotilla demo`: a five-minute tour. It generates an inventory of virtual machines, imports it into a
+//! temporary folder, runs four queries, waits for the index, restarts from disk and compares the results.
 //!
 //! The demo uses the public client. A difference after the restart is an error, with exit code 1.
 

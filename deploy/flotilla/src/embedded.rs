@@ -1,5 +1,5 @@
-//! The embedded database: a node and a router in one process. The router calls the node's services directly. Apart from the
-//! network it runs the same code as a cluster.
+//! The embedded database: a node and a router in one process. The router calls the node's services directly.
+//! Apart from the network it runs the same code as a cluster.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -143,7 +143,8 @@ fn to_usize(n: u64) -> usize {
     usize::try_from(n).unwrap_or(usize::MAX)
 }
 
-/// A running embedded database. [`Embedded::stop`] drains it and waits. A dropped one drains in the background.
+/// A running embedded database. [`Embedded::stop`] drains it and waits. A dropped one drains in the
+/// background.
 #[derive(Debug)]
 pub struct Embedded {
     client: Client,

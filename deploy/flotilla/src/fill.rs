@@ -1,5 +1,5 @@
-//! Connects the background fill of derived vectors to the node of this process. The fill uses a router of its own, which
-//! has no port.
+//! Connects the background fill of derived vectors to the node of this process. The fill uses a router of its
+//! own, which has no port.
 
 use std::sync::Arc;
 
@@ -13,7 +13,8 @@ use prometheus::Registry;
 use tokio::task::JoinHandle;
 use tonic::Status;
 
-/// Starts the fill. Abort the task before the node stops. `router` contains the models and the credentials for the nodes.
+/// Starts the fill. Abort the task before the node stops. `router` contains the models and the credentials
+/// for the nodes.
 pub fn start(node: Arc<Node>, router: flotilla_router::Options) -> JoinHandle<()> {
     let host = FillNode { node, router };
     tokio::spawn(async move { fill::run(&host, host.node.maps(), host.router.fill_records_per_second).await })

@@ -1,6 +1,7 @@
 //! Flotilla as a library, and the binary `flotilla`. Both combine node, router and client.
 //!
-//! [`open`] opens a data folder in this process, [`connect`] connects to a server. Both return the same [`Client`]:
+//! [`open`] opens a data folder in this process, [`connect`] connects to a server. Both return the same
+//! [`Client`]:
 //!
 //! ```
 //! use flotilla::{CollectionSpec, Distance, IndexKind, Record, Search, VectorSpec};
@@ -31,8 +32,9 @@
 //! # tokio::runtime::Runtime::new().unwrap().block_on(example(folder.path())).unwrap();
 //! ```
 //!
-//! [`embedded`] runs a whole database in this process on one folder; [`config`] contains its settings. The other modules
-//! contain the commands that run a server process, and their common parts. `flotilla_cli` contains the user commands.
+//! [`embedded`] runs a whole database in this process on one folder; [`config`] contains its settings. The
+//! other modules contain the commands that run a server process, and their common parts. `flotilla_cli`
+//! contains the user commands.
 
 mod backup;
 pub mod cli;
@@ -66,8 +68,9 @@ pub use flotilla_client::{
     filter,
 };
 
-/// Opens a data folder and returns a client. Creates the folder if it does not exist. The database runs in this process and
-/// opens no port. The folder stays open until [`Client::close`], or until the client and its clones are dropped.
+/// Opens a data folder and returns a client. Creates the folder if it does not exist. The database runs in
+/// this process and opens no port. The folder stays open until [`Client::close`], or until the client and its
+/// clones are dropped.
 ///
 /// # Errors
 /// If another process uses the folder, or if it is not writable, damaged, or has a newer format.

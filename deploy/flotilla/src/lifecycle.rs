@@ -1,4 +1,5 @@
-//! The start and the stop of a server process: advice for failed starts, reports to systemd, and the signals that end it.
+//! The start and the stop of a server process: advice for failed starts, reports to systemd, and the signals
+//! that end it.
 
 use std::io::{ErrorKind, Write as _};
 use std::net::SocketAddr;

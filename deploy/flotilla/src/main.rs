@@ -6,7 +6,8 @@ use clap::Parser as _;
 use flotilla::cli::Cli;
 use flotilla::process;
 
-/// Requests often free memory on another thread than the one that allocated it. The system allocator is slow at this.
+/// Requests often free memory on another thread than the one that allocated it. The system allocator is slow
+/// at this.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -3,8 +3,8 @@
 //! Standard output contains exactly one line, printed when the node is a member and its replicas are open:
 //! `flotilla node 3 ready on http://127.0.0.1:15002, peers on 127.0.0.1:15003, data in DIR`.
 //!
-//! SIGINT or SIGTERM drains the node: health reports `NOT_SERVING`, other nodes take over its leaderships, and running calls
-//! finish. The exit code is 0.
+//! SIGINT or SIGTERM drains the node: health reports `NOT_SERVING`, other nodes take over its leaderships,
+//! and running calls finish. The exit code is 0.
 
 mod joining;
 mod port;
@@ -72,8 +72,8 @@ pub struct NodeArgs {
     /// Port for other nodes [default: 15003]; 0 selects a free port
     #[arg(long)]
     peer_port: Option<u16>,
-    /// Member through which the node joins, host:port of its peer port; can be repeated. Without it, the node creates a new
-    /// cluster
+    /// Member through which the node joins, host:port of its peer port; can be repeated. Without it, the node
+    /// creates a new cluster
     #[arg(long, value_name = "HOST:PORT")]
     seed: Vec<String>,
     /// Create a cluster if all seeds answer that they belong to none. Set it on one node only
@@ -91,11 +91,12 @@ pub struct NodeArgs {
     /// Relative share of the replicas [default: 1]
     #[arg(long)]
     weight: Option<f64>,
-    /// Shard id of this node, or the name of its pod (`db-shard-2`) [default: the environment variable SHARD_ID]
+    /// Shard id of this node, or the name of its pod (`db-shard-2`) [default: the environment variable
+    /// SHARD_ID]
     #[arg(long, value_name = "NUMBER")]
     shard_id: Option<String>,
-    /// Kubernetes ValidatingAdmissionPolicy that rejects the removal of shard nodes with data. The cluster writes the minimum
-    /// number of shard nodes into it
+    /// Kubernetes ValidatingAdmissionPolicy that rejects the removal of shard nodes with data. The cluster
+    /// writes the minimum number of shard nodes into it
     #[arg(long, value_name = "NAME")]
     scale_in_policy: Option<String>,
     #[command(flatten)]
@@ -106,7 +107,8 @@ pub struct NodeArgs {
 }
 
 impl NodeArgs {
-    /// Returns the arguments for [`NodeArgs::run_with`] if the configuration of `flotilla up` describes a node.
+    /// Returns the arguments for [`NodeArgs::run_with`] if the configuration of `flotilla up` describes a
+    /// node.
     pub fn configured(insecure_bind: bool) -> NodeArgs {
         NodeArgs {
             data: None,
@@ -210,8 +212,8 @@ impl NodeArgs {
     }
 }
 
-/// Adds the members that the router returns to the seeds. A node that may create the cluster stops trying after
-/// [`ROUTER_BOOTSTRAP_TIMEOUT`].
+/// Adds the members that the router returns to the seeds. A node that may create the cluster stops trying
+/// after [`ROUTER_BOOTSTRAP_TIMEOUT`].
 async fn add_seeds_from_router(member: &mut Member) -> anyhow::Result<()> {
     let Some(url) = member.router.clone() else { return Ok(()) };
     let may_bootstrap = member.bootstrap != Bootstrap::Never;
@@ -227,7 +229,8 @@ async fn add_seeds_from_router(member: &mut Member) -> anyhow::Result<()> {
                 if !member.seeds.is_empty() {
                     return Ok(());
                 }
-                // The first node has not registered yet. Without seeds, this node would create a second cluster.
+                // The first node has not registered yet. Without seeds, this node would create a second
+                // cluster.
                 "the placement map contains no cluster member".to_owned()
             }
             Ok(Err(error)) => format!("{error:#}"),
@@ -248,8 +251,8 @@ async fn add_seeds_from_router(member: &mut Member) -> anyhow::Result<()> {
     }
 }
 
-/// Binds a port without listening. Until [`listen`], connections are refused at once. Otherwise callers would wait for a response
-/// while a member opens its data.
+/// Binds a port without listening. Until [`listen`], connections are refused at once. Otherwise callers would
+/// wait for a response while a member opens its data.
 fn bind_port(address: SocketAddr) -> anyhow::Result<TcpSocket> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
     let bound_socket = socket.and_then(|socket| {

@@ -1,11 +1,12 @@
 //! `flotilla open`: shares a private server for a folder among the programs of one user.
 //!
-//! Each command holds a **lease**, which is a connection to the server. The server stops when its last lease ends, so it also stops if
-//! its users are killed.
+//! Each command holds a **lease**, which is a connection to the server. The server stops when its last lease
+//! ends, so it also stops if its users are killed.
 //!
-//! The server holds the lock of the file `server.lock` from before its start until its exit. The file contains the folder of its sockets
-//! while it accepts leases. A command thus finds one of three states: not locked (it starts a server), locked and empty (it waits, because
-//! a server starts or stops), or locked with a folder (it connects).
+//! The server holds the lock of the file `server.lock` from before its start until its exit. The file
+//! contains the folder of its sockets while it accepts leases. A command thus finds one of three states: not
+//! locked (it starts a server), locked and empty (it waits, because a server starts or stops), or locked with
+//! a folder (it connects).
 
 mod lease;
 mod server;

@@ -1,4 +1,5 @@
-//! `flotilla operator`: operates the shard nodes of a StatefulSet until it receives a signal. See `flotilla_operator`.
+//! `flotilla operator`: operates the shard nodes of a StatefulSet until it receives a signal. See
+//! `flotilla_operator`.
 
 #[cfg(feature = "operator")]
 mod serve;
@@ -61,7 +62,8 @@ pub struct OperatorArgs {
     /// Port of /livez and /readyz
     #[arg(long, default_value_t = 15_020)]
     port: u16,
-    /// Only delete the StatefulSet and keep its pods running, so that a set with another claim template can adopt them
+    /// Only delete the StatefulSet and keep its pods running, so that a set with another claim template can
+    /// adopt them
     #[arg(long)]
     orphan_pods: bool,
 }

@@ -23,8 +23,9 @@ pub fn run(name: &str, log_level: &str, command: impl FnOnce() -> anyhow::Result
     }
 }
 
-/// Disables transparent huge pages (2 MiB), which the allocator enables. Measured 2026-12-19: an idle server uses 90 MB instead
-/// of 179 MB. With huge pages, 160 MB of queued responses took 350 MB. Graphs are built and searched at the same speed.
+/// Disables transparent huge pages (2 MiB), which the allocator enables. Measured 2026-12-19: an idle server
+/// uses 90 MB instead of 179 MB. With huge pages, 160 MB of queued responses took 350 MB. Graphs are built
+/// and searched at the same speed.
 fn disable_huge_pages() {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
@@ -32,7 +33,8 @@ fn disable_huge_pages() {
     }
 }
 
-/// Raises the soft limit on open files. Shells start with 1,024 on Linux and with 256 on macOS, which is too low for a server.
+/// Raises the soft limit on open files. Shells start with 1,024 on Linux and with 256 on macOS, which is too
+/// low for a server.
 fn raise_file_limit() {
     // macOS rejects more than its `OPEN_MAX`, even without a hard limit.
     let system_max = if cfg!(target_os = "macos") { 10_240 } else { 1 << 20 };

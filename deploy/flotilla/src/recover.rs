@@ -1,4 +1,5 @@
-//! `flotilla ctl recover`: lets a cluster continue without nodes that are lost for good, and reports the writes that may be missing.
+//! `flotilla ctl recover`: lets a cluster continue without nodes that are lost for good, and reports the
+//! writes that may be missing.
 //!
 //! The command works on the data folder of a stopped node. Without `--yes`, it prints the report and fails.
 

@@ -39,10 +39,12 @@ const READY_TIMEOUT: Duration = Duration::from_secs(600);
 
 A router stores no data. Run several for availability; each can be stopped at any time.")]
 pub struct RouterArgs {
-    /// Node that provides the placement map, host:port of its data port; can be repeated [default: cluster.shards]
+    /// Node that provides the placement map, host:port of its data port; can be repeated [default:
+    /// cluster.shards]
     #[arg(long, value_name = "HOST:PORT")]
     node: Vec<String>,
-    /// YAML configuration file; a router uses server.*, qdrant.*, memory.max_heap_mb, performance.threads, security.*, hub.*, models.*, telemetry.*, log.format, log.slow_ms and cluster.shards
+    /// YAML configuration file; a router uses server.*, qdrant.*, memory.max_heap_mb, performance.threads,
+    /// security.*, hub.*, models.*, telemetry.*, log.format, log.slow_ms and cluster.shards
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Port of gRPC and HTTP [default: 15010]; 0 selects a free port
@@ -65,7 +67,8 @@ pub struct RouterArgs {
 }
 
 impl RouterArgs {
-    /// Returns the arguments for [`RouterArgs::run_with`] if the configuration of `flotilla up` describes a router.
+    /// Returns the arguments for [`RouterArgs::run_with`] if the configuration of `flotilla up` describes a
+    /// router.
     pub fn configured(insecure_bind: bool) -> RouterArgs {
         RouterArgs {
             node: Vec::new(),

@@ -1,9 +1,10 @@
 //! Creates authentication, TLS and trust of a server from the keys `security.*`.
 //!
-//! `up` and `router` serve the public API: they authenticate its callers, and `security.tls` encrypts it. Only members of the
-//! cluster call a `node`: `security.peer_tls` encrypts both of its ports. The peer port requires a client certificate; the data
-//! port answers health probes without one, and serves metrics to callers with an API key or a token. Routers also use
-//! `security.peer_tls` and the cluster key for their calls to nodes.
+//! `up` and `router` serve the public API: they authenticate its callers, and `security.tls` encrypts it.
+//! Only members of the cluster call a `node`: `security.peer_tls` encrypts both of its ports. The peer port
+//! requires a client certificate; the data port answers health probes without one, and serves metrics to
+//! callers with an API key or a token. Routers also use `security.peer_tls` and the cluster key for their
+//! calls to nodes.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -50,7 +51,8 @@ pub fn check_tenant_authentication(config: &Config) -> anyhow::Result<()> {
 /// Authentication and TLS of a server. Reloads changed files until it is dropped.
 #[derive(Debug)]
 pub struct Security {
-    /// Authenticates the callers of the public API. On a node, which does not serve it, the readers of `/metrics`.
+    /// Authenticates the callers of the public API. On a node, which does not serve it, the readers of
+    /// `/metrics`.
     pub callers: Option<Arc<dyn Authenticator>>,
     /// TLS of the public API.
     pub public_tls: Option<TlsServer>,
@@ -65,11 +67,12 @@ pub struct Security {
 }
 
 impl Security {
-    /// Reads all files. `member` is the identity of the process in a cluster, if it belongs to one. Must be called within a tokio
-    /// runtime.
+    /// Reads all files. `member` is the identity of the process in a cluster, if it belongs to one. Must be
+    /// called within a tokio runtime.
     ///
     /// # Errors
-    /// If a file is damaged, a required key is missing, or the other members would reject the certificate. Contains all problems.
+    /// If a file is damaged, a required key is missing, or the other members would reject the certificate.
+    /// Contains all problems.
     pub fn open(options: &Options, member: Option<&MemberIdentity>) -> anyhow::Result<Security> {
         let metrics = SecurityMetrics::new()?;
         let mut watched = Vec::new();
@@ -119,7 +122,8 @@ impl Security {
     }
 }
 
-/// Returns the authenticator of the public API, or `None` if neither credentials nor an audit log are configured.
+/// Returns the authenticator of the public API, or `None` if neither credentials nor an audit log are
+/// configured.
 fn callers(
     options: &Options,
     recorder: &AuditRecorder,
@@ -145,8 +149,8 @@ fn callers(
     Ok(Some(Arc::new(ClientAuthenticator { keys, tokens, needs_certificate, recorder: recorder.clone() })))
 }
 
-/// Returns the authenticator for the metrics page of a node: the API keys and tokens of the public API. `None` if none are
-/// configured, if none of their files exists on this node, or if `/metrics` is open.
+/// Returns the authenticator for the metrics page of a node: the API keys and tokens of the public API.
+/// `None` if none are configured, if none of their files exists on this node, or if `/metrics` is open.
 fn metrics_readers(
     options: &Options,
     recorder: &AuditRecorder,
@@ -228,7 +232,8 @@ fn members(
     (ClusterTrust::new(key, client, recorder), servers.flatten())
 }
 
-/// Returns the TLS configuration of a cluster member for its calls and, for a node, for its ports. `None` without certificates.
+/// Returns the TLS configuration of a cluster member for its calls and, for a node, for its ports. `None`
+/// without certificates.
 fn member_tls(
     options: &Options,
     member: &MemberIdentity,

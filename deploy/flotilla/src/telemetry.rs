@@ -1,14 +1,15 @@
 //! Logs on standard error, and export of traces to a collector.
 //!
-//! [`log`] initializes both once, at the start of the process. Until then spans of hops ([`flotilla_trace::TARGET`]) are
-//! disabled and cost nothing. [`Telemetry::open`] enables them if the configuration contains a collector. Finished spans enter
-//! a bounded queue, and a task sends them in batches by OTLP over gRPC. Requests never wait for it: if the queue is full, the
-//! span is dropped and counted, and so is a batch that the collector does not accept. The first failed export is logged, and
-//! the next one only after a success. [`Telemetry::close`] sends the remaining spans within a time limit.
+//! [`log`] initializes both once, at the start of the process. Until then spans of hops
+//! ([`flotilla_trace::TARGET`]) are disabled and cost nothing. [`Telemetry::open`] enables them if the
+//! configuration contains a collector. Finished spans enter a bounded queue, and a task sends them in batches
+//! by OTLP over gRPC. Requests never wait for it: if the queue is full, the span is dropped and counted, and
+//! so is a batch that the collector does not accept. The first failed export is logged, and the next one only
+//! after a success. [`Telemetry::close`] sends the remaining spans within a time limit.
 //!
-//! A trace is exported if the caller exports it. Without a decision of the caller, `telemetry.sample_ratio` determines the
-//! probability. The connection to the collector is not encrypted: if the collector is not on this machine or in a trusted
-//! network, use a local collector that forwards the traces.
+//! A trace is exported if the caller exports it. Without a decision of the caller, `telemetry.sample_ratio`
+//! determines the probability. The connection to the collector is not encrypted: if the collector is not on
+//! this machine or in a trusted network, use a local collector that forwards the traces.
 
 mod log_lines;
 
@@ -95,8 +96,8 @@ impl<S: Subscriber> Filter<S> for HopFilter {
     }
 }
 
-/// Initializes logging to standard error with this filter, and prepares tracing. Call it once per process. Only lines for a
-/// terminal have colors, and `NO_COLOR` disables them.
+/// Initializes logging to standard error with this filter, and prepares tracing. Call it once per process.
+/// Only lines for a terminal have colors, and `NO_COLOR` disables them.
 pub fn log(filter: EnvFilter) {
     let (hops, handle) = reload::Layer::new(None);
     let _is_first = HOPS.set(handle);
@@ -142,8 +143,8 @@ impl ExportMetrics {
 }
 
 impl Telemetry {
-    /// Starts the export if the options contain a collector. The collector need not be reachable yet. Must be called within a
-    /// tokio runtime.
+    /// Starts the export if the options contain a collector. The collector need not be reachable yet. Must be
+    /// called within a tokio runtime.
     ///
     /// # Errors
     /// If the address of the collector is invalid.

@@ -1,9 +1,11 @@
-//! `flotilla up`: runs the whole database in one process until it receives a signal. If the configuration describes a member of
-//! a cluster, it runs this member instead, like `flotilla node`, `replica` and `router`.
+//! `flotilla up`: runs the whole database in one process until it receives a signal. If the configuration
+//! describes a member of a cluster, it runs this member instead, like `flotilla node`, `replica` and
+//! `router`.
 //!
 //! Standard output contains exactly one line, printed when the server is ready:
-//! `flotilla ready on http://127.0.0.1:15002, data in DIR`. Logs are written to standard error. The first SIGINT or SIGTERM
-//! drains and flushes, with exit code 0. An error at the start prints one line, with exit code 1.
+//! `flotilla ready on http://127.0.0.1:15002, data in DIR`. Logs are written to standard error. The first
+//! SIGINT or SIGTERM drains and flushes, with exit code 0. An error at the start prints one line, with exit
+//! code 1.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

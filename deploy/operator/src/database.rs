@@ -6,8 +6,9 @@ use flotilla_proto::v1;
 
 use crate::{DatabaseState, Member, MemberState, Recommendation, ScalingStatus};
 
-/// Sends the limits, the metrics and the note of the operator, and returns the state of the cluster. Returns `None` if the
-/// router has no placement map. Give `client` a short timeout: the calls run one after the other.
+/// Sends the limits, the metrics and the note of the operator, and returns the state of the cluster. Returns
+/// `None` if the router has no placement map. Give `client` a short timeout: the calls run one after the
+/// other.
 pub async fn observe_database(client: &Client, request: v1::OperateRequest) -> Option<DatabaseState> {
     // Without a map, each of the other calls would wait for its timeout.
     client.describe().await.ok()?;
@@ -32,7 +33,8 @@ pub async fn remove_member(client: &Client, node: u64) -> flotilla_client::Resul
 }
 
 impl DatabaseState {
-    /// Combines the responses of the database. Ignores a status that is newer than `map`, which may then lack a member.
+    /// Combines the responses of the database. Ignores a status that is newer than `map`, which may then lack
+    /// a member.
     pub fn new(
         map: &PlacementMap,
         nodes: &v1::NodesResponse,

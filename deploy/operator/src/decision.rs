@@ -1,4 +1,5 @@
-//! Chooses the next step. Scaling, rollouts and volumes each propose one, so a goal that waits does not delay the others.
+//! Chooses the next step. Scaling, rollouts and volumes each propose one, so a goal that waits does not delay
+//! the others.
 
 mod rollout;
 mod scaling;
@@ -121,7 +122,8 @@ pub fn decide(observation: &Observation, spec: &Spec) -> Decision {
     })
 }
 
-/// Whether at least the minimum number of pods exists, and all of them are up to date, ready and members of the cluster.
+/// Whether at least the minimum number of pods exists, and all of them are up to date, ready and members of
+/// the cluster.
 pub fn is_rolled_out(observation: &Observation, spec: &Spec) -> bool {
     spec.size.limits().is_some_and(|(min, _)| observation.set.replicas >= min)
         && !observation.set.is_status_stale

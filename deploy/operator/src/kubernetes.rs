@@ -1,4 +1,5 @@
-//! The loop of the operator: it observes Kubernetes, Prometheus and the database, and carries out one step per round.
+//! The loop of the operator: it observes Kubernetes, Prometheus and the database, and carries out one step
+//! per round.
 
 mod api;
 mod objects;
@@ -26,13 +27,15 @@ use crate::{ClusterSize, Decision, Observation, Reason, Spec, Step};
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout of a call to the database.
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long rounds may fail without a warning. Conflicts are normal, and the admission policy follows a drain after 5 s.
+/// How long rounds may fail without a warning. Conflicts are normal, and the admission policy follows a drain
+/// after 5 s.
 const FAILURE_GRACE: Duration = Duration::from_secs(15);
 const RIGHTS_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum size of a note in `Cluster.Operate`, and of the message of an event.
 const NOTE_BYTES_MAX: usize = 1_024;
 
-/// The operator of one StatefulSet. Its fields contain no progress: they only avoid repeated events and calls.
+/// The operator of one StatefulSet. Its fields contain no progress: they only avoid repeated events and
+/// calls.
 #[derive(Debug)]
 pub struct Operator {
     api: ShardSetApi,
@@ -77,7 +80,8 @@ impl Operator {
         }
     }
 
-    /// Returns the routes `/livez` and `/readyz`. A ready operator stays ready, so `helm upgrade --wait` waits for one rollout.
+    /// Returns the routes `/livez` and `/readyz`. A ready operator stays ready, so `helm upgrade --wait`
+    /// waits for one rollout.
     pub fn probes(&self) -> axum::Router {
         let is_ready = self.is_ready.clone();
         let readiness = get(move || async move {

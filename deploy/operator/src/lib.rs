@@ -1,8 +1,9 @@
-//! The operator of the shard nodes on Kubernetes. It changes their number, restarts outdated pods and grows volumes.
+//! The operator of the shard nodes on Kubernetes. It changes their number, restarts outdated pods and grows
+//! volumes.
 //!
-//! Each round observes the StatefulSet and the database ([`Observation`]), compares them with the [`Spec`], and takes at most
-//! one [`Step`]. [`decide`] is a pure function, and the operator stores nothing. Each step is idempotent and changes the next
-//! observation, so a new process continues where the former one stopped.
+//! Each round observes the StatefulSet and the database ([`Observation`]), compares them with the [`Spec`],
+//! and takes at most one [`Step`]. [`decide`] is a pure function, and the operator stores nothing. Each step
+//! is idempotent and changes the next observation, so a new process continues where the former one stopped.
 //!
 //! | goal | steps |
 //! |---|---|

@@ -42,9 +42,11 @@ pub struct ShardSet {
     pub replicas: u32,
     /// Size in the claim template.
     pub volume_bytes: u64,
-    /// Whether Kubernetes has not processed the latest change yet. [`ShardPod::is_outdated`] is then unreliable.
+    /// Whether Kubernetes has not processed the latest change yet. [`ShardPod::is_outdated`] is then
+    /// unreliable.
     pub is_status_stale: bool,
-    /// Whether the pod template belongs to another Helm revision than the operator, for example after a rejected rollback.
+    /// Whether the pod template belongs to another Helm revision than the operator, for example after a
+    /// rejected rollback.
     pub has_other_revision: bool,
 }
 
@@ -61,7 +63,8 @@ pub struct ShardPod {
     pub is_terminating: bool,
     /// Whether it was created from an earlier pod template.
     pub is_outdated: bool,
-    /// Whether it existed before this operator process. It may then have read the seeds of an earlier [`crate::Spec`].
+    /// Whether it existed before this operator process. It may then have read the seeds of an earlier
+    /// [`crate::Spec`].
     pub predates_operator: bool,
 }
 

@@ -1,7 +1,7 @@
 //! Clocks: a monotonic clock for measurements, and the wall clock for timestamps.
 //!
-//! Leases, timeouts and latencies use [`now`]. [`unix_millis`] is only for values that users see, such as creation times and
-//! record expiry. It can jump in both directions, so no code may rely on its order.
+//! Leases, timeouts and latencies use [`now`]. [`unix_millis`] is only for values that users see, such as
+//! creation times and record expiry. It can jump in both directions, so no code may rely on its order.
 
 use std::ops::{Add, Sub};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -21,7 +21,8 @@ impl Instant {
         self.0.saturating_duration_since(earlier.0)
     }
 
-    /// Returns the instant `span` before this one. If the clock cannot represent it, halves `span` until it can.
+    /// Returns the instant `span` before this one. If the clock cannot represent it, halves `span` until it
+    /// can.
     pub fn before(self, span: Duration) -> Instant {
         let mut span = span;
         loop {

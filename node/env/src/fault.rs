@@ -20,7 +20,8 @@ pub enum Fault {
     OtherFormat {
         /// Path of the file in the unsupported format.
         file: PathBuf,
-        /// The version that wrote the file, and the steps to take. The message is a sentence with the file as its subject.
+        /// The version that wrote the file, and the steps to take. The message is a sentence with the file as
+        /// its subject.
         reason: String,
     },
     /// The operating system returned an error.

@@ -1,8 +1,9 @@
 //! Fault injection for file calls in tests.
 //!
-//! [`inject`] makes one type of call fail for all paths that contain a given text. Tests pass their own folder, so parallel
-//! tests are not affected. The fault ends after a number of calls or when it is dropped. A failed call has no side effects.
-//! The product does not contain this module; it requires the feature `faults`.
+//! [`inject`] makes one type of call fail for all paths that contain a given text. Tests pass their own
+//! folder, so parallel tests are not affected. The fault ends after a number of calls or when it is dropped.
+//! A failed call has no side effects. The product does not contain this module; it requires the feature
+//! `faults`.
 
 use std::io;
 use std::path::Path;

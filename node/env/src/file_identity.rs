@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// The attributes that the file system assigns to a new file. A copy has other ones. A rename, a new owner, a new mount and a
-/// snapshot of the whole volume keep them.
+/// The attributes that the file system assigns to a new file. A copy has other ones. A rename, a new owner, a
+/// new mount and a snapshot of the whole volume keep them.
 #[derive(Clone, Copy, Debug)]
 pub struct FileIdentity {
     /// The inode number. File systems reuse the numbers of deleted files.

@@ -1,7 +1,8 @@
 //! Files and folders. The only module that uses `std::fs`.
 //!
-//! Only synced data survives a power failure: [`File::sync_data`] makes the content and length of a file durable,
-//! [`sync_dir`] the names in a folder. Errors are those of the operating system with the path in front. All functions block.
+//! Only synced data survives a power failure: [`File::sync_data`] makes the content and length of a file
+//! durable, [`sync_dir`] the names in a folder. Errors are those of the operating system with the path in
+//! front. All functions block.
 
 use std::fs as real;
 use std::io::{self, Seek, SeekFrom, Write};
@@ -140,11 +141,11 @@ impl File {
             .map_err(|error| with_path(&self.path, error))
     }
 
-    /// Reads the file from its start and returns an offset after which it contains only zeros. Skips preallocated space that
-    /// was never written, as reported by the file system.
+    /// Reads the file from its start and returns an offset after which it contains only zeros. Skips
+    /// preallocated space that was never written, as reported by the file system.
     ///
-    /// `zeros` must contain zeros and must not be longer than the file. The report is used only after a block of zeros was
-    /// read; all data before it is read in any case.
+    /// `zeros` must contain zeros and must not be longer than the file. The report is used only after a block
+    /// of zeros was read; all data before it is read in any case.
     pub fn read_data(&self, zeros: &mut [u8]) -> io::Result<usize> {
         // Query before the first read, because the kernel reports read-ahead pages as data.
         let written = self.data_end()?;
@@ -157,7 +158,8 @@ impl File {
         Ok(zeros.len())
     }
 
-    /// Returns the offset after which the file was never written; `None` if the file system does not report it.
+    /// Returns the offset after which the file was never written; `None` if the file system does not report
+    /// it.
     fn data_end(&self) -> io::Result<Option<u64>> {
         // In the product `Inner` has only one variant.
         #[allow(irrefutable_let_patterns)]
@@ -226,8 +228,8 @@ impl File {
         either!(&self.file, file => file.set_len(len)).map_err(|error| with_path(&self.path, error))
     }
 
-    /// Extends the file to `len` bytes of zeros and reserves the disk space, so that later writes cannot fail on a full disk.
-    /// Only sets the length if the file system does not support reservation.
+    /// Extends the file to `len` bytes of zeros and reserves the disk space, so that later writes cannot fail
+    /// on a full disk. Only sets the length if the file system does not support reservation.
     pub fn preallocate(&self, len: u64) -> io::Result<()> {
         check_injected_fault(FileOp::Preallocate, &self.path)?;
         // In the product `Inner` has only one variant.
@@ -241,13 +243,15 @@ impl File {
         if self.len()? < len { self.set_len(len) } else { Ok(()) }
     }
 
-    /// Makes all written bytes durable (`fdatasync`). After an error their state is unknown, even if a second call succeeds.
+    /// Makes all written bytes durable (`fdatasync`). After an error their state is unknown, even if a second
+    /// call succeeds.
     pub fn sync_data(&self) -> io::Result<()> {
         check_injected_fault(FileOp::Sync, &self.path)?;
         either!(&self.file, file => file.sync_data()).map_err(|error| with_path(&self.path, error))
     }
 
-    /// Makes content and metadata durable (`fsync`). After an error their state is unknown, see [`File::sync_data`].
+    /// Makes content and metadata durable (`fsync`). After an error their state is unknown, see
+    /// [`File::sync_data`].
     pub fn sync_all(&self) -> io::Result<()> {
         check_injected_fault(FileOp::Sync, &self.path)?;
         either!(&self.file, file => file.sync_all()).map_err(|error| with_path(&self.path, error))
@@ -269,7 +273,8 @@ impl File {
         Ok(bytes)
     }
 
-    /// Maps a whole sealed file with `map`. Reads it instead if there is no such function, or if the disk is simulated.
+    /// Maps a whole sealed file with `map`. Reads it instead if there is no such function, or if the disk is
+    /// simulated.
     pub(super) fn map(
         &self,
         map: Option<fn(&std::fs::File) -> io::Result<memmap2::Mmap>>,
@@ -326,8 +331,8 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     real::read(path).map_err(|error| with_path(path, error))
 }
 
-/// Atomically replaces the content of the file at `path`. After a crash the file contains either the old or the new content.
-/// Writes `<path>.new`, syncs it, renames it, and syncs the folder.
+/// Atomically replaces the content of the file at `path`. After a crash the file contains either the old or
+/// the new content. Writes `<path>.new`, syncs it, renames it, and syncs the folder.
 pub fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
     write_atomic_with(path, |file| file.write_at(bytes, 0))
 }
@@ -344,8 +349,8 @@ pub fn write_atomic_with(path: &Path, write: impl FnOnce(&File) -> io::Result<()
     sync_dir(parent(path)).map_err(as_permanent_error)
 }
 
-/// Converts an error after which the state on disk is unknown. The result is never reported as a full disk, so that no caller
-/// retries.
+/// Converts an error after which the state on disk is unknown. The result is never reported as a full disk,
+/// so that no caller retries.
 pub fn as_permanent_error(error: io::Error) -> io::Error {
     io::Error::other(error)
 }

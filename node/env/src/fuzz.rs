@@ -1,4 +1,5 @@
-//! Input and folders for the fuzz targets of other crates. Compiled only for tests and with the feature `fuzz`.
+//! Input and folders for the fuzz targets of other crates. Compiled only for tests and with the feature
+//! `fuzz`.
 
 // A target cannot run without a folder, so it panics.
 #![allow(clippy::expect_used)]

@@ -1,12 +1,13 @@
 //! The environment of a node: clock, randomness, tasks, files and memory.
 //!
-//! All calls with results that may differ between two runs go through this crate. They are free functions and thin types with
-//! static dispatch. The simulator replaces their bodies, so the layers above need no changes and have no overhead. No other
-//! crate of the node uses `std::fs`, a system clock or a random source, except in tests.
+//! All calls with results that may differ between two runs go through this crate. They are free functions and
+//! thin types with static dispatch. The simulator replaces their bodies, so the layers above need no changes
+//! and have no overhead. No other crate of the node uses `std::fs`, a system clock or a random source, except
+//! in tests.
 //!
-//! File functions are synchronous. Callers run short calls on their own task and long ones through [`task::spawn_cpu`]. No
-//! function retries. After a failed sync the caller must treat the file as lost, because the kernel may have dropped the
-//! dirty pages.
+//! File functions are synchronous. Callers run short calls on their own task and long ones through
+//! [`task::spawn_cpu`]. No function retries. After a failed sync the caller must treat the file as lost,
+//! because the kernel may have dropped the dirty pages.
 
 mod allocation;
 pub mod clock;

@@ -1,10 +1,10 @@
-//! Memory and CPU usage of this process, and its memory limit, as reported by the operating system. The figures may lag
-//! slightly.
+//! Memory and CPU usage of this process, and its memory limit, as reported by the operating system. The
+//! figures may lag slightly.
 //!
-//! **Used** memory is memory that the kernel cannot reclaim: resident pages without a file. Pages of mapped files do not
-//! count, because the kernel drops them first. The **limit** is the lowest limit of the process's control groups (version 1
-//! or 2), or the memory of the machine. The functions return `None` if the system does not report a figure: outside Linux,
-//! and in the simulator.
+//! **Used** memory is memory that the kernel cannot reclaim: resident pages without a file. Pages of mapped
+//! files do not count, because the kernel drops them first. The **limit** is the lowest limit of the
+//! process's control groups (version 1 or 2), or the memory of the machine. The functions return `None` if
+//! the system does not report a figure: outside Linux, and in the simulator.
 
 use std::fs as real;
 use std::path::{Path, PathBuf};
@@ -48,7 +48,8 @@ pub fn processors() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Returns the CPU time per second that this process may use. Unlike [`processors`], it can be a fraction, as in the limit of a container.
+/// Returns the CPU time per second that this process may use. Unlike [`processors`], it can be a fraction, as
+/// in the limit of a container.
 pub fn cpu_limit() -> f64 {
     let quota = if is_simulated() { None } else { read_cpu_quota().and_then(|text| parse_quota(&text)) };
     quota.unwrap_or(processors() as f64).min(processors() as f64 + 1.0)
@@ -90,8 +91,8 @@ fn parse_kilobytes(text: &str, name: &str) -> Option<u64> {
     rest.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1 << 10)
 }
 
-/// Returns the paths of possible limit files, for each control group in `groups` (the content of `/proc/self/cgroup`) and its
-/// parents.
+/// Returns the paths of possible limit files, for each control group in `groups` (the content of
+/// `/proc/self/cgroup`) and its parents.
 fn limit_files(mount_point: &Path, groups: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for line in groups.lines() {
@@ -104,7 +105,8 @@ fn limit_files(mount_point: &Path, groups: &str) -> Vec<PathBuf> {
             }
             _ => continue,
         };
-        // In a container, the path may be relative to the host, while the container's own group is mounted as the root.
+        // In a container, the path may be relative to the host, while the container's own group is mounted as
+        // the root.
         let own_folder = root.join(path.trim_start_matches('/'));
         files.extend(
             own_folder

@@ -1,12 +1,12 @@
 //! Read-only memory maps of sealed files. The only module of this crate with `unsafe` code.
 //!
-//! [`set_mapping_enabled`] makes the process read sealed files into memory instead. Then a disk failure cannot end the process, but
-//! the memory must hold all files.
+//! [`set_mapping_enabled`] makes the process read sealed files into memory instead. Then a disk failure
+//! cannot end the process, but the memory must hold all files.
 //!
-//! **Invariant (sealed):** a mapped file is complete before it is mapped. Afterwards it is never written or truncated, only
-//! unlinked; an unlinked file exists until the map is dropped. Writers ensure this by writing under another name, syncing,
-//! and renaming. If an operator truncates a mapped file, the process ends with SIGBUS. The checksums of the blocks detect
-//! changed bytes.
+//! **Invariant (sealed):** a mapped file is complete before it is mapped. Afterwards it is never written or
+//! truncated, only unlinked; an unlinked file exists until the map is dropped. Writers ensure this by writing
+//! under another name, syncing, and renaming. If an operator truncates a mapped file, the process ends with
+//! SIGBUS. The checksums of the blocks detect changed bytes.
 
 mod unmapped;
 
@@ -17,9 +17,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub use self::unmapped::UnmappedReader;
 use super::fs::{self, File, SealedBytes};
 
-/// Linux shortens a request to load a range to the read-ahead size of the device, which is 128 KiB by default.
+/// Linux shortens a request to load a range to the read-ahead size of the device, which is 128 KiB by
+/// default.
 const PREFETCH_BYTES_MAX: usize = 128 << 10;
-/// A page fault can also map other cached pages within the aligned range of this size, which one page table covers.
+/// A page fault can also map other cached pages within the aligned range of this size, which one page table
+/// covers.
 const FAULT_AROUND_BYTES_MAX: usize = 2 << 20;
 
 /// Expected access pattern of a map.
@@ -109,8 +111,8 @@ impl Mmap {
         }
     }
 
-    /// Removes a range from the resident set, with the pages that reads of it may have mapped too. The pages stay in the page
-    /// cache, and remain readable. The range may exceed the map.
+    /// Removes a range from the resident set, with the pages that reads of it may have mapped too. The pages
+    /// stay in the page cache, and remain readable. The range may exceed the map.
     pub fn release(&self, start: usize, len: usize) {
         let Some(SealedBytes::Real(map)) = &self.0 else { return };
         let end = start.saturating_add(len).min(map.len());
@@ -120,7 +122,8 @@ impl Mmap {
         let address = map.as_ptr().addr();
         let start = start.saturating_sub((address + start) % FAULT_AROUND_BYTES_MAX);
         let end = ((address + end).next_multiple_of(FAULT_AROUND_BYTES_MAX) - address).min(map.len());
-        // SAFETY: the range is inside a read-only, shared map of a sealed file. The next access maps the same bytes again.
+        // SAFETY: the range is inside a read-only, shared map of a sealed file. The next access maps the same
+        // bytes again.
         let result =
             unsafe { map.unchecked_advise_range(memmap2::UncheckedAdvice::DontNeed, start, end - start) };
         if let Err(error) = result {
@@ -129,8 +132,8 @@ impl Mmap {
     }
 }
 
-/// Zeroed memory directly from the operating system. Use it for large, short-lived buffers: the memory is returned on drop,
-/// while an allocator may keep it.
+/// Zeroed memory directly from the operating system. Use it for large, short-lived buffers: the memory is
+/// returned on drop, while an allocator may keep it.
 #[derive(Debug)]
 pub struct PageBuffer(Option<memmap2::MmapMut>);
 
@@ -166,8 +169,8 @@ impl std::ops::DerefMut for PageBuffer {
 
 /// Maps a sealed file that is not empty.
 fn map(file: &std::fs::File) -> io::Result<memmap2::Mmap> {
-    // SAFETY: sealed files are never changed or truncated, only unlinked (see the module docs). The bytes behind the returned
-    // slice therefore stay the same as long as the map exists.
+    // SAFETY: sealed files are never changed or truncated, only unlinked (see the module docs). The bytes
+    // behind the returned slice therefore stay the same as long as the map exists.
     unsafe { memmap2::Mmap::map(file) }
 }
 

@@ -1,8 +1,9 @@
 //! Deliberate bugs, to prove that the tests detect them. Each bug breaks one guarantee.
 //!
-//! The product does not contain them: each bug is one statement that requires the feature `sim`. A bug never replaces a function,
-//! because Cargo enables this feature for all tests of the workspace, and these must run the code of the product. Test builds read
-//! the bug's name from `FLOTILLA_TEST_BUG`; the simulator calls [`plant`].
+//! The product does not contain them: each bug is one statement that requires the feature `sim`. A bug never
+//! replaces a function, because Cargo enables this feature for all tests of the workspace, and these must run
+//! the code of the product. Test builds read the bug's name from `FLOTILLA_TEST_BUG`; the simulator calls
+//! [`plant`].
 
 use std::sync::OnceLock;
 

@@ -4,8 +4,8 @@ use uuid::Uuid;
 
 /// Fills `bytes` with random bytes.
 ///
-/// Aborts the process if the operating system returns an error, because ids and election timeouts depend on randomness. On
-/// Linux, calls succeed after early boot.
+/// Aborts the process if the operating system returns an error, because ids and election timeouts depend on
+/// randomness. On Linux, calls succeed after early boot.
 pub fn fill(bytes: &mut [u8]) {
     if let Err(error) = getrandom::fill(bytes) {
         tracing::error!(%error, "cannot get random bytes from the operating system");

@@ -1,9 +1,9 @@
-//! The simulated environment: replaces disks, tasks and clocks when a whole cluster runs in one process with a fixed seed.
-//! Requires the feature `sim`, never part of the product. The simulator is in `tests/sim`.
+//! The simulated environment: replaces disks, tasks and clocks when a whole cluster runs in one process with
+//! a fixed seed. Requires the feature `sim`, never part of the product. The simulator is in `tests/sim`.
 //!
-//! All calls for paths below the root of a [`Disk`] go to that disk; unit tests use only this. The rest of the simulation
-//! starts with [`install_hooks`], once per process. Computations and blocking loops then run as tasks of the calling runtime and use
-//! its time.
+//! All calls for paths below the root of a [`Disk`] go to that disk; unit tests use only this. The rest of
+//! the simulation starts with [`install_hooks`], once per process. Computations and blocking loops then run
+//! as tasks of the calling runtime and use its time.
 
 pub mod disk;
 

@@ -1,7 +1,7 @@
 //! Concurrent work: tasks of the runtime, long computations, and permanent loops that block on files.
 //!
-//! In production, computations run on the runtime's blocking threads and each blocking loop has a separate thread. The
-//! simulator runs everything as tasks of one thread.
+//! In production, computations run on the runtime's blocking threads and each blocking loop has a separate
+//! thread. The simulator runs everything as tasks of one thread.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -33,8 +33,8 @@ where
     tokio::spawn(future)
 }
 
-/// Immediately starts a computation or a series of file calls outside the runtime's worker threads. The returned future
-/// completes with the result. Dropping the future does not stop the work.
+/// Immediately starts a computation or a series of file calls outside the runtime's worker threads. The
+/// returned future completes with the result. Dropping the future does not stop the work.
 pub fn spawn_cpu<T, F>(work: F) -> impl Future<Output = Result<T, WorkLost>> + Send
 where
     T: Send + 'static,
@@ -56,8 +56,9 @@ where
     async move { handle.await.map_err(|_| WorkLost) }
 }
 
-/// Runs a long computation on the calling thread, and passes the other tasks of this thread to another one. Unlike with
-/// [`spawn_cpu`], the work can borrow. On a runtime with a single thread, such as the simulator's, the other tasks wait.
+/// Runs a long computation on the calling thread, and passes the other tasks of this thread to another one.
+/// Unlike with [`spawn_cpu`], the work can borrow. On a runtime with a single thread, such as the
+/// simulator's, the other tasks wait.
 pub fn run_in_place<T>(work: impl FnOnce() -> T) -> T {
     if Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread) {
         tokio::task::block_in_place(work)
@@ -66,12 +67,12 @@ pub fn run_in_place<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// Units of its budget that a task uses for a short computation. A task with an empty budget lets other tasks run; tokio refills
-/// it to 128 units. So a task runs at most eight short computations in a row.
+/// Units of its budget that a task uses for a short computation. A task with an empty budget lets other tasks
+/// run; tokio refills it to 128 units. So a task runs at most eight short computations in a row.
 const SHORT_WORK_UNITS: usize = 16;
 
-/// Runs a computation of at most about a millisecond on the calling thread: passing it to another thread and back takes about
-/// 50 us of CPU time. The simulator runs it like [`spawn_cpu`], so that it takes time there.
+/// Runs a computation of at most about a millisecond on the calling thread: passing it to another thread and
+/// back takes about 50 us of CPU time. The simulator runs it like [`spawn_cpu`], so that it takes time there.
 ///
 /// # Errors
 /// [`WorkLost`] if the computation panics.
@@ -90,12 +91,13 @@ where
     catch_unwind(AssertUnwindSafe(work)).map_err(|_| WorkLost)
 }
 
-/// Nice value of threads started by [`run_with_low_priority`]. Under contention, normal threads receive about ten times as much CPU time.
+/// Nice value of threads started by [`run_with_low_priority`]. Under contention, normal threads receive about
+/// ten times as much CPU time.
 #[cfg(target_os = "linux")]
 const BACKGROUND_NICE: i32 = 10;
 
-/// Runs background work on a thread with low CPU priority and waits for it. The work must not hold locks for long, because it
-/// would delay other threads.
+/// Runs background work on a thread with low CPU priority and waits for it. The work must not hold locks for
+/// long, because it would delay other threads.
 pub fn run_with_low_priority<T: Send>(work: impl Fn() -> T + Sync) -> T {
     #[cfg(any(test, feature = "sim"))]
     if super::sim::hooks().is_some() {
@@ -129,8 +131,8 @@ impl LoopHandle {
 
 /// Runs a loop that blocks on files between its awaits on a separate, named thread.
 ///
-/// `future` may only await primitives that need no runtime, such as channels and notifications. Returns an error if the
-/// system cannot start a thread.
+/// `future` may only await primitives that need no runtime, such as channels and notifications. Returns an
+/// error if the system cannot start a thread.
 pub fn spawn_loop<F>(name: &str, future: F) -> io::Result<LoopHandle>
 where
     F: Future<Output = ()> + Send + 'static,

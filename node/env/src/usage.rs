@@ -1,8 +1,8 @@
 //! Memory usage in bytes, by purpose.
 //!
-//! Each component estimates its own usage: for example records by the size of their values and index entries, and graphs
-//! under construction by a cost per record that depends on the type of graph. Memory retained by the allocator and mapped
-//! files are not included.
+//! Each component estimates its own usage: for example records by the size of their values and index entries,
+//! and graphs under construction by a cost per record that depends on the type of graph. Memory retained by
+//! the allocator and mapped files are not included.
 
 use std::ops::AddAssign;
 

@@ -1,4 +1,5 @@
-//! Exact vector search and matrix products on a GPU: the implementation of `flotilla_index::Device` with wgpu.
+//! Exact vector search and matrix products on a GPU: the implementation of `flotilla_index::Device` with
+//! wgpu.
 //!
 //! ```text
 //! start:  driver (select, compile)  ->  self_test  ->  calibration
@@ -7,8 +8,8 @@
 //!
 //! Invariants:
 //!
-//! * **Equal results.** A result is that of the processor, bit for bit. If the error bound in `metric` does not
-//!   prove this for a query, the device does not answer it.
+//! * **Equal results.** A result is that of the processor, bit for bit. If the error bound in `metric` does
+//!   not prove this for a query, the device does not answer it.
 //! * **No errors.** Every failure is a `Fallback` to the processor. A failed device is not used again.
 //! * **Bounded memory.** All buffers belong to one `pool`, and the device runs one call at a time.
 //!

@@ -1,9 +1,10 @@
 //! The distances of the kernels, and the bound of their rounding errors.
 //!
-//! In any order, a sum of `n` rounded terms has an error of about `n * u` times the sum of their magnitudes at
-//! most (Higham, "Accuracy and Stability of Numerical Algorithms", 3.1). `u` is `EPSILON` for a device that
-//! truncates, and half of it for the processor. So both differ by less than `2 * (n + 8) * EPSILON` times that
-//! sum. The excess covers terms of higher order, the operations around the sum, and the error of the norms.
+//! In any order, a sum of `n` rounded terms has an error of about `n * u` times the sum of their magnitudes
+//! at most (Higham, "Accuracy and Stability of Numerical Algorithms", 3.1). `u` is `EPSILON` for a device
+//! that truncates, and half of it for the processor. So both differ by less than `2 * (n + 8) * EPSILON`
+//! times that sum. The excess covers terms of higher order, the operations around the sum, and the error of
+//! the norms.
 //!
 //! | distance | sum of the magnitudes, at most |
 //! |---|---|

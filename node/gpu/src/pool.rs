@@ -1,6 +1,7 @@
 //! The buffers of the device. All of them, used or not, stay within one budget.
 //!
-//! A part of the budget is reserved for the running call, so that resident blocks never prevent their own scan.
+//! A part of the budget is reserved for the running call, so that resident blocks never prevent their own
+//! scan.
 
 use std::collections::VecDeque;
 use std::ops::Deref;

@@ -1,8 +1,8 @@
 //! Exact search of a resident block.
 //!
-//! The device computes all distances, and returns the rows below a **threshold**: at most `2 * k` **finalists**.
-//! The processor scores them again. If the threshold minus the [error bound](crate::metric) exceeds the distance
-//! of the last hit, no other row can be a hit or tied with one.
+//! The device computes all distances, and returns the rows below a **threshold**: at most `2 * k`
+//! **finalists**. The processor scores them again. If the threshold minus the [error bound](crate::metric)
+//! exceeds the distance of the last hit, no other row can be a hit or tied with one.
 
 use flotilla_index::neighbor::from_ordered;
 use flotilla_index::{Bitset, BlockQuery, Neighbor, PackedMetric, Stats, VectorBlock, VectorQuery};

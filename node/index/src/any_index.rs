@@ -77,7 +77,8 @@ impl AnyIndex {
         }
     }
 
-    /// Like [`VectorIndex::search`], but may omit rows beyond `distance_max`. Clusters then read fewer vectors.
+    /// Like [`VectorIndex::search`], but may omit rows beyond `distance_max`. Clusters then read fewer
+    /// vectors.
     pub fn search_within(
         &self,
         query: &VectorQuery<'_>,
@@ -105,14 +106,15 @@ impl AnyIndex {
         self.codes().is_some()
     }
 
-    /// Copies the codes of these rows into one block, for repeated scans of the same rows. Returns `None` without codes.
+    /// Copies the codes of these rows into one block, for repeated scans of the same rows. Returns `None`
+    /// without codes.
     pub fn pack(&self, rows: &Bitset) -> Option<PackedCodes> {
         self.request_codes(Some(rows));
         Some(PackedCodes::new(self.codes()?, rows.iter()))
     }
 
-    /// Returns the `k` nearest accepted rows from a scan of their codes, or `None` without codes. `rerank_count` is the number of
-    /// candidates to re-rank with the full vectors; see [`Effort`].
+    /// Returns the `k` nearest accepted rows from a scan of their codes, or `None` without codes.
+    /// `rerank_count` is the number of candidates to re-rank with the full vectors; see [`Effort`].
     pub fn scan_codes(
         &self,
         query: &VectorQuery<'_>,
@@ -169,8 +171,8 @@ impl AnyIndex {
         }
     }
 
-    /// Returns the result and the statistics of [`VectorIndex::search`] for each search. Overlaps the memory accesses of
-    /// consecutive searches where the index supports it.
+    /// Returns the result and the statistics of [`VectorIndex::search`] for each search. Overlaps the memory
+    /// accesses of consecutive searches where the index supports it.
     pub fn search_batch(&self, searches: &[IndexSearch<'_>]) -> Vec<(Vec<Neighbor>, Stats)> {
         let AnyIndex::Graph(graph) = self else {
             return searches.iter().map(|search| self.search_alone(search)).collect();

@@ -1,7 +1,7 @@
 //! A dense set of row numbers.
 //!
-//! It stores one bit per row in `u64` words. The range `0..len` is fixed on creation: `insert` ignores rows outside, so a row
-//! number from an untrusted source cannot enlarge the set.
+//! It stores one bit per row in `u64` words. The range `0..len` is fixed on creation: `insert` ignores rows
+//! outside, so a row number from an untrusted source cannot enlarge the set.
 
 /// A set of rows in the range `0..len`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -75,7 +75,8 @@ impl Bitset {
         self.words.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    /// The words of the set. Each contains 64 rows, the lowest row in the lowest bit. Bits after [`Bitset::len`] are zero.
+    /// The words of the set. Each contains 64 rows, the lowest row in the lowest bit. Bits after
+    /// [`Bitset::len`] are zero.
     pub fn words(&self) -> &[u64] {
         &self.words
     }

@@ -1,9 +1,11 @@
-//! Measures how much effort a search needs for a given recall, on a sample of rows, after the index was built.
+//! Measures how much effort a search needs for a given recall, on a sample of rows, after the index was
+//! built.
 //!
 //! Each row of the sample is used as a query while it and all equal rows are excluded from the index
-//! ([`RowFilter::AllExcept`]). The rows of the sample are different, so copies do not affect the result. For each value of
-//! [`EFFORTS`], the result is compared with the true [`K`] nearest rows. The calibration stores the mean recall minus two
-//! standard errors. A second curve for ten times as many rows determines how the effort grows with the limit.
+//! ([`RowFilter::AllExcept`]). The rows of the sample are different, so copies do not affect the result. For
+//! each value of [`EFFORTS`], the result is compared with the true [`K`] nearest rows. The calibration stores
+//! the mean recall minus two standard errors. A second curve for ten times as many rows determines how the
+//! effort grows with the limit.
 //!
 //! Measured on 2026-11-22 with 300 real queries, and estimated from 200 excluded rows:
 //!
@@ -15,9 +17,9 @@
 //!                              estimated 0.366  0.559  0.775  0.934
 //! ```
 //!
-//! The estimate is lower than the real recall, because the neighbours of a row are often linked through that row. An earlier
-//! method used rows that were moved away from their nearest neighbour as queries. It overestimated the recall of uniform
-//! vectors: 0.755, 0.860, 0.936, 0.980.
+//! The estimate is lower than the real recall, because the neighbours of a row are often linked through that
+//! row. An earlier method used rows that were moved away from their nearest neighbour as queries. It
+//! overestimated the recall of uniform vectors: 0.755, 0.860, 0.936, 0.980.
 
 use std::collections::HashSet;
 
@@ -44,7 +46,8 @@ const ROWS_PER_SAMPLE: usize = 200;
 const SAMPLE_ROWS_MIN: usize = 128;
 const SAMPLE_ROWS_MAX: usize = 512;
 const STANDARD_ERRORS: f32 = 2.0;
-/// Size of the rows that an exact scan compares with all queries at a time, in words. They stay in the processor's cache.
+/// Size of the rows that an exact scan compares with all queries at a time, in words. They stay in the
+/// processor's cache.
 const SCAN_WORDS: usize = 1 << 15;
 /// Number of such blocks that it requests from the disk at a time.
 const BLOCKS_AHEAD: usize = 32;
@@ -54,7 +57,8 @@ const GROUP_QUERIES: usize = 64;
 const RECALL_SUFFICIENT: f32 = 0.985;
 const RECALL_SCALE: f32 = u16::MAX as f32;
 
-/// The recall for each value of [`EFFORTS`], as a fraction of `u16::MAX`. All values are 0 if it was not measured.
+/// The recall for each value of [`EFFORTS`], as a fraction of `u16::MAX`. All values are 0 if it was not
+/// measured.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct RecallCurve([u16; EFFORTS.len()]);
 
@@ -114,8 +118,8 @@ impl Calibration {
         Ok(Calibration { few: RecallCurve::of(&few), many: RecallCurve::of(&many) })
     }
 
-    /// Returns the effort that finds the fraction `target` of the `k` nearest rows, or `None` if no measured effort is
-    /// sufficient.
+    /// Returns the effort that finds the fraction `target` of the `k` nearest rows, or `None` if no measured
+    /// effort is sufficient.
     pub fn effort(&self, target: f32, k: usize) -> Option<usize> {
         let few = self.few.effort(target)?;
         if k <= K {
@@ -168,7 +172,8 @@ impl RecallCurve {
         let recalls = self.0.map(|recall| f32::from(recall) / RECALL_SCALE);
         let i = recalls.iter().position(|recall| *recall >= target)?;
         let Some(previous) = i.checked_sub(1) else { return Some(EFFORTS[0] as f32) };
-        // At high recalls, each doubling of the effort gains less than the one before, so this never overestimates the recall.
+        // At high recalls, each doubling of the effort gains less than the one before, so this never
+        // overestimates the recall.
         let doublings = (target - recalls[previous]) / (recalls[i] - recalls[previous]);
         Some(EFFORTS[previous] as f32 * doublings.exp2())
     }
@@ -252,8 +257,9 @@ impl Measurement<'_> {
         Ok(tops.into_iter().map(TopK::into_sorted).collect())
     }
 
-    /// Returns the share of `nearest` that a search finds, for `factor` times each value of [`EFFORTS`]. Returns `None` for the
-    /// entry row of a graph, because every search starts there and finds nothing without it.
+    /// Returns the share of `nearest` that a search finds, for `factor` times each value of [`EFFORTS`].
+    /// Returns `None` for the entry row of a graph, because every search starts there and finds nothing
+    /// without it.
     fn recalls(
         &self,
         query: &SampleQuery,

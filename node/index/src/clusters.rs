@@ -1,15 +1,17 @@
 //! An index for data that is larger than memory: lists of one-bit codes around centroids.
 //!
-//! Each row belongs to the list of a near centroid, as in an inverted file (Jégou, Douze & Schmid, TPAMI 2011; SPANN, Chen et al.,
-//! NeurIPS 2021). The list stores a sketch of the row's difference from the centroid, with a bound for the error of its distance
-//! estimate (RaBitQ: Gao & Long, SIGMOD 2024). A search orders the lists ([`routing`]), scans the nearest ones ([`search`]), and
-//! reads only the full vectors that the bounds cannot exclude.
+//! Each row belongs to the list of a near centroid, as in an inverted file (Jégou, Douze & Schmid, TPAMI
+//! 2011; SPANN, Chen et al., NeurIPS 2021). The list stores a sketch of the row's difference from the
+//! centroid, with a bound for the error of its distance estimate (RaBitQ: Gao & Long, SIGMOD 2024). A search
+//! orders the lists ([`routing`]), scans the nearest ones ([`search`]), and reads only the full vectors that
+//! the bounds cannot exclude.
 //!
-//! A search without a selective filter touches about `dims / 6 + 20` bytes per row, and the vectors stay on disk. The index also
-//! contains a sketch of each row in row order ([`Codes`]). A scan of the rows that pass a selective filter reads only these.
+//! A search without a selective filter touches about `dims / 6 + 20` bytes per row, and the vectors stay on
+//! disk. The index also contains a sketch of each row in row order ([`Codes`]). A scan of the rows that pass
+//! a selective filter reads only these.
 //!
-//! The build ([`build`]) computes distances with matrix products, and reads all rows in order. Its result does not depend on the
-//! number of threads. Equal rows are stored once: see [`Duplicates`].
+//! The build ([`build`]) computes distances with matrix products, and reads all rows in order. Its result
+//! does not depend on the number of threads. Equal rows are stored once: see [`Duplicates`].
 
 mod build;
 mod checksums;
@@ -41,7 +43,8 @@ use crate::{
     Progress, Rows, Stats, VectorIndex, VectorQuery,
 };
 
-/// Minimum number of dimensions for the sketches in row order. Shorter vectors are read as quickly as their sketches.
+/// Minimum number of dimensions for the sketches in row order. Shorter vectors are read as quickly as their
+/// sketches.
 const CODED_DIMS_MIN: usize = 64;
 
 /// Maximum number of cache lines of a block to prefetch.
@@ -49,12 +52,12 @@ const BLOCK_LINES_MAX: usize = 128;
 
 /// The file of an index, which may not be in memory.
 pub trait IndexFile: fmt::Debug + Send + Sync {
-    /// Is called at the start of each search. Returns true if the pages of earlier searches may have left the memory since it last
-    /// returned true.
+    /// Is called at the start of each search. Returns true if the pages of earlier searches may have left the
+    /// memory since it last returned true.
     fn begin_search(&self) -> bool;
 
-    /// Starts to load this range of bytes unless it is probably in memory, and returns without waiting. A search requests all
-    /// ranges of one step before it reads the first.
+    /// Starts to load this range of bytes unless it is probably in memory, and returns without waiting. A
+    /// search requests all ranges of one step before it reads the first.
     fn request(&self, bytes: Range<usize>);
 }
 

@@ -1,29 +1,32 @@
 //! Quantized codes of vectors. A search reads the codes first, and only a few full vectors.
 //!
-//! The centre of the rows, a median, is subtracted from each row, and the result is rotated ([`Rotation`]). There are three kinds of
-//! codes. Each gives an estimate of the dot product of the centred query and the centred row, and thus of every supported
-//! [`Distance`]:
+//! The centre of the rows, a median, is subtracted from each row, and the result is rotated ([`Rotation`]).
+//! There are three kinds of codes. Each gives an estimate of the dot product of the centred query and the
+//! centred row, and thus of every supported [`Distance`]:
 //!
-//! * **Scalar codes**: one byte per value, a multiple of 1/127 of the largest value of the row. The rounding error is
-//!   usually far smaller than the differences between neighbours.
-//! * **Sketches**: one bit per value, its sign, as in RaBitQ (Gao & Long, SIGMOD 2024). Over random rotations, the estimate is
-//!   unbiased. Its error is below a bound that is known for each row, with a probability that depends on the factor of the
-//!   bound.
-//! * **Product codes**: one byte per subvector of eight values, the number of the nearest of 256 centroids (product
-//!   quantization: Jégou, Douze & Schmid, TPAMI 2011; see [`codebooks`]). They are as small as sketches but more accurate.
+//! * **Scalar codes**: one byte per value, a multiple of 1/127 of the largest value of the row. The rounding
+//!   error is usually far smaller than the differences between neighbours.
+//! * **Sketches**: one bit per value, its sign, as in RaBitQ (Gao & Long, SIGMOD 2024). Over random
+//!   rotations, the estimate is unbiased. Its error is below a bound that is known for each row, with a
+//!   probability that depends on the factor of the bound.
+//! * **Product codes**: one byte per subvector of eight values, the number of the nearest of 256 centroids
+//!   (product quantization: Jégou, Douze & Schmid, TPAMI 2011; see [`codebooks`]). They are as small as
+//!   sketches but more accurate.
 //!
-//! Each estimate has an error that grows with the distances of the row and the query from the centre. It determines which rows
-//! are re-ranked ([`Shortlist`](crate::Shortlist)), so data that suits the codes badly costs time, not recall.
+//! Each estimate has an error that grows with the distances of the row and the query from the centre. It
+//! determines which rows are re-ranked ([`Shortlist`](crate::Shortlist)), so data that suits the codes badly
+//! costs time, not recall.
 //!
-//! **A graph search** reads the links of a vertex together with the sketches of the linked rows ([`link_sketches`]), as in SymphonyQG
-//! (Gou, Gao, Xu & Long, SIGMOD 2025). They are stored in one block, and one kernel call determines which links may be near
-//! enough. The search reads scalar codes only for these. **A scan** of scattered rows reads the separate sketch of each row
-//! ([`scan`]). With product codes, both use lookup tables of the query ([`product_query`]). **A build** of a graph uses scalar codes,
-//! so the codes of the rows are created before the graph, and the sketches of the links after it.
+//! **A graph search** reads the links of a vertex together with the sketches of the linked rows
+//! ([`link_sketches`]), as in SymphonyQG (Gou, Gao, Xu & Long, SIGMOD 2025). They are stored in one block,
+//! and one kernel call determines which links may be near enough. The search reads scalar codes only for
+//! these. **A scan** of scattered rows reads the separate sketch of each row ([`scan`]). With product codes,
+//! both use lookup tables of the query ([`product_query`]). **A build** of a graph uses scalar codes, so the
+//! codes of the rows are created before the graph, and the sketches of the links after it.
 //!
-//! The [`CodeKind`] determines which codes are stored. With 384 dims and 32 links, `Scalar` stores scalar codes and both kinds of
-//! sketches (2,504 bytes per row), `Binary` only the sketch of each row (64 bytes), and `Product` only product codes (56
-//! bytes).
+//! The [`CodeKind`] determines which codes are stored. With 384 dims and 32 links, `Scalar` stores scalar
+//! codes and both kinds of sketches (2,504 bytes per row), `Binary` only the sketch of each row (64 bytes),
+//! and `Product` only product codes (56 bytes).
 //!
 //! ```text
 //! 64 bytes   magic (8), version u32, dims u32, rows u64, seed u64, distance u32, blocks per vertex u32, kind u32, zeros, CRC-32
@@ -35,8 +38,9 @@
 //! links      per row: the sketches of its links, see [`link_sketches`]
 //! ```
 //!
-//! Numbers are little-endian; big-endian machines search without codes. Opening checks only the header, which makes it fast.
-//! The rest is checked with the whole file. Damage there only causes wrong results, never a panic.
+//! Numbers are little-endian; big-endian machines search without codes. Opening checks only the header, which
+//! makes it fast. The rest is checked with the whole file. Damage there only causes wrong results, never a
+//! panic.
 
 pub(crate) mod aligned_bytes;
 mod centred_vector;
@@ -150,7 +154,8 @@ pub(crate) struct RowCode<'a> {
     pub unit: f32,
 }
 
-/// The scalar or product codes of all rows. A search looks up their memory once, not for each row, because that takes several calls.
+/// The scalar or product codes of all rows. A search looks up their memory once, not for each row, because
+/// that takes several calls.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RowCodes<'a> {
     bytes: &'a [u8],
@@ -249,8 +254,8 @@ impl CodesHeader {
 }
 
 impl Codes {
-    /// Creates the codes of `rows`. [`Codes::add_link_sketches`] adds the sketches of the links. Equal rows count once for the centre
-    /// and the codebooks, so copies do not reduce the accuracy of other rows.
+    /// Creates the codes of `rows`. [`Codes::add_link_sketches`] adds the sketches of the links. Equal rows
+    /// count once for the centre and the codebooks, so copies do not reduce the accuracy of other rows.
     ///
     /// # Errors
     /// [`Cancelled`] if `progress` was cancelled before the end.
@@ -484,7 +489,8 @@ impl RowCode<'_> {
         }
     }
 
-    /// Returns the error of 32-bit floats in a distance with the query's `base`. The terms can be much larger than their sum.
+    /// Returns the error of 32-bit floats in a distance with the query's `base`. The terms can be much larger
+    /// than their sum.
     #[inline]
     fn rounding_error(self, base: f32) -> f32 {
         f32::EPSILON * (base.abs() + self.add.abs())
@@ -512,13 +518,14 @@ fn write_bytes(values: &[f32], add: f32, to: &mut [u8]) {
     factors[4..].copy_from_slice(&unit.to_le_bytes());
 }
 
-/// Rounds the values to multiples of a step, so that the largest becomes 127, and returns the step. It is 0 if all values are zero
-/// or one is not finite.
+/// Rounds the values to multiples of a step, so that the largest becomes 127, and returns the step. It is 0
+/// if all values are zero or one is not finite.
 fn quantize(values: &[f32], code: &mut [i8]) -> f32 {
     vectorized(
         #[inline(always)]
         || {
-            // The bits of positive floats have the order of the floats, and a maximum of integers is vectorized.
+            // The bits of positive floats have the order of the floats, and a maximum of integers is
+            // vectorized.
             let max = f32::from_bits(values.iter().fold(0, |max, value| max.max(value.abs().to_bits())));
             let unit = if max.is_finite() { max / 127.0 } else { 0.0 };
             let scale = if unit > 0.0 { unit.recip() } else { 0.0 };
@@ -530,8 +537,8 @@ fn quantize(values: &[f32], code: &mut [i8]) -> f32 {
     )
 }
 
-/// Adding this to a small number leaves the nearest integer in the lowest bits. This is faster than a cast, which also checks
-/// the range.
+/// Adding this to a small number leaves the nearest integer in the lowest bits. This is faster than a cast,
+/// which also checks the range.
 const ROUNDING: f32 = (3 << 22) as f32;
 
 /// Rounds a value from -127 to 127 to the nearest integer.

@@ -1,7 +1,7 @@
 //! The conformance suite for all implementations of [`VectorIndex`].
 //!
-//! Each implementation calls `check_all::<Index>(params, is_exact)` in one test, and adds tests for its special features. With
-//! `is_exact`, the recall must be 1.
+//! Each implementation calls `check_all::<Index>(params, is_exact)` in one test, and adds tests for its
+//! special features. With `is_exact`, the recall must be 1.
 
 use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -43,8 +43,8 @@ fn ids(neighbors: &[Neighbor]) -> HashSet<u32> {
     neighbors.iter().map(|neighbor| neighbor.row).collect()
 }
 
-/// Checks that the result is sorted, contains each row at most once, contains only accepted rows, and has the correct
-/// distances.
+/// Checks that the result is sorted, contains each row at most once, contains only accepted rows, and has the
+/// correct distances.
 fn assert_sound(found: &[Neighbor], query: &VectorQuery<'_>) {
     let VectorQuery { rows, distance, vector, filter } = *query;
     assert!(found.is_sorted(), "not sorted");
@@ -297,7 +297,8 @@ fn round_trip<I: VectorIndex>(params: &I::Params) {
     }
 }
 
-/// Flips bytes, truncates the file and appends bytes. The index must be rejected, or opened and searched without a panic.
+/// Flips bytes, truncates the file and appends bytes. The index must be rejected, or opened and searched
+/// without a panic.
 fn damage<I: VectorIndex>(params: &I::Params) {
     let sample = clustered(41, 60, 4, 9);
     damage_of::<I>(params, &sample);

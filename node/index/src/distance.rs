@@ -1,23 +1,23 @@
 //! Distances between vectors, and the kernels that compute them.
 //!
-//! Every distance is a sum over the values (of products, squared differences, absolute differences or differing bits), followed
-//! by a linear function. A [`KernelSet`] contains the sum kernels of one instruction set. Most kernels exist in two variants: for
-//! one row and for four rows at once. The best family that the processor supports is chosen once per process. The variant for
-//! four rows keeps the query in registers and reads four rows in parallel, which hides the memory latency of a search over
-//! random rows.
+//! Every distance is a sum over the values (of products, squared differences, absolute differences or
+//! differing bits), followed by a linear function. A [`KernelSet`] contains the sum kernels of one
+//! instruction set. Most kernels exist in two variants: for one row and for four rows at once. The best
+//! family that the processor supports is chosen once per process. The variant for four rows keeps the query
+//! in registers and reads four rows in parallel, which hides the memory latency of a search over random rows.
 //!
-//! **Narrow values.** Rows of 16-bit floats, bytes and bits are packed into `f32` words and padded with zeros to a whole word,
-//! and so is the query. Only the kernel interprets them; all other code sees a row as a slice of words. The kernels widen
-//! 16-bit floats to 32 bits as they read them. They sum bytes and bits as integers, so the result is the same on every
-//! processor.
+//! **Narrow values.** Rows of 16-bit floats, bytes and bits are packed into `f32` words and padded with zeros
+//! to a whole word, and so is the query. Only the kernel interprets them; all other code sees a row as a
+//! slice of words. The kernels widen 16-bit floats to 32 bits as they read them. They sum bytes and bits as
+//! integers, so the result is the same on every processor.
 //!
-//! **Accuracy.** Kernels add in a different order than a simple loop, so results differ in the last bits. The tests allow every
-//! family `|error| <= (dims + 4) * EPSILON * sum of |terms|`, the bound of a simple loop, and `4 * (dims + 4) * EPSILON` for
-//! quotients of sums such as [`Distance::UnnormalizedCosine`]. Vectors of different lengths are compared over the shorter length; callers
-//! check dims beforehand.
+//! **Accuracy.** Kernels add in a different order than a simple loop, so results differ in the last bits. The
+//! tests allow every family `|error| <= (dims + 4) * EPSILON * sum of |terms|`, the bound of a simple loop,
+//! and `4 * (dims + 4) * EPSILON` for quotients of sums such as [`Distance::UnnormalizedCosine`]. Vectors of
+//! different lengths are compared over the shorter length; callers check dims beforehand.
 //!
-//! The folder `distance/` is one of the two places where `unsafe` is allowed: loads, calls of functions that need an
-//! instruction set, and prefetches, each with its reason.
+//! The folder `distance/` is one of the two places where `unsafe` is allowed: loads, calls of functions that
+//! need an instruction set, and prefetches, each with its reason.
 
 pub(super) mod code_kernels;
 pub(super) mod hadamard;
@@ -44,7 +44,8 @@ pub enum Distance {
     Euclidean,
     /// Sum of absolute differences.
     Manhattan,
-    /// One minus the cosine of vectors that need not be normalised, 0 to 2. The distance to a zero vector is 1.
+    /// One minus the cosine of vectors that need not be normalised, 0 to 2. The distance to a zero vector
+    /// is 1.
     UnnormalizedCosine,
     /// Distance between vectors of 16-bit floats.
     Half(PackedMetric),
@@ -82,7 +83,8 @@ impl Distance {
         self.kernel().one(a, b)
     }
 
-    /// Whether the distance follows from products of 32-bit floats. Only such distances can be estimated from quantized codes.
+    /// Whether the distance follows from products of 32-bit floats. Only such distances can be estimated from
+    /// quantized codes.
     pub fn supports_codes(self) -> bool {
         matches!(self, Self::Dot | Self::Cosine | Self::Euclidean)
     }

@@ -1,8 +1,9 @@
 //! Groups of rows with equal vectors.
 //!
-//! Many records can have the same vector, for example the embedding of an empty text. In a graph, such rows would link only to
-//! each other and fill the candidate list of a search, so that the search misses other rows. Therefore, an index contains only
-//! the **first row** of each group. A search finds the first rows, and [`Duplicates::expand`] adds the other rows of their groups.
+//! Many records can have the same vector, for example the embedding of an empty text. In a graph, such rows
+//! would link only to each other and fill the candidate list of a search, so that the search misses other
+//! rows. Therefore, an index contains only the **first row** of each group. A search finds the first rows,
+//! and [`Duplicates::expand`] adds the other rows of their groups.
 //!
 //! ```text
 //! firsts   u32 per row: the first row of its group
@@ -21,7 +22,8 @@ use super::{Cancelled, Neighbor, Progress, Rows, TopK};
 
 /// Marks the last row of a group.
 const NONE: u32 = u32::MAX;
-/// Maximum number of rows that determine the centre. Its error adds about 0.3 % to the squared length of a centred row.
+/// Maximum number of rows that determine the centre. Its error adds about 0.3 % to the squared length of a
+/// centred row.
 const CENTRE_SAMPLE_ROWS: usize = 512;
 
 /// The groups of equal rows of an index. Empty if all rows are different.
@@ -31,8 +33,8 @@ pub struct Duplicates<'a> {
     nexts: &'a [u32],
 }
 
-/// Returns the groups of equal rows as words for [`Duplicates::new`]; no words if all rows are different. Compares the bits of the
-/// values.
+/// Returns the groups of equal rows as words for [`Duplicates::new`]; no words if all rows are different.
+/// Compares the bits of the values.
 ///
 /// # Errors
 /// [`Cancelled`] if `progress` was cancelled before the end.
@@ -60,7 +62,8 @@ pub(super) struct DuplicateFinder<'a> {
 }
 
 impl<'a> DuplicateFinder<'a> {
-    /// Number of keys that a row tries. If none is free, its copies are not grouped, which is correct but less efficient.
+    /// Number of keys that a row tries. If none is free, its copies are not grouped, which is correct but
+    /// less efficient.
     const KEYS_TRIED: u32 = 4;
 
     pub fn new(rows: Rows<'a>) -> DuplicateFinder<'a> {
@@ -141,8 +144,8 @@ impl<'a> Duplicates<'a> {
         })
     }
 
-    /// Returns the median of each value over a sample of the distinct rows. Unlike the mean, it stays among the rows if a few of
-    /// them are far away. Values that are not finite count as zero.
+    /// Returns the median of each value over a sample of the distinct rows. Unlike the mean, it stays among
+    /// the rows if a few of them are far away. Values that are not finite count as zero.
     pub(super) fn centre(self, rows: Rows<'_>) -> Vec<f32> {
         let distinct = (0..rows.len() as u32).filter(|row| self.is_first(*row));
         let step = distinct.clone().count().div_ceil(CENTRE_SAMPLE_ROWS).max(1);
@@ -167,7 +170,8 @@ impl<'a> Duplicates<'a> {
         accepts(first) || !self.is_empty() && self.rows(first).skip(1).any(accepts)
     }
 
-    /// Returns the `k` nearest accepted rows of the groups whose first rows are `found`, nearest first. `found` is sorted.
+    /// Returns the `k` nearest accepted rows of the groups whose first rows are `found`, nearest first.
+    /// `found` is sorted.
     pub(super) fn expand(
         self,
         found: Vec<Neighbor>,

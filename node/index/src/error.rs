@@ -1,7 +1,7 @@
 //! Errors that are found when an index is opened.
 
-/// The reason why the bytes of an index were rejected. An index contains only derived data, so the caller rebuilds it from its
-/// rows.
+/// The reason why the bytes of an index were rejected. An index contains only derived data, so the caller
+/// rebuilds it from its rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IndexError {
     /// The bytes are shorter than a header or do not start with the magic number of this kind of index.

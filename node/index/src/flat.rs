@@ -1,9 +1,10 @@
 //! Exact search: compares every accepted row.
 //!
-//! It is used if the filter accepts few rows, for rows of the growing segment that have no graph yet, and if a graph search
-//! returns too few rows. Distances are computed for four accepted rows at a time.
+//! It is used if the filter accepts few rows, for rows of the growing segment that have no graph yet, and if
+//! a graph search returns too few rows. Distances are computed for four accepted rows at a time.
 //!
-//! Rows in large files are read in batches. The disk loads the next batch meanwhile, and finished batches leave the resident set.
+//! Rows in large files are read in batches. The disk loads the next batch meanwhile, and finished batches
+//! leave the resident set.
 
 use std::ops::Range;
 
@@ -23,15 +24,17 @@ const BATCH_ROWS: usize = 4_096;
 /// The unit in which the kernel reads files, in bytes.
 const PAGE_BYTES: usize = 4_096;
 
-/// Returns the range around the ascending `batch`, if it is cheaper to read all of it than each row separately.
+/// Returns the range around the ascending `batch`, if it is cheaper to read all of it than each row
+/// separately.
 fn dense_range(batch: &[u32], row_bytes: usize) -> Option<Range<usize>> {
     let range = *batch.first()? as usize..*batch.last()? as usize + 1;
     (range.len() * row_bytes <= batch.len() * (row_bytes + PAGE_BYTES)).then_some(range)
 }
 
 impl VectorQuery<'_> {
-    /// Adds every accepted row to `top` and returns their number. To scan a large block in parts, pass the number of the first
-    /// row of the part as `base_row`: [`VectorQuery::filter`] and the neighbours then use `base_row + i` for row `i`.
+    /// Adds every accepted row to `top` and returns their number. To scan a large block in parts, pass the
+    /// number of the first row of the part as `base_row`: [`VectorQuery::filter`] and the neighbours then use
+    /// `base_row + i` for row `i`.
     pub fn scan(&self, base_row: u32, top: &mut TopK) -> u64 {
         self.scan_until(base_row, top, || false)
     }

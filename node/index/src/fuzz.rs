@@ -12,12 +12,12 @@ const BYTES_MAX: usize = 64 << 10;
 /// Dims of the rows that are searched.
 const DIMS: usize = 2;
 
-/// Opens arbitrary bytes as a graph and searches it. Then it corrects the length and the checksums to match the header, and
-/// repeats the test.
+/// Opens arbitrary bytes as a graph and searches it. Then it corrects the length and the checksums to match
+/// the header, and repeats the test.
 ///
-/// **Guarantees.** Opening either succeeds or returns an error: it does not panic, and allocates no more than the size of the
-/// input. An opened graph serialises to the same bytes. A search terminates and returns at most `k` existing rows, in order and
-/// without duplicates.
+/// **Guarantees.** Opening either succeeds or returns an error: it does not panic, and allocates no more than
+/// the size of the input. An opened graph serialises to the same bytes. A search terminates and returns at
+/// most `k` existing rows, in order and without duplicates.
 pub fn graph(bytes: &[u8]) {
     open_and_search(bytes.to_vec());
     let mut bytes = bytes.to_vec();

@@ -1,26 +1,28 @@
 //! A hierarchical navigable small-world graph (HNSW) over a frozen block of rows (Malkov & Yashunin, 2016).
 //!
-//! Every distinct vector is a **vertex** of layer 0, and about one in `m` vertices of a layer is also in the layer above. A
-//! search scans a sample of the vertices of the upper layers for near ones. Then it explores layer 0 with a beam of the `ef`
-//! nearest vertices found so far.
+//! Every distinct vector is a **vertex** of layer 0, and about one in `m` vertices of a layer is also in the
+//! layer above. A search scans a sample of the vertices of the upper layers for near ones. Then it explores
+//! layer 0 with a beam of the `ef` nearest vertices found so far.
 //!
-//! * [`build`] finds the links with matrix products, not with one search per vertex. The seed determines the layers of the
-//!   vertices, and the graph is the same with any number of threads.
-//! * [`Graph`] is the frozen form: one slice of `u32` words, identical in memory, in a file and in a memory map. Layer 0 stores
-//!   a block of `2 m` links per row. The upper layers number their vertices densely and link them by these numbers, so no table
-//!   from rows to blocks is needed.
-//! * A search takes its buffers (visited bits, beam) from a bounded pool of the graph, so it allocates only its result.
+//! * [`build`] finds the links with matrix products, not with one search per vertex. The seed determines the
+//!   layers of the vertices, and the graph is the same with any number of threads.
+//! * [`Graph`] is the frozen form: one slice of `u32` words, identical in memory, in a file and in a memory
+//!   map. Layer 0 stores a block of `2 m` links per row. The upper layers number their vertices densely and
+//!   link them by these numbers, so no table from rows to blocks is needed.
+//! * A search takes its buffers (visited bits, beam) from a bounded pool of the graph, so it allocates only
+//!   its result.
 //!
-//! **Equal rows are one vertex**, the first of them. Otherwise many copies of a vector would use all links of their
-//! neighbourhood and fill the beam, so that a search misses other rows. See [`Duplicates`].
+//! **Equal rows are one vertex**, the first of them. Otherwise many copies of a vector would use all links of
+//! their neighbourhood and fill the beam, so that a search misses other rows. See [`Duplicates`].
 //!
-//! **Every vertex is reachable.** At the end of a build, a repair pass reconnects all vertices that pruning has cut off from the
-//! entry. Each search of layer 0 also starts at the entry. So a search always returns `min(k,
-//! accepted rows)` neighbours, and `ef` only determines how near they are.
+//! **Every vertex is reachable.** At the end of a build, a repair pass reconnects all vertices that pruning
+//! has cut off from the entry. Each search of layer 0 also starts at the entry. So a search always returns
+//! `min(k, accepted rows)` neighbours, and `ef` only determines how near they are.
 //!
-//! Not supported: inserts and deletes after the build (segments are frozen, and the filter excludes deleted rows), storing the
-//! vectors, and stopping early under a selective filter. A search that finds fewer than `ef` accepted rows visits the whole
-//! graph, so the planner uses an exact scan if the filter accepts few rows.
+//! Not supported: inserts and deletes after the build (segments are frozen, and the filter excludes deleted
+//! rows), storing the vectors, and stopping early under a selective filter. A search that finds fewer than
+//! `ef` accepted rows visits the whole graph, so the planner uses an exact scan if the filter accepts few
+//! rows.
 
 mod beam;
 mod build;
@@ -60,8 +62,8 @@ use super::{
 pub struct HnswBuildParams {
     /// Maximum number of links per vertex: `m` on the upper layers, `2 m` on layer 0. Clamped to 2 to 128.
     pub m: u16,
-    /// Effort of the build. A vertex is compared with 32 times as many others, and selects its links from half as many nearest
-    /// ones. Clamped to the range from `4 m` to 2,048.
+    /// Effort of the build. A vertex is compared with 32 times as many others, and selects its links from
+    /// half as many nearest ones. Clamped to the range from `4 m` to 2,048.
     pub ef_construction: u16,
     /// Seed for the random layers of the vertices.
     pub seed: u64,

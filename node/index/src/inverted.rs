@@ -1,5 +1,5 @@
-//! An inverted index over sparse vectors. For each index that occurs, it stores the lists (sparse vectors) that contain it,
-//! with their values.
+//! An inverted index over sparse vectors. For each index that occurs, it stores the lists (sparse vectors)
+//! that contain it, with their values.
 //!
 //! ```text
 //! 64 bytes   magic (8), version u32, zeros u32, lists u64, indices u64, postings u64, zeros, CRC-32 of all before
@@ -9,11 +9,12 @@
 //! 8 bytes    CRC-32 of all before, zeros
 //! ```
 //!
-//! Numbers are little-endian. The file is written once ([`write`]) and opened in place. Opening checks the checksums, the
-//! length and every id, so that a search cannot read out of bounds.
+//! Numbers are little-endian. The file is written once ([`write`]) and opened in place. Opening checks the
+//! checksums, the length and every id, so that a search cannot read out of bounds.
 //!
-//! A search is **exact**. It [prunes](crate::pruning) with the highest and lowest values of blocks, which opening computes. For the
-//! remaining lists, it adds the products in the same order as a scan ([`RowLists::sparse_distance`]), so both return identical results.
+//! A search is **exact**. It [prunes](crate::pruning) with the highest and lowest values of blocks, which
+//! opening computes. For the remaining lists, it adds the products in the same order as a scan
+//! ([`RowLists::sparse_distance`]), so both return identical results.
 
 mod search;
 
@@ -98,8 +99,8 @@ impl InvertedHeader {
     }
 }
 
-/// Writes the index of `lists` to `sink` sequentially. Memory: three numbers per distinct index, and `postings_max` postings, or
-/// more if a single index has more.
+/// Writes the index of `lists` to `sink` sequentially. Memory: three numbers per distinct index, and
+/// `postings_max` postings, or more if a single index has more.
 ///
 /// # Errors
 /// Returns the errors of `sink`, which is called often enough to cancel the operation.
@@ -270,8 +271,8 @@ impl InvertedIndex {
         found.unwrap_or_default()
     }
 
-    /// Passes the best lists with an index of `query` to the collector; the score is the dot product. Returns the number of postings
-    /// that the search has read or looked up.
+    /// Passes the best lists with an index of `query` to the collector; the score is the dot product. Returns
+    /// the number of postings that the search has read or looked up.
     ///
     /// # Errors
     /// Those of the collector.

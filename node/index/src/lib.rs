@@ -1,33 +1,39 @@
 //! The vector index layer: finds the rows of a block of vectors that are nearest to a query.
 //!
-//! This is the lowest layer of the node and pure computation. Its input is a [`VectorQuery`]: rows (a contiguous, row-major
-//! slice of `f32`, or of narrower values packed into `f32` words), a [`Distance`], a query vector and an [`RowFilter`] filter. Its
-//! output is a list of [`Neighbor`]s, nearest first. The layers above handle records, keys, files, Raft and time.
+//! This is the lowest layer of the node and pure computation. Its input is a [`VectorQuery`]: rows (a
+//! contiguous, row-major slice of `f32`, or of narrower values packed into `f32` words), a [`Distance`], a
+//! query vector and an [`RowFilter`] filter. Its output is a list of [`Neighbor`]s, nearest first. The layers
+//! above handle records, keys, files, Raft and time.
 //!
 //! * [`VectorQuery::scan`] is exact: it compares every accepted row.
-//! * [`row_lists`] and [`inverted`] are exact too, for records with several vectors each or with a sparse vector.
+//! * [`row_lists`] and [`inverted`] are exact too, for records with several vectors each or with a sparse
+//!   vector.
 //! * [`pruning`] finds the best rows of sparse vectors, and of the [`postings`] of words.
-//! * [`hnsw`] is approximate: a graph search that visits about 1,000 of 100,000 rows. A graph is built once over a frozen block
-//!   of rows, never changes, and is opened in place over the bytes of a file.
-//! * [`clusters`] is approximate, for data that is larger than memory: lists of one-bit codes around centroids.
+//! * [`hnsw`] is approximate: a graph search that visits about 1,000 of 100,000 rows. A graph is built once
+//!   over a frozen block of rows, never changes, and is opened in place over the bytes of a file.
+//! * [`clusters`] is approximate, for data that is larger than memory: lists of one-bit codes around
+//!   centroids.
 //! * [`calibration`] measures the effort that an index needs for a given recall.
-//! * [`duplicates`] groups equal rows, so that many copies of a vector do not hide other rows from an approximate search.
-//! * [`lsh`] is approximate: hash buckets, which are small and fast to build but less exact at the same speed.
+//! * [`duplicates`] groups equal rows, so that many copies of a vector do not hide other rows from an
+//!   approximate search.
+//! * [`lsh`] is approximate: hash buckets, which are small and fast to build but less exact at the same
+//!   speed.
 //! * [`device`] is the interface through which a GPU computes scans and the matrix products of builds.
-//! * [`VectorIndex`] is the common interface, and `index::conformance` is the conformance suite of its implementations.
+//! * [`VectorIndex`] is the common interface, and `index::conformance` is the conformance suite of its
+//!   implementations.
 //!
 //! Invariants:
 //!
-//! * **One order.** A smaller distance is nearer. Neighbours are sorted by distance, then by row; NaN sorts last. The same
-//!   rows, query and filter always return the same result, including ties.
-//! * **Rows are not owned.** Storage keeps the vectors and an index stores only row numbers, so callers must pass the same rows
-//!   to `build` and to `search`.
-//! * **Bytes are not trusted.** Opening an index checks lengths, checksums and every id. A search over damaged or mismatched
-//!   rows may return wrong neighbours, but never panics and never reads out of bounds.
+//! * **One order.** A smaller distance is nearer. Neighbours are sorted by distance, then by row; NaN sorts
+//!   last. The same rows, query and filter always return the same result, including ties.
+//! * **Rows are not owned.** Storage keeps the vectors and an index stores only row numbers, so callers must
+//!   pass the same rows to `build` and to `search`.
+//! * **Bytes are not trusted.** Opening an index checks lengths, checksums and every id. A search over
+//!   damaged or mismatched rows may return wrong neighbours, but never panics and never reads out of bounds.
 //! * **`unsafe` only in the kernels of [`distance`]**, each block with its reason.
 //!
-//! Not done here: choosing between exact and graph search (see the query planner), normalising vectors for [`Distance::Cosine`]
-//! (done once, on upsert), and spreading one search over several threads.
+//! Not done here: choosing between exact and graph search (see the query planner), normalising vectors for
+//! [`Distance::Cosine`] (done once, on upsert), and spreading one search over several threads.
 
 pub mod any_index;
 pub mod bitset;
@@ -105,10 +111,11 @@ pub struct Stats {
 /// How much work a search may do; more work finds more of the true nearest rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Effort {
-    /// Candidates that a graph search keeps (`ef`), at least `k`. Other kinds of index scale their work with it.
+    /// Candidates that a graph search keeps (`ef`), at least `k`. Other kinds of index scale their work with
+    /// it.
     pub width: usize,
-    /// Number of candidates found by quantized codes that are re-ranked with the full vectors. With `None`, the error bounds
-    /// of the codes determine it.
+    /// Number of candidates found by quantized codes that are re-ranked with the full vectors. With `None`,
+    /// the error bounds of the codes determine it.
     pub rerank_count: Option<usize>,
 }
 
@@ -131,8 +138,8 @@ impl From<usize> for Effort {
 
 /// The common interface of all vector indexes.
 ///
-/// An index is built once over a frozen block of rows, serialised, and opened again over its bytes. It does not store the rows:
-/// callers pass them to every search.
+/// An index is built once over a frozen block of rows, serialised, and opened again over its bytes. It does
+/// not store the rows: callers pass them to every search.
 pub trait VectorIndex: Sized + Send + Sync {
     /// Build parameters.
     type Params: Default;
@@ -149,8 +156,8 @@ pub trait VectorIndex: Sized + Send + Sync {
         progress: &Progress,
     ) -> Result<Self, Cancelled>;
 
-    /// Returns the `k` nearest accepted rows, nearest first. More `effort` gives more recall; an exact index ignores it. The
-    /// rows of the query must be those that the index was built over.
+    /// Returns the `k` nearest accepted rows, nearest first. More `effort` gives more recall; an exact index
+    /// ignores it. The rows of the query must be those that the index was built over.
     fn search(
         &self,
         query: &VectorQuery<'_>,
@@ -163,8 +170,8 @@ pub trait VectorIndex: Sized + Send + Sync {
             .expand(found, k, |row| (row as usize) < query.rows.len() && query.filter.contains(row))
     }
 
-    /// Like [`VectorIndex::search`], but returns only the first row of each group of [`VectorIndex::duplicates`], if any row of the
-    /// group is accepted.
+    /// Like [`VectorIndex::search`], but returns only the first row of each group of
+    /// [`VectorIndex::duplicates`], if any row of the group is accepted.
     fn search_distinct(
         &self,
         query: &VectorQuery<'_>,
@@ -178,8 +185,8 @@ pub trait VectorIndex: Sized + Send + Sync {
         Duplicates::default()
     }
 
-    /// Verifies the bytes that searches have read since the last call, unless [`VectorIndex::open`] has done so. If it returns
-    /// false, the file is damaged, and the results of all searches may be wrong.
+    /// Verifies the bytes that searches have read since the last call, unless [`VectorIndex::open`] has done
+    /// so. If it returns false, the file is damaged, and the results of all searches may be wrong.
     fn verify_reads(&self) -> bool {
         true
     }

@@ -1,16 +1,17 @@
 //! Locality-sensitive hashing (LSH) in two levels: vectors with similar directions have similar hashes.
 //!
-//! Each hash function is a hyperplane through the centre of the rows; its bit is the side on which a row lies (Charikar, 2002).
-//! The normals are the axes of random rotations, so those of one rotation are orthogonal (Ji et al., 2012). The 16 **coarse**
-//! functions determine the bucket of a row. Each bucket stores its rows with their **fine** hashes of 64 bits.
+//! Each hash function is a hyperplane through the centre of the rows; its bit is the side on which a row lies
+//! (Charikar, 2002). The normals are the axes of random rotations, so those of one rotation are orthogonal
+//! (Ji et al., 2012). The 16 **coarse** functions determine the bucket of a row. Each bucket stores its rows
+//! with their **fine** hashes of 64 bits.
 //!
-//! A search visits the buckets in order of the distance between the query and the hyperplanes that separate it from them
-//! (multi-probe; Lv et al., 2007). It collects 16 rows per unit of effort, keeps the 4 with the most similar fine hashes, and
-//! re-ranks them with the full vectors.
+//! A search visits the buckets in order of the distance between the query and the hyperplanes that separate
+//! it from them (multi-probe; Lv et al., 2007). It collects 16 rows per unit of effort, keeps the 4 with the
+//! most similar fine hashes, and re-ranks them with the full vectors.
 //!
-//! A build is a single pass over the rows. The index takes 12 to 20 bytes per row. It is much faster to build and smaller than
-//! a graph, but much less exact at the same speed. More effort increases the recall; with enough effort for all rows, a search
-//! is exact.
+//! A build is a single pass over the rows. The index takes 12 to 20 bytes per row. It is much faster to build
+//! and smaller than a graph, but much less exact at the same speed. More effort increases the recall; with
+//! enough effort for all rows, a search is exact.
 //!
 //! ```text
 //! 64 bytes  magic (8), version u32, dims u32, rows u32, coarse u32, fine u32, buckets u32, seed u64, a
@@ -23,7 +24,8 @@
 //! duplicates  the groups of equal rows, see [`Duplicates`]
 //! ```
 //!
-//! A search collects only the first of several equal rows, because copies would displace the rows of other buckets.
+//! A search collects only the first of several equal rows, because copies would displace the rows of other
+//! buckets.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -126,12 +128,14 @@ fn sign_bits(sides: &[f32]) -> u64 {
     sides.iter().enumerate().fold(0u64, |bits, (i, side)| bits | u64::from(*side > 0.0) << i)
 }
 
-/// Iterates over all buckets, nearest to the query first. Each bucket differs from the query's own in some bits.
+/// Iterates over all buckets, nearest to the query first. Each bucket differs from the query's own in some
+/// bits.
 struct BucketProbes {
     /// The cost of changing each bit of the bucket number, and the bit; cheapest first.
     flips: Vec<(f32, u32)>,
     query_bucket: u32,
-    /// Next buckets: the cost as sortable bits, the changed bits, and the last of them as an index into `flips`.
+    /// Next buckets: the cost as sortable bits, the changed bits, and the last of them as an index into
+    /// `flips`.
     queue: BinaryHeap<Reverse<(u32, u32, usize)>>,
     is_started: bool,
 }
@@ -162,8 +166,8 @@ impl Iterator for BucketProbes {
             return Some(self.query_bucket);
         }
         let Reverse((cost, bits, last)) = self.queue.pop()?;
-        // Derives two new sets from each set of flips: one with the next flip added, one with the last flip replaced by the
-        // next. This creates every set exactly once.
+        // Derives two new sets from each set of flips: one with the next flip added, one with the last flip
+        // replaced by the next. This creates every set exactly once.
         if let (Some((old, old_bit)), Some((new, bit))) =
             (self.flips.get(last).copied(), self.flips.get(last + 1).copied())
         {

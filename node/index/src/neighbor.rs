@@ -1,8 +1,8 @@
 //! A search result, and the bounded heap that keeps the nearest ones.
 //!
-//! Both compare a single `u64`: the high half contains the distance, mapped so that integers sort like floats, and the low half
-//! contains the row. The mapping defines the order of ties, signed zeros and NaN, and a heap of integers is faster than a heap
-//! of pairs.
+//! Both compare a single `u64`: the high half contains the distance, mapped so that integers sort like
+//! floats, and the low half contains the row. The mapping defines the order of ties, signed zeros and NaN,
+//! and a heap of integers is faster than a heap of pairs.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -75,8 +75,8 @@ pub struct TopK {
 }
 
 impl TopK {
-    /// Creates a heap for at most `k` neighbours; with 0 it keeps none. Memory grows with the number of neighbours, not with
-    /// `k`.
+    /// Creates a heap for at most `k` neighbours; with 0 it keeps none. Memory grows with the number of
+    /// neighbours, not with `k`.
     pub fn new(k: usize) -> Self {
         let bound = if k == 0 { f32::NEG_INFINITY } else { f32::INFINITY };
         Self { heap: BinaryHeap::with_capacity(k.min(1024)), k, bound }

@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::{Cancelled, Progress};
 
-/// Returns the result of `work` for each task, in the order of the tasks. Uses the calling thread and up to `threads - 1` others.
+/// Returns the result of `work` for each task, in the order of the tasks. Uses the calling thread and up to
+/// `threads - 1` others.
 ///
 /// # Errors
 /// [`Cancelled`] if `progress` was cancelled before the end.

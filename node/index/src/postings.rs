@@ -9,8 +9,9 @@
 //! positions   optional; for each row, the gaps between its positions as varints
 //! ```
 //!
-//! Numbers are little-endian. The packing is SIMD-BP128 (Lemire and Boytsov, "Decoding billions of integers per second through
-//! vectorization", 2015). Callers verify checksums. A list that is invalid nevertheless returns wrong rows, but never panics.
+//! Numbers are little-endian. The packing is SIMD-BP128 (Lemire and Boytsov, "Decoding billions of integers
+//! per second through vectorization", 2015). Callers verify checksums. A list that is invalid nevertheless
+//! returns wrong rows, but never panics.
 
 use std::ops::Range;
 
@@ -24,8 +25,9 @@ const LANES: usize = 16;
 /// [`Impact::spacing_min`] counts sixteenths of a word.
 const SPACING_SCALE: u32 = 16;
 
-/// The most that some rows can contribute to a score. BM25 rises with the count of a word and falls with the length of the text per
-/// occurrence. So the extremes of both give an upper bound for any `k1`, `b` and mean length, unlike a stored score.
+/// The most that some rows can contribute to a score. BM25 rises with the count of a word and falls with the
+/// length of the text per occurrence. So the extremes of both give an upper bound for any `k1`, `b` and mean
+/// length, unlike a stored score.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Impact {
     count_max: u16,
@@ -67,7 +69,8 @@ impl Impact {
         u32::from(self.count_max) | u32::from(self.spacing_min) << 16
     }
 
-    /// Returns the count and the length of a text that scores at least as high as each of the rows. Both are at least 1.
+    /// Returns the count and the length of a text that scores at least as high as each of the rows. Both are
+    /// at least 1.
     #[inline]
     pub fn best_text(self) -> (f64, f64) {
         let count =
@@ -159,7 +162,8 @@ impl PostingsWriter {
         self.positions.extend_from_slice(list.positions);
     }
 
-    /// Appends the encoded list to `bytes`, and starts an empty one. `lengths` contains the number of words of each row.
+    /// Appends the encoded list to `bytes`, and starts an empty one. `lengths` contains the number of words
+    /// of each row.
     pub fn finish(&mut self, lengths: &[u16], bytes: &mut Vec<u8>) {
         let mut last_rows = Vec::new();
         let mut skips = Vec::new();
@@ -408,7 +412,8 @@ impl<'a> PostingsCursor<'a> {
         }
     }
 
-    /// Moves to each of `rows` (ascending) that the list contains, and calls `visit` with its position in `rows`.
+    /// Moves to each of `rows` (ascending) that the list contains, and calls `visit` with its position in
+    /// `rows`.
     #[inline]
     pub fn look_up(&mut self, rows: &[u32], mut visit: impl FnMut(usize, &mut Self)) {
         let mut position = 0;

@@ -1,15 +1,20 @@
-//! Finds the rows with the highest sums of scores in several sorted lists, without reading most postings. The result is exact.
+//! Finds the rows with the highest sums of scores in several sorted lists, without reading most postings. The
+//! result is exact.
 //!
-//! The *threshold* is the lowest score that can still be a hit. Lists with upper bounds that add up to less cannot produce a hit by
-//! themselves. So the search reads only the other, *essential* lists, and looks up their rows in the rest. This is MAXSCORE (Turtle
-//! and Flood, "Query evaluation: strategies and optimizations", 1995). A search has two phases:
+//! The *threshold* is the lowest score that can still be a hit. Lists with upper bounds that add up to less
+//! cannot produce a hit by themselves. So the search reads only the other, *essential* lists, and looks up
+//! their rows in the rest. This is MAXSCORE (Turtle and Flood, "Query evaluation: strategies and
+//! optimizations", 1995). A search has two phases:
 //!
-//! 1. **Short lists first.** The rows of the rarest list are scored completely, and the list leaves the query; then the next one. The
-//!    best rows usually contain a rare word, so the threshold rises early. Many searches end here.
-//! 2. **Windows.** The remaining lists are read in windows of rows, with the bounds of their blocks in each window (Chakrabarti,
-//!    Chaudhuri and Ganti, "Interval-based pruning for top-k processing over compressed lists", 2011).
+//! 1. **Short lists first.** The rows of the rarest list are scored completely, and the list leaves the
+//!    query; then the next one. The best rows usually contain a rare word, so the threshold rises early. Many
+//!    searches end here.
+//! 2. **Windows.** The remaining lists are read in windows of rows, with the bounds of their blocks in each
+//!    window (Chakrabarti, Chaudhuri and Ganti, "Interval-based pruning for top-k processing over compressed
+//!    lists", 2011).
 //!
-//! Both phases handle one list at a time for many rows, because such runs cost much less per posting than a merge of all lists.
+//! Both phases handle one list at a time for many rows, because such runs cost much less per posting than a
+//! merge of all lists.
 
 use std::ops::Range;
 
@@ -19,16 +24,18 @@ use crate::Bitset;
 pub const NO_ROW: u32 = u32::MAX;
 /// Number of rows per window. Their sums fit into the first-level cache.
 const WINDOW: u32 = 4_096;
-/// Expected number of rows in the first batch of a list, which has no threshold yet. Each further batch doubles, up to a window.
+/// Expected number of rows in the first batch of a list, which has no threshold yet. Each further batch
+/// doubles, up to a window.
 const FIRST_BATCH: u64 = 32;
 /// Cost of looking up a row in a list, in postings read.
 const LOOKUP_COST: u64 = 16;
-/// The first phase makes one lookup for this number of postings, so it wastes little time if it cannot end the search.
+/// The first phase makes one lookup for this number of postings, so it wastes little time if it cannot end
+/// the search.
 const POSTINGS_PER_LOOKUP: u64 = 8 * LOOKUP_COST;
 /// The first phase may always make this number of lookups.
 const LOOKUPS_MIN: u64 = 512;
-/// The bounds of the lists that are not essential add up to at most this share of the threshold. Near 1, almost every row of the
-/// essential lists would need lookups, which cost more than reading another list.
+/// The bounds of the lists that are not essential add up to at most this share of the threshold. Near 1,
+/// almost every row of the essential lists would need lookups, which cost more than reading another list.
 const SKIPPED_SHARE: f64 = 0.8;
 /// Lists with more rows per posting use a [`Window`] instead of a [`DenseWindow`].
 const DENSE_ROWS_PER_POSTING: u64 = 16;
@@ -49,7 +56,8 @@ pub trait ScoredList {
     fn next_row(&mut self, from: u32) -> u32;
     /// Passes each of its rows in `range` to `visit`, ascending, with its score.
     fn for_each(&mut self, range: Range<u32>, visit: impl FnMut(u32, f64));
-    /// Calls `visit` for each of `rows` (ascending) that the list contains, with its position in `rows` and its score.
+    /// Calls `visit` for each of `rows` (ascending) that the list contains, with its position in `rows` and
+    /// its score.
     fn look_up(&mut self, rows: &[u32], visit: impl FnMut(usize, f64));
 }
 
@@ -57,7 +65,8 @@ pub trait ScoredList {
 pub trait Collector {
     /// Ends the search.
     type Error;
-    /// Returns the score below which rows are not needed. It must never fall, and must allow for rounding errors.
+    /// Returns the score below which rows are not needed. It must never fall, and must allow for rounding
+    /// errors.
     fn threshold(&self) -> f64;
     /// Whether the row may be a hit.
     fn accepts(&self, row: u32) -> bool;
@@ -65,13 +74,14 @@ pub trait Collector {
     fn few_rows(&self, _max: usize) -> Option<Vec<u32>> {
         None
     }
-    /// Receives ascending rows with their scores, each row at most once in a search. It is called for each batch, also without
-    /// rows, so that it can cancel the search.
+    /// Receives ascending rows with their scores, each row at most once in a search. It is called for each
+    /// batch, also without rows, so that it can cancel the search.
     fn collect(&mut self, rows: &[u32], scores: &[f64]) -> Result<(), Self::Error>;
 }
 
-/// The lists of a search. The score of a row is the sum over the lists that contain it. Lists with negative scores are allowed, but
-/// the collector can then also receive rows below the threshold with too high a score, and must score them again.
+/// The lists of a search. The score of a row is the sum over the lists that contain it. Lists with negative
+/// scores are allowed, but the collector can then also receive rows below the threshold with too high a
+/// score, and must score them again.
 #[derive(Debug)]
 pub struct ListQuery<L> {
     /// A hit is in all of these.
@@ -93,8 +103,8 @@ impl<L> Default for ListQuery<L> {
 }
 
 impl<L: ScoredList> ListQuery<L> {
-    /// Passes each accepted row below `rows` that reaches the threshold to the collector. Returns the number of postings that the
-    /// search has read or looked up.
+    /// Passes each accepted row below `rows` that reaches the threshold to the collector. Returns the number
+    /// of postings that the search has read or looked up.
     ///
     /// # Errors
     /// Those of the collector.
@@ -124,7 +134,8 @@ impl<L: ScoredList> ListQuery<L> {
     }
 }
 
-/// Returns the position of the first item from `from` on that is not below a target. Near items are found fastest.
+/// Returns the position of the first item from `from` on that is not below a target. Near items are found
+/// fastest.
 #[inline]
 pub(crate) fn skip_below<T>(items: &[T], mut from: usize, is_below: impl Fn(&T) -> bool) -> usize {
     if !items.get(from).is_some_and(&is_below) {
@@ -238,8 +249,8 @@ impl Window {
     }
 }
 
-/// Like [`Window`], for lists that contain many of its rows. A posting costs only one addition, but each row costs a
-/// comparison (as in SINDI, arXiv 2509.08395). Rows without a posting have the sum 0.
+/// Like [`Window`], for lists that contain many of its rows. A posting costs only one addition, but each row
+/// costs a comparison (as in SINDI, arXiv 2509.08395). Rows without a posting have the sum 0.
 struct DenseWindow {
     scores: Box<[f64; WINDOW as usize]>,
 }
@@ -288,8 +299,8 @@ struct ListSearch<'a, L, C> {
     excluded: Vec<L>,
     collector: &'a mut C,
     candidates: Candidates,
-    /// The rows that the collector received for lists that have left the query, sorted. Other rows of these lists were no hits, and
-    /// cannot become hits with fewer lists.
+    /// The rows that the collector received for lists that have left the query, sorted. Other rows of these
+    /// lists were no hits, and cannot become hits with fewer lists.
     collected: Vec<u32>,
     visited: u64,
 }
@@ -321,7 +332,8 @@ impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
         Ok(())
     }
 
-    /// Returns how many of the first lists must be read, so that the others have too few votes, or less than `share` of the threshold.
+    /// Returns how many of the first lists must be read, so that the others have too few votes, or less than
+    /// `share` of the threshold.
     fn essential_count(
         &self,
         entries: &[Entry<L>],
@@ -421,7 +433,8 @@ impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
         }
     }
 
-    /// Whether a [`DenseWindow`] is faster for the first lists, and their sum alone identifies the candidates.
+    /// Whether a [`DenseWindow`] is faster for the first lists, and their sum alone identifies the
+    /// candidates.
     fn is_dense(&self, entries: &[Entry<L>], read_count: usize) -> bool {
         let (essential, rest) = entries.split_at(read_count);
         essential.iter().map(|entry| entry.count).sum::<u64>() * DENSE_ROWS_PER_POSTING
@@ -430,7 +443,8 @@ impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
             && entries.iter().all(|entry| entry.votes >= self.votes_min)
     }
 
-    /// Reads at least `read_min` lists, and further ones while this costs less than looking up the candidates.
+    /// Reads at least `read_min` lists, and further ones while this costs less than looking up the
+    /// candidates.
     fn search_dense(
         &mut self,
         window: &mut DenseWindow,
@@ -454,7 +468,8 @@ impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
         self.complete(rest, |_| {})
     }
 
-    /// Returns how many of the first lists to read in a window: the essential ones, and further ones of a similar length.
+    /// Returns how many of the first lists to read in a window: the essential ones, and further ones of a
+    /// similar length.
     fn read_count(&self, entries: &[Entry<L>]) -> usize {
         let essential = self.essential_count(entries, 1.0, |entry| entry.bound);
         let useful = self.essential_count(entries, SKIPPED_SHARE, |entry| entry.bound);
@@ -463,7 +478,8 @@ impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
         essential + further.take_while(|entry| entry.count <= 2 * postings).count()
     }
 
-    /// Adds the scores of the remaining lists to the candidates, and passes those that are hits to the collector and to `on_hits`.
+    /// Adds the scores of the remaining lists to the candidates, and passes those that are hits to the
+    /// collector and to `on_hits`.
     fn complete(&mut self, remaining: &mut [Entry<L>], on_hits: impl FnOnce(&[u32])) -> Result<(), C::Error> {
         let mut score_min = self.score_min(remaining);
         let mut possible_votes: u32 = remaining.iter().map(|entry| entry.votes).sum();

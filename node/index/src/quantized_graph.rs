@@ -28,7 +28,8 @@ const CALIBRATION: usize = 32;
 pub enum Quantization {
     /// No codes: all distances are computed from the full vectors.
     None,
-    /// One byte per value, plus one-bit sketches of each row and of the links of each vertex; see [`super::codes`].
+    /// One byte per value, plus one-bit sketches of each row and of the links of each vertex; see
+    /// [`super::codes`].
     #[default]
     Scalar,
     /// One byte per subvector of eight values (product quantization).
@@ -78,7 +79,8 @@ impl QuantizedGraph {
         header
     }
 
-    /// Returns the results of [`VectorIndex::search_distinct`] for two searches, or `None` if they cannot be interleaved.
+    /// Returns the results of [`VectorIndex::search_distinct`] for two searches, or `None` if they cannot be
+    /// interleaved.
     pub(super) fn search_pair(&self, searches: &[IndexSearch<'_>; 2]) -> Option<[(Vec<Neighbor>, Stats); 2]> {
         self.graph.search_pair(searches, self.codes.as_ref()?)
     }
@@ -309,7 +311,8 @@ mod tests {
         }
     }
 
-    /// Returns the correct hits (of 500) and the number of computed distances, for a graph search and for a scan.
+    /// Returns the correct hits (of 500) and the number of computed distances, for a graph search and for a
+    /// scan.
     fn rerank_results(params: IndexBuildParams, rerank_count: Option<usize>) -> [(usize, u64); 2] {
         let (sample, index) = build_index(params);
         let rows = sample.rows();

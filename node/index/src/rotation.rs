@@ -1,17 +1,19 @@
-//! A fast random rotation. It distributes the information of a vector evenly over its values, so that quantization to a few
-//! bits loses little for any data.
+//! A fast random rotation. It distributes the information of a vector evenly over its values, so that
+//! quantization to a few bits loses little for any data.
 //!
-//! Each of the three rounds applies random signs, and then a fast Walsh-Hadamard transform to the longest power of two of
-//! values at the front, and to as many at the back (Ailon & Chazelle, 2009). The two overlapping blocks avoid padding. Long
-//! blocks are transformed as eight columns, for SIMD, and then transposed; the next round mixes the columns. Every step is
-//! orthogonal, so distances and dot products do not change. The seed and the dims determine the rotation, so it is not stored.
+//! Each of the three rounds applies random signs, and then a fast Walsh-Hadamard transform to the longest
+//! power of two of values at the front, and to as many at the back (Ailon & Chazelle, 2009). The two
+//! overlapping blocks avoid padding. Long blocks are transformed as eight columns, for SIMD, and then
+//! transposed; the next round mixes the columns. Every step is orthogonal, so distances and dot products do
+//! not change. The seed and the dims determine the rotation, so it is not stored.
 
 use super::distance::hadamard::transform;
 use super::distance::vectorized::vectorized;
 
 /// Most dims that are rotated on the stack. With more, an allocation takes little of the time.
 const STACK_DIMS_MAX: usize = 1024;
-/// Number of rounds. After two, the values of a unit vector with a single non-zero value were still visibly uneven.
+/// Number of rounds. After two, the values of a unit vector with a single non-zero value were still visibly
+/// uneven.
 const ROUNDS: usize = 3;
 
 /// Values that start on a cache line. The transform is slower if its loads and stores cross cache lines.

@@ -11,11 +11,11 @@ pub enum RowFilter<'a> {
     All,
     /// Accepts the rows of a set.
     Bits(&'a Bitset),
-    /// Accepts every row except these, which are sorted and contain all rows with the same vector. Graph searches do not pass
-    /// through them either, as if the index did not contain them.
+    /// Accepts every row except these, which are sorted and contain all rows with the same vector. Graph
+    /// searches do not pass through them either, as if the index did not contain them.
     AllExcept(&'a [u32]),
-    /// Accepts the rows that are live at a log index: never deleted, or deleted after `at`. Rows without an entry in
-    /// `deleted_at` are not accepted.
+    /// Accepts the rows that are live at a log index: never deleted, or deleted after `at`. Rows without an
+    /// entry in `deleted_at` are not accepted.
     Live {
         /// Per row, the log index of its deletion; 0 for a live row.
         deleted_at: &'a [AtomicU64],
@@ -37,8 +37,9 @@ impl RowFilter<'_> {
     }
 }
 
-/// The condition of [`RowFilter::Live`]. Relaxed loads are sufficient: a view at `at` is only created after `at` was applied, and
-/// a deletion during the search has a higher log index. Both the old and the new value give the same result.
+/// The condition of [`RowFilter::Live`]. Relaxed loads are sufficient: a view at `at` is only created after
+/// `at` was applied, and a deletion during the search has a higher log index. Both the old and the new value
+/// give the same result.
 #[inline]
 pub(super) fn is_live(deleted_at: &[AtomicU64], at: u64, row: u32) -> bool {
     deleted_at.get(row as usize).map(|d| d.load(Ordering::Relaxed)).is_some_and(|d| d == 0 || d > at)

@@ -1,6 +1,8 @@
-//! Lists of short rows: the vectors of a record that has several, or the index-value pairs of a sparse vector.
+//! Lists of short rows: the vectors of a record that has several, or the index-value pairs of a sparse
+//! vector.
 //!
-//! A block of lists contains [`Rows`] and the end of each list. No list spans two parts of the rows. All searches here are exact.
+//! A block of lists contains [`Rows`] and the end of each list. No list spans two parts of the rows. All
+//! searches here are exact.
 
 use std::ops::Range;
 
@@ -25,7 +27,8 @@ impl<'a> RowLists<'a> {
     /// Divides `rows` into lists; list `i` ends before row `ends[i]`.
     ///
     /// # Errors
-    /// [`InvalidListEnds`] if the ends are not in ascending order or the last one differs from the number of rows. Lists may be empty.
+    /// [`InvalidListEnds`] if the ends are not in ascending order or the last one differs from the number of
+    /// rows. Lists may be empty.
     pub fn new(rows: Rows<'a>, ends: &'a [u32]) -> Result<Self, InvalidListEnds> {
         let last = ends.last().map_or(0, |end| *end as usize);
         if last == rows.len() && ends.is_sorted() { Ok(Self { rows, ends }) } else { Err(InvalidListEnds) }
@@ -70,9 +73,9 @@ impl<'a> RowLists<'a> {
         self.rows.values(start as usize..end as usize)
     }
 
-    /// Returns the late-interaction distance: for each row of the query, the similarity of the most similar row of the list;
-    /// then the negated sum. The distance to an empty list is infinite. `similarity` converts a distance to a similarity and
-    /// must decrease as the distance grows.
+    /// Returns the late-interaction distance: for each row of the query, the similarity of the most similar
+    /// row of the list; then the negated sum. The distance to an empty list is infinite. `similarity`
+    /// converts a distance to a similarity and must decrease as the distance grows.
     pub fn late_interaction(
         &self,
         list: u32,
@@ -103,8 +106,8 @@ impl<'a> RowLists<'a> {
         -sum
     }
 
-    /// Returns the negated dot product of a sparse query and a list, or `None` if they have no common index. Both contain pairs
-    /// of index and value in ascending order of index.
+    /// Returns the negated dot product of a sparse query and a list, or `None` if they have no common index.
+    /// Both contain pairs of index and value in ascending order of index.
     pub fn sparse_distance(&self, list: u32, query: &[f32]) -> Option<f32> {
         let mut sum = None;
         let mut list_pairs = pairs(self.words(list)).peekable();
@@ -117,7 +120,8 @@ impl<'a> RowLists<'a> {
         sum.map(|sum| -sum)
     }
 
-    /// Adds each accepted list to `top`, with the distance that `distance` returns. Omits lists without a distance.
+    /// Adds each accepted list to `top`, with the distance that `distance` returns. Omits lists without a
+    /// distance.
     pub fn scan(
         &self,
         accepts: impl Fn(u32) -> bool,
@@ -136,8 +140,8 @@ impl<'a> RowLists<'a> {
         self.rows.release(loaded);
     }
 
-    /// Replaces the `loaded` rows by a range that contains `list`, unless they contain it. Reads ahead only if the list is
-    /// adjacent to them, because a filter may skip most lists.
+    /// Replaces the `loaded` rows by a range that contains `list`, unless they contain it. Reads ahead only
+    /// if the list is adjacent to them, because a filter may skip most lists.
     fn load(&self, list: u32, loaded: &mut Range<usize>) {
         let (start, end) = self.bounds(list);
         let rows = start as usize..end as usize;

@@ -9,13 +9,14 @@ use bytes::Bytes;
 /// Maximum number of rows in a block. A graph search stores a row number and a flag in 32 bits.
 pub const MAX_ROWS: usize = (1 << 31) - 1;
 
-/// Table entries per part in [`RowPartTable`], at least. With parts of similar size, 1 of 16 lookups or fewer needs a second step.
+/// Table entries per part in [`RowPartTable`], at least. With parts of similar size, 1 of 16 lookups or fewer
+/// needs a second step.
 const BLOCKS_PER_PART: usize = 8;
 
 /// Reads rows of files that may be larger than memory.
 pub trait RowReader: fmt::Debug + Sync {
-    /// Returns the rows in the order of `rows`. `read` returns a row in place and is used if a file cannot be read. Returns
-    /// `None` if it is better to read all rows in place.
+    /// Returns the rows in the order of `rows`. `read` returns a row in place and is used if a file cannot be
+    /// read. Returns `None` if it is better to read all rows in place.
     fn vectors<'a>(&self, rows: &[u32], read: &dyn Fn(u32) -> &'a [f32]) -> Option<Vec<Arc<[f32]>>>;
 
     /// See [`Rows::will_read`].
@@ -25,8 +26,8 @@ pub trait RowReader: fmt::Debug + Sync {
     fn release(&self, rows: Range<usize>);
 }
 
-/// Vectors of equal length in one row-major slice, or in several ([`RowPartTable`]). Narrower values are packed into the words of a
-/// row, and `dims` then counts words.
+/// Vectors of equal length in one row-major slice, or in several ([`RowPartTable`]). Narrower values are
+/// packed into the words of a row, and `dims` then counts words.
 #[derive(Clone, Copy, Debug)]
 pub struct Rows<'a> {
     /// Empty if `parts` is set, so that the bounds check of [`Rows::row`] also selects the representation.
@@ -50,7 +51,8 @@ impl<'a> Rows<'a> {
     /// Divides `data` into rows of `dims` values.
     ///
     /// # Errors
-    /// [`InvalidShape`] if `dims` is 0, `data` is not a whole number of rows, or there are more than [`MAX_ROWS`] rows.
+    /// [`InvalidShape`] if `dims` is 0, `data` is not a whole number of rows, or there are more than
+    /// [`MAX_ROWS`] rows.
     pub fn new(data: &'a [f32], dims: usize) -> Result<Self, InvalidShape> {
         if dims == 0 || !data.len().is_multiple_of(dims) || data.len() / dims > MAX_ROWS {
             return Err(InvalidShape { values: data.len(), dims });
@@ -69,15 +71,17 @@ impl<'a> Rows<'a> {
         self.file
     }
 
-    /// Asks the kernel to load these rows from the disk, without waiting for them. Call it some megabytes ahead of a pass in
-    /// order, because files of vectors may have no read-ahead. Ignores rows that do not exist or are not in a file.
+    /// Asks the kernel to load these rows from the disk, without waiting for them. Call it some megabytes
+    /// ahead of a pass in order, because files of vectors may have no read-ahead. Ignores rows that do not
+    /// exist or are not in a file.
     pub fn will_read(&self, rows: Range<usize>) {
         if let Some(file) = self.file {
             file.will_read(rows);
         }
     }
 
-    /// Removes these rows from the resident set after a pass over them, if they stay on disk. They remain readable.
+    /// Removes these rows from the resident set after a pass over them, if they stay on disk. They remain
+    /// readable.
     pub fn release(&self, rows: Range<usize>) {
         if let Some(file) = self.file {
             file.release(rows);

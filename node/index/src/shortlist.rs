@@ -1,8 +1,9 @@
 //! Re-ranking by error bounds.
 //!
-//! Quantized codes give an estimate of each distance and a bound of its error. A row can only be among the `k` nearest if its
-//! lower bound does not exceed the upper bounds of `k` other rows. So accurate codes leave few more than `k` rows to re-rank with
-//! their full vectors, and codes that are too coarse for the data leave many. The result is correct in both cases.
+//! Quantized codes give an estimate of each distance and a bound of its error. A row can only be among the
+//! `k` nearest if its lower bound does not exceed the upper bounds of `k` other rows. So accurate codes leave
+//! few more than `k` rows to re-rank with their full vectors, and codes that are too coarse for the data
+//! leave many. The result is correct in both cases.
 
 use super::neighbor::to_ordered;
 use super::{Neighbor, Stats, TopK, VectorQuery};
@@ -33,7 +34,8 @@ pub struct Shortlist {
 }
 
 impl Shortlist {
-    /// Creates a list for `k` results. For a fixed number of rows to re-rank, `k` must be at least that number.
+    /// Creates a list for `k` results. For a fixed number of rows to re-rank, `k` must be at least that
+    /// number.
     pub fn new(k: usize) -> Shortlist {
         Shortlist {
             upper_bounds: TopK::new(k),
@@ -43,8 +45,8 @@ impl Shortlist {
         }
     }
 
-    /// Skips rows that are further than `distance_max`, for example because other segments contain enough nearer rows. The
-    /// result may still contain some of them.
+    /// Skips rows that are further than `distance_max`, for example because other segments contain enough
+    /// nearer rows. The result may still contain some of them.
     #[must_use]
     pub fn with_distance_max(self, distance_max: f32) -> Shortlist {
         Shortlist { distance_max: distance_max.min(f32::INFINITY), ..self }
@@ -56,7 +58,8 @@ impl Shortlist {
         self.upper_bounds.bound().min(self.distance_max)
     }
 
-    /// Adds a row whose distance is within `error` of `estimate`, unless it is too far. Each row may be offered once.
+    /// Adds a row whose distance is within `error` of `estimate`, unless it is too far. Each row may be
+    /// offered once.
     #[inline]
     pub fn offer(&mut self, row: u32, estimate: f32, error: f32) {
         let error = error.abs();
@@ -83,8 +86,9 @@ impl Shortlist {
         self.compaction_len = COMPACTION_MIN.max(2 * self.candidates.len());
     }
 
-    /// Returns the `k` nearest rows by their full vectors, nearest first. It reads the vectors in few rounds, because each round
-    /// may wait for a disk. With a `rerank_count`, it reads only that many rows, those with the best estimates.
+    /// Returns the `k` nearest rows by their full vectors, nearest first. It reads the vectors in few rounds,
+    /// because each round may wait for a disk. With a `rerank_count`, it reads only that many rows, those
+    /// with the best estimates.
     pub fn finish(
         mut self,
         query: &VectorQuery<'_>,
@@ -129,8 +133,8 @@ mod tests {
     use crate::Distance;
     use crate::test_vectors::{SeededRandom, clustered};
 
-    /// Offers 2,000 rows with estimates that are wrong by up to `error`. Returns whether the 10 nearest are found, and the number
-    /// of vectors read.
+    /// Offers 2,000 rows with estimates that are wrong by up to `error`. Returns whether the 10 nearest are
+    /// found, and the number of vectors read.
     fn rerank(mut shortlist: Shortlist, error: f32, rerank_count: Option<usize>) -> (bool, u64) {
         let sample = clustered(3, 2_000, 8, 4);
         let query = VectorQuery::new(sample.rows(), Distance::Euclidean, &[0.3; 8]);

@@ -44,8 +44,8 @@ impl Sample {
     }
 }
 
-/// Inserts `count` copies of the first `sources` rows at random positions. Returns the new rows, and for each whether it is a copy
-/// or the source of one.
+/// Inserts `count` copies of the first `sources` rows at random positions. Returns the new rows, and for each
+/// whether it is a copy or the source of one.
 pub(super) fn with_copies(sample: &Sample, count: usize, sources: usize, seed: u64) -> (Sample, Vec<bool>) {
     let mut random = SeededRandom::new(seed);
     let rows = sample.rows();

@@ -11,11 +11,11 @@ pub use lane::scripts;
 
 use super::record::{self, HEADER_BYTES, RecordFields};
 
-/// Fuzzes the record decoder. The input contains four bytes of salt and a possible record. It is decoded a second time with a
-/// valid header checksum, which bit rot does not produce but an attacker can.
+/// Fuzzes the record decoder. The input contains four bytes of salt and a possible record. It is decoded a
+/// second time with a valid header checksum, which bit rot does not produce but an attacker can.
 ///
-/// **Property.** Decoding never panics. A decoded record does not exceed the size limit, and encoding it returns the same
-/// bytes.
+/// **Property.** Decoding never panics. A decoded record does not exceed the size limit, and encoding it
+/// returns the same bytes.
 pub fn log_record(bytes: &[u8]) {
     let Some((salt, bytes)) = bytes.split_first_chunk::<4>() else { return };
     let salt = u32::from_le_bytes(*salt);

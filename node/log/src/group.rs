@@ -1,9 +1,11 @@
-//! The in-memory state of one group's log: the positions of its entries, its marks, and a cache of the newest bodies.
+//! The in-memory state of one group's log: the positions of its entries, its marks, and a cache of the newest
+//! bodies.
 //!
-//! An appended entry is visible immediately. It is *pending* until the writer has made it durable and set its position. A
-//! pending entry has a *ticket* that is unique in the lane. If the entry was truncated and replaced in the meantime, the
-//! ticket differs, so the new entry does not receive the position of the old one. `cached` contains the bodies of the newest
-//! entries without gaps up to the last one, including all pending ones.
+//! An appended entry is visible immediately. It is *pending* until the writer has made it durable and set its
+//! position. A pending entry has a *ticket* that is unique in the lane. If the entry was truncated and
+//! replaced in the meantime, the ticket differs, so the new entry does not receive the position of the old
+//! one. `cached` contains the bodies of the newest entries without gaps up to the last one, including all
+//! pending ones.
 
 use std::collections::VecDeque;
 
@@ -106,7 +108,8 @@ impl Group {
         self.last().or(self.purged_index()).map(|index| index.saturating_add(1))
     }
 
-    /// Adds the next entry as pending with `ticket`. The caller has checked the index with [`Group::expected`].
+    /// Adds the next entry as pending with `ticket`. The caller has checked the index with
+    /// [`Group::expected`].
     pub fn append(&mut self, entry: &LogEntry, ticket: u64) {
         if self.slots.is_empty() {
             self.base = entry.index;
@@ -125,7 +128,8 @@ impl Group {
 
     /// Sets the new position of an entry that was copied to another segment.
     pub fn change_position(&mut self, index: u64, from_segment: u32, to: RecordPosition) {
-        // After a crash during an earlier copy, a segment can contain the entry twice. So the offsets may differ.
+        // After a crash during an earlier copy, a segment can contain the entry twice. So the offsets may
+        // differ.
         if let Some(slot) = self.slot_mut(index).filter(|slot| slot.segment == from_segment) {
             *slot = EntrySlot::at(to);
         }
@@ -166,7 +170,8 @@ impl Group {
         self.cached.drain(remaining..).map(|cached| cached_bytes(&cached.body)).sum()
     }
 
-    /// Removes the entries up to `index` and stores `id` with the purge. Returns the freed cache memory in bytes.
+    /// Removes the entries up to `index` and stores `id` with the purge. Returns the freed cache memory in
+    /// bytes.
     pub fn purge(&mut self, index: u64, id: Bytes) -> usize {
         self.purged = Some((index, id));
         if self.slots.is_empty() || index < self.base {
@@ -198,8 +203,8 @@ impl Group {
             && self.cached.back().is_some_and(|last| ticket <= last.ticket)
     }
 
-    /// Removes the oldest cached body if it has this ticket, and returns the freed bytes. Returns `Err` if its entry is
-    /// pending, because pending bodies must stay cached.
+    /// Removes the oldest cached body if it has this ticket, and returns the freed bytes. Returns `Err` if
+    /// its entry is pending, because pending bodies must stay cached.
     pub fn evict(&mut self, ticket: u64) -> Result<usize, ()> {
         let Some(first) = self.cached.front().filter(|first| first.ticket == ticket) else { return Ok(0) };
         assert!(self.cached.len() <= self.slots.len(), "every cached body must belong to an entry");
@@ -219,15 +224,16 @@ impl Group {
             (_, Some(purged)) if index <= purged => {}
             (Some(last), _) if index <= last => self
                 .set_inconsistent(format!("entry {index} follows entry {last}, but indexes must increase")),
-            // Entries in between may have been copied to a later segment. `check_complete` reports them if they never appear.
+            // Entries in between may have been copied to a later segment. `check_complete` reports them if
+            // they never appear.
             (Some(last), _) => match self.fill_gap(index) {
                 true => self.slots.push_back(slot),
                 false => self.set_inconsistent(format!(
                     "entry {index} follows entry {last}: the gap exceeds {INDEX_GAP_MAX} entries"
                 )),
             },
-            // The first entry need not follow the purge: entries in between may have been in segments that were deleted after
-            // a later purge, which replay has not read yet.
+            // The first entry need not follow the purge: entries in between may have been in segments that
+            // were deleted after a later purge, which replay has not read yet.
             (None, _) => {
                 self.base = index;
                 self.slots.push_back(slot);
@@ -245,7 +251,8 @@ impl Group {
         true
     }
 
-    /// Replays an entry that was copied from an older segment. Its neighbours may follow later or may be purged.
+    /// Replays an entry that was copied from an older segment. Its neighbours may follow later or may be
+    /// purged.
     pub fn replay_moved(&mut self, index: u64, slot: EntrySlot) {
         if self.purged_index().is_some_and(|purged| index <= purged) {
             return;

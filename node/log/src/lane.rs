@@ -1,7 +1,8 @@
 //! The state that callers and the writer of a lane share: groups, write queue, and failure state.
 //!
-//! One mutex protects all of it and is never held during a file call. A call checks its group, updates the state visible to
-//! readers, and queues the write under one lock. The queue therefore has the order in which readers saw the changes.
+//! One mutex protects all of it and is never held during a file call. A call checks its group, updates the
+//! state visible to readers, and queues the write under one lock. The queue therefore has the order in which
+//! readers saw the changes.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::io;
@@ -36,7 +37,8 @@ pub enum LogChange {
     Truncate(Option<u64>),
     Purge(u64, Bytes),
     Removed,
-    /// Writes no record. After the batch, the writer replaces all segments with one that contains only the live records.
+    /// Writes no record. After the batch, the writer replaces all segments with one that contains only the
+    /// live records.
     Compact(oneshot::Sender<Result<(), Error>>),
 }
 
@@ -140,8 +142,8 @@ impl Lane {
         self.shared.lock()
     }
 
-    /// Waits until the queue has room. Returns the lock, so that the caller queues its write under it. Returns an error if
-    /// the lane is closed or poisoned.
+    /// Waits until the queue has room. Returns the lock, so that the caller queues its write under it.
+    /// Returns an error if the lane is closed or poisoned.
     pub async fn wait_for_queue(
         &self,
         records: usize,
@@ -182,8 +184,8 @@ impl Lane {
         Error::Poisoned { lane: self.number, reason }
     }
 
-    /// Waits for queued writes and returns all of them, followed by the committed marks. Returns `None` if the lane closes
-    /// and the queue is empty.
+    /// Waits for queued writes and returns all of them, followed by the committed marks. Returns `None` if
+    /// the lane closes and the queue is empty.
     pub async fn next_batch(&self) -> Option<Vec<QueuedChange>> {
         loop {
             {
@@ -366,7 +368,8 @@ impl LaneState {
         self.queue.push(op);
     }
 
-    /// Evicts the oldest bodies until the others use at most `max` bytes. Stops at an entry that is not written yet.
+    /// Evicts the oldest bodies until the others use at most `max` bytes. Stops at an entry that is not
+    /// written yet.
     fn evict(&mut self, max: usize) {
         while self.cached_bytes > max {
             let Some((ticket, id)) = self.cached.front().copied() else { break };

@@ -24,7 +24,8 @@ use super::{
 mod compaction;
 mod opening;
 
-/// All lanes in a node's log folder. On drop the lanes write their queues and stop; [`Lanes::close`] also waits for them.
+/// All lanes in a node's log folder. On drop the lanes write their queues and stop; [`Lanes::close`] also
+/// waits for them.
 pub struct Lanes {
     lanes: Vec<Arc<Lane>>,
     loops: Mutex<Vec<LoopHandle>>,
@@ -36,11 +37,11 @@ impl Lanes {
         opening::exists(dir)
     }
 
-    /// Opens the log in `dir`, replays it, and starts one writer loop per lane. Creates the folder if necessary. Blocks on
-    /// file I/O.
+    /// Opens the log in `dir`, replays it, and starts one writer loop per lane. Creates the folder if
+    /// necessary. Blocks on file I/O.
     ///
-    /// Damage does not cause an error: [`RecoveryReport`] lists it, and [`Lanes::group`] returns [`Error::Quarantined`] for the
-    /// affected groups.
+    /// Damage does not cause an error: [`RecoveryReport`] lists it, and [`Lanes::group`] returns
+    /// [`Error::Quarantined`] for the affected groups.
     pub fn open(dir: &Path, options: Options) -> Result<(Arc<Lanes>, RecoveryReport), OpenError> {
         let (lanes, loops, recovery) = opening::open(dir, options)?;
         Ok((Arc::new(Lanes { lanes, loops: Mutex::new(loops) }), recovery))
@@ -68,8 +69,9 @@ impl Lanes {
         shared.groups.contains_key(&id) || shared.quarantine.by_group.contains_key(&id) || may_be_lost()
     }
 
-    /// Removes a group with its entries and marks, durable on return, and ends its quarantine. Existing handles return
-    /// [`Error::Removed`] from then on. The group can be created again. Succeeds if the group does not exist.
+    /// Removes a group with its entries and marks, durable on return, and ends its quarantine. Existing
+    /// handles return [`Error::Removed`] from then on. The group can be created again. Succeeds if the group
+    /// does not exist.
     pub async fn remove_group(&self, id: GroupId) -> Result<(), Error> {
         let lane = self.lane(id);
         submit(lane, id, HEADER_BYTES, |shared| Ok(shared.remove(id).then_some(LogChange::Removed))).await
@@ -86,8 +88,8 @@ impl Lanes {
         ids
     }
 
-    /// Rejects new calls, writes the queues, waits for the lanes to stop, and unlocks the folder. If a lane fails meanwhile,
-    /// its callbacks receive the error.
+    /// Rejects new calls, writes the queues, waits for the lanes to stop, and unlocks the folder. If a lane
+    /// fails meanwhile, its callbacks receive the error.
     pub async fn close(&self) {
         self.begin_close();
         let loops = std::mem::take(&mut *self.loops.lock());
@@ -103,7 +105,8 @@ impl Lanes {
         }
     }
 
-    /// Returns the number of records that the log has synced since its creation. It decreases only if the log loses records.
+    /// Returns the number of records that the log has synced since its creation. It decreases only if the log
+    /// loses records.
     pub fn synced_records(&self) -> u64 {
         self.lanes.iter().map(|lane| lane.counters.synced_seq.load(Ordering::SeqCst)).sum()
     }
@@ -143,7 +146,8 @@ impl Drop for Lanes {
     }
 }
 
-/// Queues the write that `change` returns and waits until it is durable. Returns immediately if `change` returns `None`.
+/// Queues the write that `change` returns and waits until it is durable. Returns immediately if `change`
+/// returns `None`.
 async fn submit(
     lane: &Lane,
     id: GroupId,
@@ -178,11 +182,13 @@ impl GroupLog {
         self.id
     }
 
-    /// Appends entries. Their indexes must follow the last entry without gaps; a new log may start at any index.
+    /// Appends entries. Their indexes must follow the last entry without gaps; a new log may start at any
+    /// index.
     ///
-    /// Waits while the lane's queue is full. After the return, [`GroupLog::read`] returns the entries. The writer loop calls
-    /// `on_flushed` once the entries are durable, or with the error that poisoned the lane. `on_flushed` must be fast and
-    /// must not block. If this function returns an error, it has appended nothing and does not call `on_flushed`.
+    /// Waits while the lane's queue is full. After the return, [`GroupLog::read`] returns the entries. The
+    /// writer loop calls `on_flushed` once the entries are durable, or with the error that poisoned the lane.
+    /// `on_flushed` must be fast and must not block. If this function returns an error, it has appended
+    /// nothing and does not call `on_flushed`.
     pub async fn append(
         &self,
         entries: Vec<LogEntry>,
@@ -323,10 +329,11 @@ impl GroupLog {
         Ok(self.lane.lock().group(self.id, self.generation)?.vote.clone())
     }
 
-    /// Replaces the committed mark. The lane writes it together with its next batch, so after a crash the log may return an
-    /// older mark.
+    /// Replaces the committed mark. The lane writes it together with its next batch, so after a crash the log
+    /// may return an older mark.
     ///
-    /// Until 2026-11-21 each mark was a separate write, and every commit had to wait for the running sync of the lane.
+    /// Until 2026-11-21 each mark was a separate write, and every commit had to wait for the running sync of
+    /// the lane.
     pub fn save_committed(&self, committed: Bytes) -> Result<(), Error> {
         check_size(&committed, MARK_BYTES_MAX)?;
         let mut shared = self.lane.lock();
@@ -341,8 +348,8 @@ impl GroupLog {
         Ok(self.lane.lock().group(self.id, self.generation)?.committed.clone())
     }
 
-    /// Removes the entries after `last_kept` (all if `None`). Durable on return. Returns an error if `last_kept` is below the
-    /// purged index.
+    /// Removes the entries after `last_kept` (all if `None`). Durable on return. Returns an error if
+    /// `last_kept` is below the purged index.
     pub async fn truncate_after(&self, last_kept: Option<u64>) -> Result<(), Error> {
         self.submit(0, |shared| {
             let group = shared.group(self.id, self.generation)?;
@@ -358,8 +365,9 @@ impl GroupLog {
         .await
     }
 
-    /// Removes the entries up to `upto` and stores `log_id` with the purge. Durable on return. If `upto` is beyond the last
-    /// entry, the log becomes empty and continues at `upto + 1`. Does nothing if `upto` is already purged.
+    /// Removes the entries up to `upto` and stores `log_id` with the purge. Durable on return. If `upto` is
+    /// beyond the last entry, the log becomes empty and continues at `upto + 1`. Does nothing if `upto` is
+    /// already purged.
     pub async fn purge(&self, upto: u64, log_id: Bytes) -> Result<(), Error> {
         check_size(&log_id, MARK_BYTES_MAX)?;
         let change = |shared: &mut LaneState| {
@@ -379,7 +387,8 @@ impl GroupLog {
         Ok(self.lane.lock().group(self.id, self.generation)?.is_durable(index))
     }
 
-    /// Returns the write error while the disk is full. Queued writes wait and continue once there is free space.
+    /// Returns the write error while the disk is full. Queued writes wait and continue once there is free
+    /// space.
     pub fn disk_full_reason(&self) -> Option<String> {
         self.lane.disk_full_reason()
     }
@@ -412,7 +421,8 @@ fn check_size(bytes: &Bytes, max: usize) -> Result<(), Error> {
     if bytes.len() > max { Err(Error::TooLarge { bytes: bytes.len(), max }) } else { Ok(()) }
 }
 
-/// Counts the records at the start of `positions` that are adjacent in one segment and fit one read of 1 MiB. At least one.
+/// Counts the records at the start of `positions` that are adjacent in one segment and fit one read of 1 MiB.
+/// At least one.
 fn adjacent_count(positions: &[(usize, RecordPosition, Arc<Segment>)]) -> usize {
     const READ_BYTES: u64 = 1 << 20;
     let end = |position: &RecordPosition| {

@@ -1,40 +1,44 @@
-//! The write-ahead log of a node. It stores the entries of all Raft groups and their *marks* (vote, committed log id, last
-//! purge) in a few append-only files.
+//! The write-ahead log of a node. It stores the entries of all Raft groups and their *marks* (vote, committed
+//! log id, last purge) in a few append-only files.
 //!
-//! **Design.** A node has K *lanes* (default 4); group g writes to lane g mod K. A lane is one sequence of records, cut into
-//! preallocated *segments*. One loop per lane takes all queued writes, writes them at once, syncs once, and then calls the
-//! callbacks in queue order (group commit). Payloads are opaque bytes; this crate does not depend on Raft.
+//! **Design.** A node has K *lanes* (default 4); group g writes to lane g mod K. A lane is one sequence of
+//! records, cut into preallocated *segments*. One loop per lane takes all queued writes, writes them at once,
+//! syncs once, and then calls the callbacks in queue order (group commit). Payloads are opaque bytes; this
+//! crate does not depend on Raft.
 //!
-//! **Guarantees for a group.** [`GroupLog::read`] returns an entry as soon as [`GroupLog::append`] has returned. The entry is
-//! durable when its callback runs. Callbacks of a group run in the order of its calls. Votes, truncations, purges and
-//! removals are durable when their future completes. The committed mark is only a hint: it reaches the disk with the next
-//! sync.
+//! **Guarantees for a group.** [`GroupLog::read`] returns an entry as soon as [`GroupLog::append`] has
+//! returned. The entry is durable when its callback runs. Callbacks of a group run in the order of its calls.
+//! Votes, truncations, purges and removals are durable when their future completes. The committed mark is
+//! only a hint: it reaches the disk with the next sync.
 //!
 //! **Invariants.**
 //! - *sequence*: the records of a lane are numbered without gaps across all its segments.
-//! - *run*: each record contains the number of records written before it since the last sync. A valid record of a later run
-//!   therefore proves that every earlier record was durable once.
-//! - *prefix*: segments are deleted from the oldest on, never in the middle, so a truncation record outlives the entries that
-//!   it truncated. Before the lane deletes a segment, it copies the marks in it to the end of the log (`writer/reclaim`).
-//! - *poison*: after a failed write or sync a lane rejects all further writes until the node restarts. It does not repeat the
-//!   sync, because the kernel may have dropped the pages that it could not write. A full disk does not poison: the lane waits
-//!   for free space and then continues ([`GroupLog::disk_full_reason`] returns the reason meanwhile). A purge waits too, so the space
-//!   must be freed elsewhere.
+//! - *run*: each record contains the number of records written before it since the last sync. A valid record
+//!   of a later run therefore proves that every earlier record was durable once.
+//! - *prefix*: segments are deleted from the oldest on, never in the middle, so a truncation record outlives
+//!   the entries that it truncated. Before the lane deletes a segment, it copies the marks in it to the end
+//!   of the log (`writer/reclaim`).
+//! - *poison*: after a failed write or sync a lane rejects all further writes until the node restarts. It
+//!   does not repeat the sync, because the kernel may have dropped the pages that it could not write. A full
+//!   disk does not poison: the lane waits for free space and then continues ([`GroupLog::disk_full_reason`]
+//!   returns the reason meanwhile). A purge waits too, so the space must be freed elsewhere.
 //!
 //! **Recovery** replays all records in order (`recovery`).
-//! - Bytes after the last valid record are a *torn tail* if no valid record of a later run follows. Recovery cuts the torn
-//!   tail off and reports it.
-//! - All other unreadable bytes are *damage*. Recovery quarantines the groups that may be affected and reports file and
-//!   offset; the other groups remain available. A quarantined group is rebuilt from another replica after
-//!   [`Lanes::remove_group`].
-//! - Recovery cannot distinguish bit rot in the last run from a torn write. To keep that window small, an idle lane appends a
-//!   `Durable` record, without a sync of its own.
-//! - A lane that lost its newest segment file looks like a shorter lane. Recovery detects every other missing file.
+//! - Bytes after the last valid record are a *torn tail* if no valid record of a later run follows. Recovery
+//!   cuts the torn tail off and reports it.
+//! - All other unreadable bytes are *damage*. Recovery quarantines the groups that may be affected and
+//!   reports file and offset; the other groups remain available. A quarantined group is rebuilt from another
+//!   replica after [`Lanes::remove_group`].
+//! - Recovery cannot distinguish bit rot in the last run from a torn write. To keep that window small, an
+//!   idle lane appends a `Durable` record, without a sync of its own.
+//! - A lane that lost its newest segment file looks like a shorter lane. Recovery detects every other missing
+//!   file.
 //!
-//! **Size.** The owner of a group purges its entries. A group that rarely purges keeps old segments alive. If a lane is larger
-//! than [`Options::segments_max`] full segments, it copies the live entries of the oldest one to the end, provided that at most
-//! a quarter of that segment or of the lane is live. [`Lanes::shrink`] reduces quiet lanes to their live entries. A lane uses
-//! 12 bytes of memory per live entry, and caches the newest bodies up to a total limit.
+//! **Size.** The owner of a group purges its entries. A group that rarely purges keeps old segments alive. If
+//! a lane is larger than [`Options::segments_max`] full segments, it copies the live entries of the oldest
+//! one to the end, provided that at most a quarter of that segment or of the lane is live. [`Lanes::shrink`]
+//! reduces quiet lanes to their live entries. A lane uses 12 bytes of memory per live entry, and caches the
+//! newest bodies up to a total limit.
 
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
@@ -59,7 +63,8 @@ pub use record::BODY_BYTES_MAX;
 /// Number of a group. The group writes to lane `id % lanes`.
 pub type GroupId = u64;
 
-/// Longest vote, committed mark or purge id, in bytes. Small, because the lane copies them whenever it deletes their segment.
+/// Longest vote, committed mark or purge id, in bytes. Small, because the lane copies them whenever it
+/// deletes their segment.
 pub const MARK_BYTES_MAX: usize = 64 << 10;
 
 /// One entry of a group's log.
@@ -76,18 +81,21 @@ pub struct LogEntry {
 pub struct Options {
     /// Lanes of a new folder (default 4, 1 to 256). An existing folder keeps its number.
     pub lanes: usize,
-    /// Maximum size of a segment file in bytes (default 64 MiB, 4 KiB to 1 GiB). The first files of a lane are smaller. A
-    /// longer record gets its own segment.
+    /// Maximum size of a segment file in bytes (default 64 MiB, 4 KiB to 1 GiB). The first files of a lane
+    /// are smaller. A longer record gets its own segment.
     pub segment_bytes: u64,
-    /// Whether to sync (default true). If false, a power failure may lose acknowledged writes; use it for measurements only.
+    /// Whether to sync (default true). If false, a power failure may lose acknowledged writes; use it for
+    /// measurements only.
     pub sync: bool,
     /// Cache for the bodies of recent entries in bytes, over all lanes (default 64 MiB).
     pub cache_bytes: usize,
     /// Number of queued records per lane above which callers wait (default 8192).
     pub queue_records: usize,
-    /// Number of queued bytes per lane above which callers wait (default 32 MiB). An empty queue accepts a larger append.
+    /// Number of queued bytes per lane above which callers wait (default 32 MiB). An empty queue accepts a
+    /// larger append.
     pub queue_bytes: usize,
-    /// Size of a lane, in full segments, above which the lane copies live entries out of the oldest one (default 8).
+    /// Size of a lane, in full segments, above which the lane copies live entries out of the oldest one
+    /// (default 8).
     pub segments_max: usize,
 }
 
@@ -108,7 +116,8 @@ impl Default for Options {
 /// Index range and last purge of a group's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupState {
-    /// Index of the first entry. If the log is empty: the index that the next entry must have, or 0 if any index is valid.
+    /// Index of the first entry. If the log is empty: the index that the next entry must have, or 0 if any
+    /// index is valid.
     pub first_index: u64,
     /// Index of the last entry; `None` if the log is empty.
     pub last_index: Option<u64>,
@@ -199,7 +208,8 @@ pub enum OpenError {
     /// An I/O error; the text names the file. `WouldBlock`: another process has locked the folder.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The `FORMAT` file is unreadable or has an unsupported version, or it is missing although lanes contain records.
+    /// The `FORMAT` file is unreadable or has an unsupported version, or it is missing although lanes contain
+    /// records.
     #[error("{file}: {reason}")]
     Format {
         /// Path of the file with the problem.

@@ -1,7 +1,8 @@
-//! The live content of a lane's segments: the newest marks of each group, and the segments that contain live entries.
+//! The live content of a lane's segments: the newest marks of each group, and the segments that contain live
+//! entries.
 //!
-//! Recovery and the writer apply the same records to the same structure, so both agree on the segments that may be deleted.
-//! It covers written records only; `group` contains the queued ones.
+//! Recovery and the writer apply the same records to the same structure, so both agree on the segments that
+//! may be deleted. It covers written records only; `group` contains the queued ones.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -127,7 +128,8 @@ impl LiveIndex {
         self.ranges.remove(&segment);
     }
 
-    /// Clears the set of removed groups. Called on damage that affects all groups: only groups removed later are unaffected.
+    /// Clears the set of removed groups. Called on damage that affects all groups: only groups removed later
+    /// are unaffected.
     pub fn clear_removed(&mut self) {
         self.removed.clear();
     }

@@ -5,9 +5,10 @@
 //! 36 records since the last sync u16 | 38 kind u8 | 39 zero | 40 body
 //! ```
 //!
-//! Integers are little endian. Header and body have separate checksums. If only the body is damaged, the header still
-//! contains its group and the offset of the next record. Both checksums are seeded with the segment's random *salt*, so the
-//! bytes of another log, stored as a payload, never pass as a record of this one.
+//! Integers are little endian. Header and body have separate checksums. If only the body is damaged, the
+//! header still contains its group and the offset of the next record. Both checksums are seeded with the
+//! segment's random *salt*, so the bytes of another log, stored as a payload, never pass as a record of this
+//! one.
 
 pub const HEADER_BYTES: usize = 40;
 
@@ -65,8 +66,8 @@ impl RecordHeader {
         HEADER_BYTES + self.body_len as usize
     }
 
-    /// Sequence number of the first record in this record's run. All records before it were durable when this one was
-    /// written.
+    /// Sequence number of the first record in this record's run. All records before it were durable when this
+    /// one was written.
     pub fn run_start(&self) -> u64 {
         self.seq - u64::from(self.run)
     }
@@ -145,8 +146,8 @@ pub fn write_checksums(bytes: &mut [u8], salt: u32) {
     bytes[..4].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Returns the sequence field of a possible header, as a cheap test before [`decode`]. `bytes` contains at least a whole
-/// header.
+/// Returns the sequence field of a possible header, as a cheap test before [`decode`]. `bytes` contains at
+/// least a whole header.
 pub fn peek_seq(bytes: &[u8]) -> u64 {
     u64_at(bytes, 20)
 }

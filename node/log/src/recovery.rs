@@ -1,9 +1,9 @@
 //! Recovery of a lane: replays all records in order and classifies unreadable bytes.
 //!
-//! The only side effects are cutting off a torn tail and deleting incomplete segments. Damage does not prevent opening a
-//! lane; recovery returns it as [`Damage`] together with the quarantined groups. It is not recorded in a separate file: the
-//! lane keeps damaged segments as long as a group depends on them, so the next recovery finds the same damage. A damage no
-//! longer affects a group that was removed after it.
+//! The only side effects are cutting off a torn tail and deleting incomplete segments. Damage does not
+//! prevent opening a lane; recovery returns it as [`Damage`] together with the quarantined groups. It is not
+//! recorded in a separate file: the lane keeps damaged segments as long as a group depends on them, so the
+//! next recovery finds the same damage. A damage no longer affects a group that was removed after it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{self, ErrorKind};
@@ -165,8 +165,9 @@ impl<'a> LaneReplay<'a> {
         Ok(())
     }
 
-    /// Opens and reads a segment. Returns the inner error if the segment is damaged. A device error is not damage and stops
-    /// the recovery, because the next start may succeed. Continuing without the newest segment would discard it.
+    /// Opens and reads a segment. Returns the inner error if the segment is damaged. A device error is not
+    /// damage and stops the recovery, because the next start may succeed. Continuing without the newest
+    /// segment would discard it.
     fn open(&self, path: &Path, number: u32, is_last: bool) -> io::Result<Result<OpenedSegment, String>> {
         let opened = if is_last { fs::open_write(path) } else { fs::open(path) };
         let read = opened.and_then(|file| segment::load(&file).map(|loaded| (file, loaded)));
@@ -199,13 +200,16 @@ impl<'a> LaneReplay<'a> {
         }
     }
 
-    /// Cuts off the torn tail of the newest segment and makes its valid records durable before new ones follow.
+    /// Cuts off the torn tail of the newest segment and makes its valid records durable before new ones
+    /// follow.
     ///
-    /// `tail` contains the records after the last `Durable` record. They are written again: after a failed sync the kernel
-    /// considers them written, returns them to readers, and does not write them on the next sync.
+    /// `tail` contains the records after the last `Durable` record. They are written again: after a failed
+    /// sync the kernel considers them written, returns them to readers, and does not write them on the next
+    /// sync.
     ///
-    /// Recovery distinguishes damage from a torn tail by a valid record of a later run. The only such record may be in the
-    /// torn tail. Therefore a `Durable` record in a run of its own replaces the torn tail before the cut.
+    /// Recovery distinguishes damage from a torn tail by a valid record of a later run. The only such record
+    /// may be in the torn tail. Therefore a `Durable` record in a run of its own replaces the torn tail
+    /// before the cut.
     fn truncate_torn_tail(
         &mut self,
         segment: &Arc<Segment>,
@@ -309,7 +313,8 @@ impl<'a> LaneReplay<'a> {
         let expected = self.oldest_recorded.max(self.out.live_index.reclaimed);
         let first = numbers.first().copied();
         if let Some(first) = first.filter(|first| *first > expected) {
-            // These segments precede all records that were read, so removals in those records happened after the loss.
+            // These segments precede all records that were read, so removals in those records happened after
+            // the loss.
             let removed = std::mem::take(&mut self.out.live_index.removed);
             let reason = format!("segments {expected} to {} are missing", first - 1);
             self.add_lane_damage(self.dir.to_owned(), 0, reason);

@@ -5,8 +5,9 @@
 //! 28 first sequence u64 | 36 file length u64 | 44 zero 16 | 60 crc u32 | 64 records, then zeros
 //! ```
 //!
-//! `create` writes a segment under a temporary name, syncs it, and renames it. An unreadable header is therefore damage,
-//! never an incomplete creation. The bytes after the last record are zeros, and the length of the file never changes.
+//! `create` writes a segment under a temporary name, syncs it, and renames it. An unreadable header is
+//! therefore damage, never an incomplete creation. The bytes after the last record are zeros, and the length
+//! of the file never changes.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,8 +23,8 @@ pub const SEGMENT_HEADER_BYTES: usize = 64;
 /// Longest valid segment file: the largest configurable segment size plus the longest record.
 const FILE_BYTES_MAX: u64 = (1 << 30) + (65 << 20);
 
-/// Length of the first segment file of a lane. Each further one is [`FILE_GROWTH`] times as long as the previous one, up to
-/// the configured size. An empty log therefore needs little disk space.
+/// Length of the first segment file of a lane. Each further one is [`FILE_GROWTH`] times as long as the
+/// previous one, up to the configured size. An empty log therefore needs little disk space.
 const FIRST_FILE_BYTES: u64 = 1 << 20;
 const FILE_GROWTH: u64 = 4;
 
@@ -61,7 +62,8 @@ pub fn parse_number(name: &str) -> Option<u32> {
     (digits.len() == 10).then(|| digits.parse().ok())?
 }
 
-/// Returns the length of a new segment file: `previous` is the length of the segment before it, `max` the configured size.
+/// Returns the length of a new segment file: `previous` is the length of the segment before it, `max` the
+/// configured size.
 pub fn next_file_len(previous: Option<u64>, max: u64) -> u64 {
     previous.map_or(FIRST_FILE_BYTES, |previous| previous.saturating_mul(FILE_GROWTH)).min(max)
 }
@@ -112,7 +114,8 @@ impl SegmentHeader {
         out
     }
 
-    /// Decodes and checks the header of segment `number` of `lane`. Returns a description of the problem if it is invalid.
+    /// Decodes and checks the header of segment `number` of `lane`. Returns a description of the problem if
+    /// it is invalid.
     pub fn decode(bytes: &[u8], lane: u32, number: u32) -> Result<SegmentHeader, String> {
         let Some(bytes) = bytes.get(..SEGMENT_HEADER_BYTES) else {
             return Err("the file ends within the segment header".into());
@@ -153,8 +156,8 @@ impl SegmentHeader {
 #[derive(Debug)]
 pub struct SegmentContent {
     pub bytes: Bytes,
-    /// Offset from which the file was never written. The scan skips these zeros, because checking them would take longer than
-    /// reading the records of most segments.
+    /// Offset from which the file was never written. The scan skips these zeros, because checking them would
+    /// take longer than reading the records of most segments.
     pub unwritten: usize,
 }
 
@@ -196,10 +199,10 @@ pub struct SegmentEnd {
 
 /// Scans the records of a segment and calls `visit` with the offset and result of each.
 ///
-/// In the newest segment of the lane (`is_last`), invalid bytes are a torn tail unless a record of a later run follows. In a
-/// sealed segment they are damage if any record follows. Invalid bytes at the end of a sealed segment are returned in
-/// [`SegmentEnd`]; the caller compares [`SegmentEnd::next_seq`] with the first sequence number of the next segment to find out whether
-/// records are missing.
+/// In the newest segment of the lane (`is_last`), invalid bytes are a torn tail unless a record of a later
+/// run follows. In a sealed segment they are damage if any record follows. Invalid bytes at the end of a
+/// sealed segment are returned in [`SegmentEnd`]; the caller compares [`SegmentEnd::next_seq`] with the first
+/// sequence number of the next segment to find out whether records are missing.
 pub fn scan(
     file: &SegmentContent,
     segment_header: &SegmentHeader,
@@ -265,8 +268,8 @@ fn has_later_run(bytes: &[u8], mut start: usize, seq: u64, salt: u32) -> bool {
     false
 }
 
-/// Returns the first valid record at or after `start` with a sequence number from `seq` up to the largest one that fits the
-/// file.
+/// Returns the first valid record at or after `start` with a sequence number from `seq` up to the largest one
+/// that fits the file.
 fn next_record(bytes: &[u8], start: usize, seq: u64, salt: u32) -> Option<(usize, RecordHeader)> {
     let seq_max = seq.saturating_add((bytes.len() / HEADER_BYTES) as u64);
     for offset in start..bytes.len().saturating_sub(HEADER_BYTES - 1) {

@@ -59,8 +59,8 @@ fn segment_files(lane: &Path) -> Vec<std::path::PathBuf> {
     files
 }
 
-/// Copies a log folder in its state after a crash. Starts again if a file disappears during the copy, because its content may
-/// have been moved to a file that was copied before.
+/// Copies a log folder in its state after a crash. Starts again if a file disappears during the copy, because
+/// its content may have been moved to a file that was copied before.
 fn copy_folder(from: &Path, to: &Path) {
     const ATTEMPTS_MAX: usize = 20;
     for _ in 0..ATTEMPTS_MAX {

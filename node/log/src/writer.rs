@@ -1,7 +1,9 @@
-//! The writer loop of a lane: takes queued writes, writes and syncs them, calls their callbacks, and deletes old segments.
+//! The writer loop of a lane: takes queued writes, writes and syncs them, calls their callbacks, and deletes
+//! old segments.
 //!
-//! The loop blocks on file calls and awaits only its queue. It therefore runs on a separate thread or as a task of the
-//! simulator. The first failed write or sync ends the loop and poisons the lane. Only a full disk makes it wait.
+//! The loop blocks on file calls and awaits only its queue. It therefore runs on a separate thread or as a
+//! task of the simulator. The first failed write or sync ends the loop and poisons the lane. Only a full disk
+//! makes it wait.
 
 mod reclaim;
 
@@ -21,7 +23,8 @@ use super::live_index::LiveIndex;
 use super::record::{self, HEADER_BYTES, RecordFields, RecordKind};
 use super::segment::{self, SEGMENT_HEADER_BYTES, Segment};
 
-/// Capacity of the write buffer that a lane keeps between batches. A buffer that grows for each batch causes page faults.
+/// Capacity of the write buffer that a lane keeps between batches. A buffer that grows for each batch causes
+/// page faults.
 const BUFFER_BYTES_KEPT: usize = 4 << 20;
 /// A new segment uses at most 1/16 of the free disk space, unless that is less than [`SMALL_FILE_BYTES`].
 const FREE_SPACE_DIVISOR: u64 = 16;
@@ -34,8 +37,8 @@ pub struct Writer {
     pub numbers: BTreeSet<u32>,
     /// Number of the oldest segment that must exist.
     pub oldest: u32,
-    /// True if damage may affect any group. The writer then keeps all segments, so that the next recovery finds the damage
-    /// again.
+    /// True if damage may affect any group. The writer then keeps all segments, so that the next recovery
+    /// finds the damage again.
     pub keeps_damaged_segments: bool,
     /// The last segment from which a copy failed because of damage.
     pub unreadable: Option<u32>,
@@ -200,7 +203,8 @@ impl Writer {
         self.end + self.staged.bytes.len() as u64 + size <= self.active.header.file_len
     }
 
-    /// Writes the encoded records and sets the positions of their entries. With `sync`, also makes all records durable.
+    /// Writes the encoded records and sets the positions of their entries. With `sync`, also makes all
+    /// records durable.
     async fn flush(&mut self, sync: bool) -> io::Result<()> {
         if !self.staged.bytes.is_empty() {
             self.retry_while_disk_full(|| self.active.file.write_at(&self.staged.bytes, self.end)).await?;
@@ -223,9 +227,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Runs `work` and retries it while the disk is full. This is safe, because no queued write was acknowledged yet, and
-    /// `work` writes the same bytes to the same place again. Never use it for a sync: after any error a sync must not be
-    /// repeated.
+    /// Runs `work` and retries it while the disk is full. This is safe, because no queued write was
+    /// acknowledged yet, and `work` writes the same bytes to the same place again. Never use it for a sync:
+    /// after any error a sync must not be repeated.
     async fn retry_while_disk_full<T>(&self, work: impl Fn() -> io::Result<T>) -> io::Result<T> {
         loop {
             match work() {
@@ -275,8 +279,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Returns the length of the next segment, with room for `size` bytes of records. Segments are smaller on a nearly full disk,
-    /// so that deletes still reach the log and seals find space.
+    /// Returns the length of the next segment, with room for `size` bytes of records. Segments are smaller on
+    /// a nearly full disk, so that deletes still reach the log and seals find space.
     fn next_file_len(&self, size: u64) -> u64 {
         let usual = segment::next_file_len(self.previous_len, self.lane.options.segment_bytes);
         let affordable = (self.free_bytes() / FREE_SPACE_DIVISOR).max(SMALL_FILE_BYTES);
@@ -288,7 +292,8 @@ impl Writer {
         fs::free_bytes(&self.dir).unwrap_or(u64::MAX)
     }
 
-    /// Writes a `Durable` record without a sync. It only helps recovery to distinguish bit rot from a torn tail.
+    /// Writes a `Durable` record without a sync. It only helps recovery to distinguish bit rot from a torn
+    /// tail.
     async fn mark_durable(&mut self) -> io::Result<()> {
         if self.lane.options.sync && self.fits(HEADER_BYTES as u64) {
             assert_eq!(self.staged.run_start, self.next_seq, "a `Durable` record must follow a sync");

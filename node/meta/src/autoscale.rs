@@ -1,21 +1,24 @@
-//! Recommends a number of shard nodes, from the load reports of the nodes. The leader of the meta group calls this.
+//! Recommends a number of shard nodes, from the load reports of the nodes. The leader of the meta group calls
+//! this.
 //!
-//! The functions are pure: one observation of the cluster with its time is the input, a [`ScaleDecision`] the output. This module
-//! starts and stops no nodes; `flotilla operator` applies the number. It also provides the limits, and the loads from Prometheus.
+//! The functions are pure: one observation of the cluster with its time is the input, a [`ScaleDecision`] the
+//! output. This module starts and stops no nodes; `flotilla operator` applies the number. It also provides
+//! the limits, and the loads from Prometheus.
 //!
-//! - **Scale out** when memory, disk or CPU would exceed its threshold on that number of nodes, when the remaining nodes
-//!   could not hold the data of a failed one, when a node would hold too many replicas, or when searches are slow or reads
-//!   queue. There are always at least as many nodes as replicas of one partition. The condition must hold for minutes
-//!   ([`Options::up_after`]); then all missing nodes are requested at once.
-//! - **Scale in** by one node when CPU usage is low and none of the conditions above would hold with one node less, even if
-//!   another one failed. This requires that all nodes answer, and that no moves and no bulk load are running. The condition
-//!   must hold for tens of minutes ([`Options::down_after`]).
-//! - **A bulk load** does not predict later load: CPU, latency and queues are ignored while it runs. Memory and disk still
-//!   count.
+//! - **Scale out** when memory, disk or CPU would exceed its threshold on that number of nodes, when the
+//!   remaining nodes could not hold the data of a failed one, when a node would hold too many replicas, or
+//!   when searches are slow or reads queue. There are always at least as many nodes as replicas of one
+//!   partition. The condition must hold for minutes ([`Options::up_after`]); then all missing nodes are
+//!   requested at once.
+//! - **Scale in** by one node when CPU usage is low and none of the conditions above would hold with one node
+//!   less, even if another one failed. This requires that all nodes answer, and that no moves and no bulk
+//!   load are running. The condition must hold for tens of minutes ([`Options::down_after`]).
+//! - **A bulk load** does not predict later load: CPU, latency and queues are ignored while it runs. Memory
+//!   and disk still count.
 //! - **Missing or stale metrics** keep the present number, and restart both waiting times.
 //!
-//! The calculation assumes that the load is spread evenly over the nodes; the rebalancer is responsible for that. A new
-//! leader starts without history, so its first decisions take longer.
+//! The calculation assumes that the load is spread evenly over the nodes; the rebalancer is responsible for
+//! that. A new leader starts without history, so its first decisions take longer.
 
 #[cfg(test)]
 mod tests;
@@ -306,8 +309,8 @@ impl AutoscalerHistory {
         }
     }
 
-    /// Adopts a number of nodes that changed independently of the recommendation. Drops the history after a gap of
-    /// `gap_max`.
+    /// Adopts a number of nodes that changed independently of the recommendation. Drops the history after a
+    /// gap of `gap_max`.
     fn adopt_members(&mut self, observation: &ClusterObservation, gap_max: Duration) {
         let former = self.members;
         let current = observation.members;
@@ -402,8 +405,8 @@ impl Assessment<'_> {
         self.options.nodes_max.min(u32::try_from(NODES_MAX).unwrap_or(u32::MAX))
     }
 
-    /// Number of nodes needed, at least `wanted`. Latency and queues do not predict a number: they add at most one node to
-    /// the present members.
+    /// Number of nodes needed, at least `wanted`. Latency and queues do not predict a number: they add at
+    /// most one node to the present members.
     fn needed(&self, wanted: u32) -> u32 {
         let enough = (wanted..=self.nodes_max()).find(|nodes| self.shortage(*nodes).is_none());
         let enough = enough.unwrap_or(self.nodes_max()).max(wanted);

@@ -1,12 +1,13 @@
 //! The catalogue: a pure, deterministic state machine that contains the placement map.
 //!
-//! It applies each [`Change`] from the meta group's log and returns an [`Outcome`] or an error; both are the same on every
-//! replica. It reads no clock and makes no calls. All inputs, such as new ids, reachable nodes or partition sizes, are part
-//! of the change. Every change of the map creates a new epoch.
+//! It applies each [`Change`] from the meta group's log and returns an [`Outcome`] or an error; both are the
+//! same on every replica. It reads no clock and makes no calls. All inputs, such as new ids, reachable nodes
+//! or partition sizes, are part of the change. Every change of the map creates a new epoch.
 //!
-//! Submodules: [`nodes`] (membership), [`collections`] (collections and partitions), [`aliases`], [`moves`] (moves of replicas and
-//! slots), [`replica_placement`] (choice of nodes for replicas), [`replacements`] (atomic replacements of records), [`tenants`] (owners and
-//! limits), [`scaling`] (requested number of nodes).
+//! Submodules: [`nodes`] (membership), [`collections`] (collections and partitions), [`aliases`], [`moves`]
+//! (moves of replicas and slots), [`replica_placement`] (choice of nodes for replicas), [`replacements`]
+//! (atomic replacements of records), [`tenants`] (owners and limits), [`scaling`] (requested number of
+//! nodes).
 
 mod aliases;
 mod collections;
@@ -70,8 +71,8 @@ pub enum Change {
         /// Name of the collection.
         name: String,
     },
-    /// Marks a node as draining and queues the moves of its replicas, as [`Change::QueueMoves`] does. If the moves are rejected, the
-    /// state of the node does not change either.
+    /// Marks a node as draining and queues the moves of its replicas, as [`Change::QueueMoves`] does. If the
+    /// moves are rejected, the state of the node does not change either.
     Drain {
         /// The node to drain.
         node: NodeId,

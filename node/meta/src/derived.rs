@@ -1,8 +1,9 @@
 //! The derived store: a cache of state that can be rebuilt from files and log, so that the node boots faster.
 //!
-//! It contains a few named values, written in one atomic batch. Release builds use sled ([`SledStore`]); tests and the simulator
-//! use a map ([`InMemoryStore`]). Never store data only here: sled's `flush` does not survive a power cut (it is a
-//! `sync_file_range`). If the store does not open, or a checksum fails, it is rebuilt from the file and the log.
+//! It contains a few named values, written in one atomic batch. Release builds use sled ([`SledStore`]);
+//! tests and the simulator use a map ([`InMemoryStore`]). Never store data only here: sled's `flush` does not
+//! survive a power cut (it is a `sync_file_range`). If the store does not open, or a checksum fails, it is
+//! rebuilt from the file and the log.
 //!
 //! At present it stores the catalogue and its log position. Partitions store theirs in their manifests.
 

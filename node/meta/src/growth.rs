@@ -1,11 +1,14 @@
-//! Decides from stored bytes when a collection needs more partitions. The leader of the meta group calls this.
+//! Decides from stored bytes when a collection needs more partitions. The leader of the meta group calls
+//! this.
 //!
-//! Full vectors with clusters do not count for more partitions. One partition uses all cores for them and never copies them, and a
-//! search of ten partitions costs several times as much as that of one partition with all rows.
+//! Full vectors with clusters do not count for more partitions. One partition uses all cores for them and
+//! never copies them, and a search of ten partitions costs several times as much as that of one partition
+//! with all rows.
 //!
-//! On a node that runs alone, a collection starts with few partitions and gets more once it is large. Above a second
-//! threshold the node recommends a cluster. In a cluster, a partition is also the unit of healing and balancing. So all its bytes
-//! count there, and the number of partitions doubles when they reach the threshold on average. Pure functions.
+//! On a node that runs alone, a collection starts with few partitions and gets more once it is large. Above a
+//! second threshold the node recommends a cluster. In a cluster, a partition is also the unit of healing and
+//! balancing. So all its bytes count there, and the number of partitions doubles when they reach the
+//! threshold on average. Pure functions.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +19,8 @@ use flotilla_model::placement::PlacementMap;
 /// Size thresholds for growth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GrowthThresholds {
-    /// Stored bytes of a collection above which it gets [`GrowthThresholds::partitions`] partitions; 0 disables this.
+    /// Stored bytes of a collection above which it gets [`GrowthThresholds::partitions`] partitions; 0
+    /// disables this.
     pub grow_bytes: u64,
     /// Stored bytes of all collections above which a cluster is recommended; 0 disables this.
     pub advise_bytes: u64,
@@ -40,8 +44,8 @@ pub struct GrowthAdvice {
 }
 
 /// Returns the actions. Skips collections that are already growing, and those
-/// with strategy `range` (the user chose their partitions). `clustered_bytes` is the part of `bytes` that consists of full
-/// vectors with clusters.
+/// with strategy `range` (the user chose their partitions). `clustered_bytes` is the part of `bytes` that
+/// consists of full vectors with clusters.
 pub fn recommend(
     map: &PlacementMap,
     bytes: &BTreeMap<PartitionId, u64>,

@@ -1,6 +1,7 @@
 //! Decides which silent nodes lose their replicas, and which ones leave the cluster. Pure functions.
 //!
-//! Healing only plans moves, which add a replica before they remove one, and which need a quorum. It never forces a membership.
+//! Healing only plans moves, which add a replica before they remove one, and which need a quorum. It never
+//! forces a membership.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,17 +15,18 @@ use super::catalogue::scaling;
 const SILENCE_MIN: Duration = Duration::from_secs(2);
 /// Silence after which a drained node counts as stopped for good. A restart takes less time.
 const STOPPED_AFTER: Duration = Duration::from_secs(30);
-/// Healing stops if more than one node is silent, and more than 1/3 of them: a zone may fail, but not the network.
+/// Healing stops if more than one node is silent, and more than 1/3 of them: a zone may fail, but not the
+/// network.
 const SILENT_DIVISOR: usize = 3;
 
 /// Settings of healing and balancing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// Silence after which the replicas of a shard node are rebuilt elsewhere, and a read replica is removed (default 5 min). Zero
-    /// disables both.
+    /// Silence after which the replicas of a shard node are rebuilt elsewhere, and a read replica is removed
+    /// (default 5 min). Zero disables both.
     pub heal_after: Duration,
-    /// How long the same nodes must have answered before the cluster moves replicas and leaders to even them out (default 10 s).
-    /// `None` disables this.
+    /// How long the same nodes must have answered before the cluster moves replicas and leaders to even them
+    /// out (default 10 s). `None` disables this.
     pub balance_after: Option<Duration>,
 }
 
@@ -45,8 +47,8 @@ pub struct HealingPlan {
     pub note: String,
 }
 
-/// Returns the next steps. `silence` contains the time since the last answer of each node. An operator removes the drained nodes of
-/// its StatefulSet itself, because it must release their volumes first.
+/// Returns the next steps. `silence` contains the time since the last answer of each node. An operator
+/// removes the drained nodes of its StatefulSet itself, because it must release their volumes first.
 pub fn plan(
     map: &PlacementMap,
     silence: &BTreeMap<NodeId, Duration>,

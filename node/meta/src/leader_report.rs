@@ -1,4 +1,5 @@
-//! The results of the meta leader's surveys, and the last call of an operator. Only the leader has them, in memory.
+//! The results of the meta leader's surveys, and the last call of an operator. Only the leader has them, in
+//! memory.
 
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
 //! Rate limits of tenants: the leader of the meta group counts the requests of all routers.
 //!
-//! Routers lease requests in advance, enough for 250 ms, so the limit holds across all routers without a call per request.
-//! The counts are only in memory. A new leader starts with full buckets, which allows a burst of 2 seconds' worth.
+//! Routers lease requests in advance, enough for 250 ms, so the limit holds across all routers without a call
+//! per request. The counts are only in memory. A new leader starts with full buckets, which allows a burst of
+//! 2 seconds' worth.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -50,7 +51,8 @@ impl Default for RequestLeases {
 }
 
 impl RequestLeases {
-    /// Charges the `overdrawn` requests of the tenant, which have already run. Then grants up to `wanted` further ones.
+    /// Charges the `overdrawn` requests of the tenant, which have already run. Then grants up to `wanted`
+    /// further ones.
     pub fn grant(&self, tenant: &str, per_minute: u64, wanted: u64, overdrawn: u64) -> LeaseGrant {
         self.grant_at(tenant, per_minute, wanted, overdrawn, self.began.elapsed())
     }
@@ -85,8 +87,8 @@ impl RequestLeases {
 }
 
 impl RequestLeases {
-    /// Whether the class of a tenant may change now. API keys of one tenant may name different classes, and each call must
-    /// not change the map.
+    /// Whether the class of a tenant may change now. API keys of one tenant may name different classes, and
+    /// each call must not change the map.
     pub fn may_change_class(&self, tenant: &str) -> bool {
         let now = self.began.elapsed();
         let mut tenants = self.tenants.lock();

@@ -1,11 +1,13 @@
 //! The meta group: the Raft group that owns the placement map.
 //!
-//! The pure state machine [`catalogue::Catalogue`] decides the result of each change. [`machine::MetaMachine`] applies it
-//! through Raft and stores it. The rest of the node watches the resulting [`PlacementMap`] through [`MetaGroup::watch`]. Ids
-//! come from counters in the catalogue and are never reused.
+//! The pure state machine [`catalogue::Catalogue`] decides the result of each change.
+//! [`machine::MetaMachine`] applies it through Raft and stores it. The rest of the node watches the resulting
+//! [`PlacementMap`] through [`MetaGroup::watch`]. Ids come from counters in the catalogue and are never
+//! reused.
 //!
-//! Every node of the cluster has a replica of this group: one or three are voters, all others are learners. So each node
-//! reads the map locally, and can make changes through [`MetaGroup::submit`], which forwards them to the leader.
+//! Every node of the cluster has a replica of this group: one or three are voters, all others are learners.
+//! So each node reads the map locally, and can make changes through [`MetaGroup::submit`], which forwards
+//! them to the leader.
 
 pub mod autoscale;
 pub mod catalogue;
@@ -54,11 +56,12 @@ use self::machine::{MetaMachine, PublishedCatalogue};
 const CHECKPOINT_EVERY: u64 = 1_000;
 /// How long [`MetaGroup::create`] waits until the leader hears from enough nodes.
 const NODE_CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a change with text options or annotations waits for the first response of a node, which contains its version.
+/// How long a change with text options or annotations waits for the first response of a node, which contains
+/// its version.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(1);
-/// Precedes a submitted change until the leader checks the versions of the nodes. An older leader appends it to
-/// the log unchecked. Then no node can decode the change, and all of them reject it.
-/// Each command set has its own byte, which the leaders of earlier sets cannot decode.
+/// Precedes a submitted change until the leader checks the versions of the nodes. An older leader appends it
+/// to the log unchecked. Then no node can decode the change, and all of them reject it. Each command set has
+/// its own byte, which the leaders of earlier sets cannot decode.
 const NEEDS_CHECK: [(u32, u8); 3] =
     [(TEXT_COMMAND_SET, 0xff), (ANNOTATIONS_COMMAND_SET, 0xfe), (EMBEDDINGS_COMMAND_SET, 0xfd)];
 /// Pause between two attempts to reach the leader.
@@ -113,8 +116,8 @@ impl MetaGroup {
         self.group()
     }
 
-    /// Replaces this replica's state with a received snapshot that ends with the entry `end`, unless the replica has applied more by
-    /// now. Reopens the group.
+    /// Replaces this replica's state with a received snapshot that ends with the entry `end`, unless the
+    /// replica has applied more by now. Reopens the group.
     pub async fn install(&self, received: SnapshotReceiver, end: LogIndex) -> Result<(), Fault> {
         let _guard = self.reopening.lock().await;
         self.group().stop().await;
@@ -186,8 +189,8 @@ impl MetaGroup {
         nodes.filter(|node| *node == group.node() || group.is_responsive(*node)).collect()
     }
 
-    /// As [`MetaGroup::reachable_nodes`], but waits up to 3 s for nodes that have just joined, until there are enough for
-    /// `replicas` replicas (0: the default).
+    /// As [`MetaGroup::reachable_nodes`], but waits up to 3 s for nodes that have just joined, until there
+    /// are enough for `replicas` replicas (0: the default).
     async fn reachable_nodes_for(&self, replicas: u32) -> Vec<NodeId> {
         let deadline = clock::now() + NODE_CONTACT_TIMEOUT;
         loop {
@@ -219,10 +222,12 @@ impl MetaGroup {
         }
     }
 
-    /// Returns a map at least as new as the leader's at the time of the call. This node's own map may be older.
+    /// Returns a map at least as new as the leader's at the time of the call. This node's own map may be
+    /// older.
     ///
     /// # Errors
-    /// `UNAVAILABLE` if the meta group has no leader, or this node does not receive its entries within `timeout`.
+    /// `UNAVAILABLE` if the meta group has no leader, or this node does not receive its entries within
+    /// `timeout`.
     pub async fn read_map(&self, timeout: Duration) -> Result<Arc<PlacementMap>, ApiError> {
         let epoch = self.read_epoch().await?;
         let mut maps = self.watch();
@@ -258,8 +263,8 @@ impl MetaGroup {
 
     /// Returns an error if a node may lack the commands of `command_set`.
     async fn check_command_set(&self, command_set: u32) -> Result<(), ApiError> {
-        // An older node would skip a change with text options, and then remove the partitions of its collection.
-        // A new leader, or a node that has just joined, needs a moment for the first response.
+        // An older node would skip a change with text options, and then remove the partitions of its
+        // collection. A new leader, or a node that has just joined, needs a moment for the first response.
         let deadline = clock::now() + VERSION_TIMEOUT;
         while command_set >= TEXT_COMMAND_SET
             && let Some(node) = self.find_node_of_unknown_version(command_set)
@@ -284,7 +289,8 @@ impl MetaGroup {
         }
     }
 
-    /// Returns a node that has never responded to this one, unless existing collections prove that it has `command_set`.
+    /// Returns a node that has never responded to this one, unless existing collections prove that it has
+    /// `command_set`.
     fn find_node_of_unknown_version(&self, command_set: u32) -> Option<NodeId> {
         let peers = &self.node_context.peers;
         let mut nodes = self.group().replica_nodes().into_iter();
@@ -299,8 +305,9 @@ impl MetaGroup {
         (!is_upgraded).then_some(node)
     }
 
-    /// Charges the `overdrawn` requests, grants further ones to a tenant and returns them with the limits of its class. Only the leader does this. If the
-    /// collections of the tenant have another class, it also changes that.
+    /// Charges the `overdrawn` requests, grants further ones to a tenant and returns them with the limits of
+    /// its class. Only the leader does this. If the collections of the tenant have another class, it also
+    /// changes that.
     ///
     /// # Errors
     /// [`ApiError::NotLeader`] on any other node.
@@ -372,8 +379,8 @@ impl MetaGroup {
         catalogue::decode_outcome(&self.propose(command).await?)?
     }
 
-    /// Proposes an encoded change and returns the encoded outcome. Rejects a change that a node may not decode:
-    /// that node would skip it, and the catalogues would diverge.
+    /// Proposes an encoded change and returns the encoded outcome. Rejects a change that a node may not
+    /// decode: that node would skip it, and the catalogues would diverge.
     pub async fn propose(&self, command: Bytes) -> Result<Vec<u8>, ApiError> {
         let has_prefix = NEEDS_CHECK.iter().any(|(_, prefix)| command.first() == Some(prefix));
         let command = command.slice(usize::from(has_prefix)..);
@@ -387,8 +394,8 @@ impl MetaGroup {
         outcome
     }
 
-    /// Makes a change from any node, and retries for up to `timeout`. If a response is lost, the change is made twice, so it
-    /// must be idempotent.
+    /// Makes a change from any node, and retries for up to `timeout`. If a response is lost, the change is
+    /// made twice, so it must be idempotent.
     pub async fn submit(&self, change: Change, timeout: Duration) -> Result<Outcome, ApiError> {
         let mut command = change.encode().map_err(|e| ApiError::Internal(e.to_string()))?;
         if let Some((_, prefix)) = NEEDS_CHECK.iter().rfind(|(first, _)| change.command_set() >= *first) {

@@ -1,9 +1,10 @@
 //! The Raft state machine of the meta group.
 //!
-//! The catalogue is stored in three places: in memory, in the derived store (one batch per publish, with the log position),
-//! and in the file `CATALOGUE` (replaced atomically before the log behind it is purged). A large catalogue is not written to the
-//! derived store with each publish. On boot the machine loads the newer of the two stored copies and replays the log from there. It
-//! ignores a derived store that is ahead of the log. Deleting the derived store loses no data.
+//! The catalogue is stored in three places: in memory, in the derived store (one batch per publish, with the
+//! log position), and in the file `CATALOGUE` (replaced atomically before the log behind it is purged). A
+//! large catalogue is not written to the derived store with each publish. On boot the machine loads the newer
+//! of the two stored copies and replays the log from there. It ignores a derived store that is ahead of the
+//! log. Deleting the derived store loses no data.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,10 +24,12 @@ use super::catalogue::{
 };
 use super::derived::{self, DerivedStore};
 
-/// Format of the file `CATALOGUE` after the first change with [`TEXT_COMMAND_SET`]. Older versions would skip such a change in the
-/// log, and then remove the partitions of its collection. They reject this format instead.
+/// Format of the file `CATALOGUE` after the first change with [`TEXT_COMMAND_SET`]. Older versions would skip
+/// such a change in the log, and then remove the partitions of its collection. They reject this format
+/// instead.
 const TEXT_FORMAT: u32 = 9;
-/// The format after the first change with [`ANNOTATIONS_COMMAND_SET`], which older versions would apply without its annotations.
+/// The format after the first change with [`ANNOTATIONS_COMMAND_SET`], which older versions would apply
+/// without its annotations.
 const ANNOTATIONS_FORMAT: u32 = 10;
 /// The same for [`EMBEDDINGS_COMMAND_SET`].
 const FORMAT: u32 = 11;
@@ -35,8 +38,8 @@ const COMPATIBLE_FORMAT: u32 = 8;
 const MAGIC: &[u8; 8] = b"FLOTCATA";
 const STATE: &str = "catalogue";
 const CATALOGUE: &str = "CATALOGUE";
-/// Average number of bytes that the machine writes to the derived store for each publish. Larger catalogues are written less
-/// often, and the next boot replays the changes since then.
+/// Average number of bytes that the machine writes to the derived store for each publish. Larger catalogues
+/// are written less often, and the next boot replays the changes since then.
 const DERIVED_BYTES_PER_CHANGE: usize = 64 << 10;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -61,7 +64,8 @@ impl Extended for CatalogueState {
     }
 }
 
-/// The catalogue as the rest of the node reads it. It outlives the machine, which is reopened after a snapshot.
+/// The catalogue as the rest of the node reads it. It outlives the machine, which is reopened after a
+/// snapshot.
 #[derive(Clone)]
 pub struct PublishedCatalogue {
     map: Arc<watch::Sender<Arc<PlacementMap>>>,

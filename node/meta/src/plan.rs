@@ -1,6 +1,7 @@
 //! Plans the moves for an operator's goal. Pure functions, so that a plan can be shown before it is applied.
 //!
-//! [`plan_behind`] takes the moves into account that have not ended. So a repeated request does not queue the same moves again.
+//! [`plan_behind`] takes the moves into account that have not ended. So a repeated request does not queue the
+//! same moves again.
 
 pub mod balance;
 mod open_moves;
@@ -28,8 +29,8 @@ pub enum Goal {
     Balance(usize),
     /// Moves all replicas away from this node.
     Drain(NodeId),
-    /// Moves all replicas of the first node to the second, or to any node with capacity. Other nodes also receive the replicas of
-    /// partitions that already have one on the second node.
+    /// Moves all replicas of the first node to the second, or to any node with capacity. Other nodes also
+    /// receive the replicas of partitions that already have one on the second node.
     Replace(NodeId, Option<NodeId>),
     /// Moves a replica of the partition from the first node to the second.
     Move(PartitionId, NodeId, NodeId),
@@ -51,7 +52,8 @@ pub struct PlanInput {
 }
 
 impl PlanInput {
-    /// Returns whether a majority of the replicas responds. Otherwise, the replicas of the partition cannot change.
+    /// Returns whether a majority of the replicas responds. Otherwise, the replicas of the partition cannot
+    /// change.
     pub fn has_quorum(&self, partition: &Partition) -> bool {
         let responsive = partition.replicas.iter().filter(|node| self.alive.contains(node)).count();
         responsive * 2 > partition.replicas.len()
@@ -78,11 +80,13 @@ pub struct Plan {
     pub warnings: Vec<String>,
     /// Number of replicas that must leave a node but that no other node can accept.
     pub without_target: usize,
-    /// Number of replicas that must leave a node but that cannot move, because their partitions have lost their quorum.
+    /// Number of replicas that must leave a node but that cannot move, because their partitions have lost
+    /// their quorum.
     pub without_quorum: usize,
     /// Ids of earlier moves that serve the same goal and have not ended.
     pub open_moves: Vec<u64>,
-    /// Ids of earlier moves that the goal makes impossible: abort them, because later moves of the same partitions wait for them.
+    /// Ids of earlier moves that the goal makes impossible: abort them, because later moves of the same
+    /// partitions wait for them.
     pub impossible_moves: Vec<u64>,
 }
 
@@ -92,8 +96,9 @@ impl Plan {
         self.without_target == 0 && self.without_quorum == 0
     }
 
-    /// Checks that applying the plan reaches `goal`. Otherwise a drained node would stay in the state `draining` forever. A
-    /// replacement only has to move some replicas, because each of them restores redundancy.
+    /// Checks that applying the plan reaches `goal`. Otherwise a drained node would stay in the state
+    /// `draining` forever. A replacement only has to move some replicas, because each of them restores
+    /// redundancy.
     ///
     /// # Errors
     /// The reason and the next step for the operator.
@@ -133,8 +138,8 @@ pub fn plan(map: &PlacementMap, goal: &Goal, input: &PlanInput) -> Result<Plan, 
     plan_from(map, input.partitions_without_quorum(map), goal, input)
 }
 
-/// As [`plan`], from a map that the cluster will have later. `without_quorum` contains the partitions that cannot change, because
-/// most of their present replicas do not respond.
+/// As [`plan`], from a map that the cluster will have later. `without_quorum` contains the partitions that
+/// cannot change, because most of their present replicas do not respond.
 fn plan_from(
     map: &PlacementMap,
     without_quorum: BTreeSet<PartitionId>,
@@ -218,7 +223,8 @@ impl<'a> Planner<'a> {
         });
     }
 
-    /// Moves all replicas away from `node`: to `successor`, except those of partitions that already have a replica there.
+    /// Moves all replicas away from `node`: to `successor`, except those of partitions that already have a
+    /// replica there.
     ///
     /// # Errors
     /// The reason why `successor` cannot receive any of them.
@@ -315,7 +321,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Returns the best of `candidates` for the replica on `leaving`. Nodes with enough disk space come first.
+    /// Returns the best of `candidates` for the replica on `leaving`. Nodes with enough disk space come
+    /// first.
     fn best_target(&self, candidates: &[&Node], partition: &Partition, leaving: NodeId) -> Option<NodeId> {
         // Without the leaving replica, so that its zone gets the new one.
         let mut remaining = partition.target_replicas();
@@ -433,9 +440,9 @@ fn exclusion_reason(node: &Node) -> Option<&'static str> {
     }
 }
 
-/// Returns the slot moves that balance a collection, as (from, to, slots) with ordinals of partitions. The target is the
-/// layout that the ring proposes for this number of partitions. With strategy `range`, whole ranges move from the fullest to
-/// the emptiest partition.
+/// Returns the slot moves that balance a collection, as (from, to, slots) with ordinals of partitions. The
+/// target is the layout that the ring proposes for this number of partitions. With strategy `range`, whole
+/// ranges move from the fullest to the emptiest partition.
 pub fn slot_moves(placement: &CollectionPlacement) -> Vec<(u16, u16, Vec<u16>)> {
     let balanced = match placement.spec.strategy {
         Strategy::ConsistentHash | Strategy::ShardKey { .. } => {
@@ -455,8 +462,8 @@ pub fn slot_moves(placement: &CollectionPlacement) -> Vec<(u16, u16, Vec<u16>)> 
     moves.into_iter().map(|((from, to), slots)| (from, to, slots)).collect()
 }
 
-/// Keeps ranges where they are, except that the partitions with the fewest ranges take the last ranges of those with the
-/// most.
+/// Keeps ranges where they are, except that the partitions with the fewest ranges take the last ranges of
+/// those with the most.
 fn even_ranges(slots: &[u16], partitions: usize) -> Vec<u16> {
     let mut owners = slots.to_vec();
     loop {

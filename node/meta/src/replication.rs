@@ -1,12 +1,14 @@
 //! Adds missing replicas, and removes those above the replication factor. Pure functions.
 //!
-//! A collection with the replication factor 0 has the default number of replicas, [`REPLICATION_FACTOR_DEFAULT`]. A smaller cluster
-//! creates it with one replica per node. A partition can also lose a replica: the rebuild of a damaged one first removes it, and an
-//! operator can abort the move that adds it again.
+//! A collection with the replication factor 0 has the default number of replicas,
+//! [`REPLICATION_FACTOR_DEFAULT`]. A smaller cluster creates it with one replica per node. A partition can
+//! also lose a replica: the rebuild of a damaged one first removes it, and an operator can abort the move
+//! that adds it again.
 //!
-//! Partitions get their missing replicas when the cluster has enough nodes for all of them. A second replica alone would not help:
-//! with two, each write needs both nodes. With enough nodes, an added replica also never takes the last node that a drained one can
-//! move to. The number decreases only for a collection with a fixed replication factor.
+//! Partitions get their missing replicas when the cluster has enough nodes for all of them. A second replica
+//! alone would not help: with two, each write needs both nodes. With enough nodes, an added replica also
+//! never takes the last node that a drained one can move to. The number decreases only for a collection with
+//! a fixed replication factor.
 //!
 //! [`REPLICATION_FACTOR_DEFAULT`]: flotilla_model::limits::REPLICATION_FACTOR_DEFAULT
 
@@ -28,9 +30,11 @@ pub const BALANCE_REASON: &str = "balance";
 pub const HEAL_REASON: &str = "heal";
 const SURPLUS_REASON: &str = "fewer replicas";
 
-/// Returns a move for each partition with more replicas than its replication factor. Skips the partitions in `moving`.
+/// Returns a move for each partition with more replicas than its replication factor. Skips the partitions in
+/// `moving`.
 ///
-/// A silent replica is removed first. No other one is removed before it, because the remaining ones could lack a quorum.
+/// A silent replica is removed first. No other one is removed before it, because the remaining ones could
+/// lack a quorum.
 pub fn surplus_replicas(
     map: &PlacementMap,
     input: &PlanInput,
@@ -105,10 +109,11 @@ fn can_change(partition: &Partition, input: &PlanInput, moving: &BTreeSet<Partit
     partition.change.is_none() && !moving.contains(&partition.id) && input.has_quorum(partition)
 }
 
-/// Returns the moves to nodes that cannot accept the replica any more, if a later plan selects another node. Abort them, because they
-/// block all later moves of their partitions.
+/// Returns the moves to nodes that cannot accept the replica any more, if a later plan selects another node.
+/// Abort them, because they block all later moves of their partitions.
 ///
-/// `leaving` contains the nodes that a scale-in request drains, or that are being healed. `is_lost` returns whether a node has not responded for a long time.
+/// `leaving` contains the nodes that a scale-in request drains, or that are being healed. `is_lost` returns
+/// whether a node has not responded for a long time.
 pub fn impossible_moves<'a>(
     map: &PlacementMap,
     leaving: &BTreeSet<NodeId>,
@@ -133,14 +138,15 @@ pub fn impossible_moves<'a>(
         let is_unavailable = map
             .node(node)
             .is_none_or(|node| node.role == NodeKind::Shard && (is_lost || !node.accepts_replicas()));
-        // A running addition to a draining node ends first. The plan of the drain then moves the replica away.
+        // A running addition to a draining node ends first. The plan of the drain then moves the replica
+        // away.
         (is_lost || m.state == MoveState::Queued) && is_unavailable
     });
     impossible.map(|m| m.id).collect()
 }
 
-/// Returns the target node of each running copy. Skips the partitions in `without_quorum`: their moves copy nothing, and would block
-/// all other moves to the same nodes.
+/// Returns the target node of each running copy. Skips the partitions in `without_quorum`: their moves copy
+/// nothing, and would block all other moves to the same nodes.
 pub fn copy_targets<'a>(
     open_moves: impl Iterator<Item = &'a Move>,
     without_quorum: &BTreeSet<PartitionId>,

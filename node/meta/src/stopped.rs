@@ -12,8 +12,8 @@ use flotilla_raft::snapshot_receiver;
 use super::catalogue::Catalogue;
 use super::machine::{MetaMachine, PublishedCatalogue};
 
-/// Returns the log of the group in `folder`, and the catalogue after all its entries. This includes entries that are not committed
-/// yet, because a recovery commits them.
+/// Returns the log of the group in `folder`, and the catalogue after all its entries. This includes entries
+/// that are not committed yet, because a recovery commits them.
 pub async fn read(folder: &Path, lanes: &Lanes) -> Result<(StoppedLog, Catalogue), Fault> {
     snapshot_receiver::recover(folder).map_err(|error| Fault::io(folder, &error))?;
     let log = lanes.group(META_GROUP.0).map_err(|error| open_fault(folder, error))?;
@@ -30,8 +30,8 @@ pub(crate) fn open_fault(folder: &Path, error: impl ToString) -> Fault {
     Fault::Io { file: folder.to_owned(), reason: error.to_string(), is_full: false }
 }
 
-/// Deletes the derived store in `folder`. Call it before a forced entry is appended: the store can be ahead of the log, and would then
-/// seem to contain that entry.
+/// Deletes the derived store in `folder`. Call it before a forced entry is appended: the store can be ahead
+/// of the log, and would then seem to contain that entry.
 pub fn delete_derived_store(folder: &Path) -> Result<(), Fault> {
     let deleted = fs::remove_dir_all(&folder.join("derived")).and_then(|()| fs::sync_dir(folder));
     deleted.map_err(|error| Fault::io(folder, &error))

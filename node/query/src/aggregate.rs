@@ -1,14 +1,15 @@
-//! Aggregations: computes metrics and groups over the matching records of one partition. The results of several partitions can
-//! be merged.
+//! Aggregations: computes metrics and groups over the matching records of one partition. The results of
+//! several partitions can be merged.
 //!
 //! ```text
 //! segment -> matching rows, in blocks -> the cells of each field ([`field_reader`])
 //!         -> a tree of collectors, one per aggregation ([`collect`]) -> mergeable results ([`results`])
 //! ```
 //!
-//! **Invariants.** The result depends only on the live rows, not on whether their segment is growing or sealed. The values of a
-//! declared field are read from its column if it exists, otherwise from payloads, with the same result. Memory is limited by
-//! [`GROUPS_MAX`] and [`PARTIAL_RESULT_BYTES_MAX`]; an aggregation that exceeds a limit is rejected with an error message.
+//! **Invariants.** The result depends only on the live rows, not on whether their segment is growing or
+//! sealed. The values of a declared field are read from its column if it exists, otherwise from payloads,
+//! with the same result. Memory is limited by [`GROUPS_MAX`] and [`PARTIAL_RESULT_BYTES_MAX`]; an aggregation
+//! that exceeds a limit is rejected with an error message.
 //!
 //! The router converts the merged results to their final form.
 
@@ -55,7 +56,8 @@ impl From<ResultMismatch> for AggregateError {
 /// Aggregates the live records that pass the filter.
 ///
 /// # Errors
-/// See [`AggregateError`]. Returns [`Fault::Cancelled`] if `cancelled` returns true, which is checked between blocks.
+/// See [`AggregateError`]. Returns [`Fault::Cancelled`] if `cancelled` returns true, which is checked between
+/// blocks.
 pub fn aggregate(
     segments: &[&dyn SegmentView],
     aggregations: &[NamedAggregation],
@@ -91,7 +93,8 @@ fn count(
     if let Some(result) = count_from_terms(segment, aggregations, filter)? {
         return Ok(result);
     }
-    // Each iterator type gets its own loop, because dynamic dispatch would be a significant part of the cost per row.
+    // Each iterator type gets its own loop, because dynamic dispatch would be a significant part of the cost
+    // per row.
     match filter.map(|filter| segment.matching(filter)).transpose()? {
         Some(matching) => count_rows(segment, aggregations, matching.iter(), cancelled),
         None if segment.live() == segment.rows() => {
@@ -142,7 +145,8 @@ fn count_rows(
     Ok(PartialResult { records, aggregations: partials })
 }
 
-/// Returns a result that the segment can provide without reading rows: the number of rows per term, if no row is excluded.
+/// Returns a result that the segment can provide without reading rows: the number of rows per term, if no row
+/// is excluded.
 fn count_from_terms(
     segment: &dyn SegmentView,
     aggregations: &[NamedAggregation],

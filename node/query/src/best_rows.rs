@@ -11,7 +11,8 @@ const TIES_MAX: usize = 1_024;
 /// Upper bound for the rounding errors of all bounds of a text query.
 const SCORE_ERROR_MAX: f64 = 1e-8;
 
-/// The best rows so far with their ties, and some that were among them earlier. The distance is the negated score.
+/// The best rows so far with their ties, and some that were among them earlier. The distance is the negated
+/// score.
 pub(super) struct BestRows<'a> {
     segment: &'a dyn SegmentView,
     /// The rows that pass the filter, and their number.
@@ -38,7 +39,8 @@ pub(super) struct IndexCollector<'a, 'b> {
 }
 
 impl<'a> BestRows<'a> {
-    /// Keeps the `limit` best of the live rows, or of `accepted`, up to the distance that earlier segments have reached.
+    /// Keeps the `limit` best of the live rows, or of `accepted`, up to the distance that earlier segments
+    /// have reached.
     pub(super) fn new(
         segment: &'a dyn SegmentView,
         accepted: Option<&'a FilterMatches>,
@@ -75,7 +77,8 @@ impl<'a> BestRows<'a> {
         if self.found.len() / 2 >= self.top.k().saturating_add(TIES_MAX) { self.prune() } else { Ok(()) }
     }
 
-    /// Removes rows that are further than the last hit. If too many rows tie with it, keeps those with the lowest keys.
+    /// Removes rows that are further than the last hit. If too many rows tie with it, keeps those with the
+    /// lowest keys.
     fn prune(&mut self) -> Result<(), Fault> {
         let Some(last) = self.top.furthest() else { return Ok(()) };
         self.found.retain(|neighbor| by_distance(neighbor.distance, last.distance).is_le());

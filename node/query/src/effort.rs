@@ -1,11 +1,13 @@
 //! Determines the number of candidates (`ef`) for the index of a segment.
 //!
-//! **Recall.** Each index has measured the `ef` that it needs for a given recall. A search without options uses at least the `ef`
-//! for the collection's target. If no measured `ef` reaches the target, the search reads all rows, by their codes if there are any.
+//! **Recall.** Each index has measured the `ef` that it needs for a given recall. A search without options
+//! uses at least the `ef` for the collection's target. If no measured `ef` reaches the target, the search
+//! reads all rows, by their codes if there are any.
 //!
-//! **Number of candidates.** The nearest records are spread over all segments of all partitions. Each graph contains only a share of
-//! them, so it needs fewer candidates than a graph of all records: `ef * share ^ 0.4`, where `share` is the graph's share of all
-//! rows. Measured on 40,000 sentence embeddings with 384 dimensions (2026-12), as recall@10 and distances per query:
+//! **Number of candidates.** The nearest records are spread over all segments of all partitions. Each graph
+//! contains only a share of them, so it needs fewer candidates than a graph of all records:
+//! `ef * share ^ 0.4`, where `share` is the graph's share of all rows. Measured on 40,000 sentence embeddings
+//! with 384 dimensions (2026-12), as recall@10 and distances per query:
 //!
 //! ```text
 //! ef    one graph        4 graphs, ef        4 graphs, share     16 graphs, share
@@ -21,8 +23,9 @@ use super::SearchRound;
 
 /// Exponent of a graph's share of all rows, for the number of candidates.
 const SHARE_EXPONENT: f64 = 0.4;
-/// Minimum number of candidates per hit in a graph with deleted or filtered rows. The calibration needs few if the neighbours of each
-/// row form a cluster, but the hits are spread over several clusters if that of the query is rejected.
+/// Minimum number of candidates per hit in a graph with deleted or filtered rows. The calibration needs few
+/// if the neighbours of each row form a cluster, but the hits are spread over several clusters if that of the
+/// query is rejected.
 const REJECTING_CANDIDATES_PER_HIT: usize = 3;
 /// Minimum `ef` of a search that reads all rows. Clusters use their widest error bounds from this value on.
 const ALL_ROWS_EF_MIN: usize = 4_096;
@@ -35,8 +38,8 @@ pub enum RecallGoal {
     Ef,
     /// The target recall of the collection.
     Collection,
-    /// As much as possible without reading all vectors from the disk: the reference for a measurement of the recall. Clusters scan
-    /// all their codes, and all other segments are scanned exactly.
+    /// As much as possible without reading all vectors from the disk: the reference for a measurement of the
+    /// recall. Clusters scan all their codes, and all other segments are scanned exactly.
     Reference,
 }
 
@@ -51,7 +54,8 @@ pub(super) fn effort(segment: &dyn SegmentView, round: &SearchRound<'_>) -> (usi
     if let Some(target) = search.target_recall {
         return match calibrated_ef(segment, round, target) {
             _ if target >= 1.0 => (all_rows, true),
-            // A higher target than the collection's must not keep fewer candidates than a search without options.
+            // A higher target than the collection's must not keep fewer candidates than a search without
+            // options.
             Some(ef) if round.recall_min.is_some_and(|usual| target >= usual) => {
                 (ef.max(share_of(search.ef, segment, round)), round.exact)
             }
@@ -66,8 +70,8 @@ pub(super) fn effort(segment: &dyn SegmentView, round: &SearchRound<'_>) -> (usi
     (ef.max(calibrated_ef(segment, round, target).unwrap_or(all_rows)), round.exact || target >= 1.0)
 }
 
-/// Whether a scan of all lists can replace an exact scan. It is far cheaper, and misses only rows beyond its widest
-/// error bounds.
+/// Whether a scan of all lists can replace an exact scan. It is far cheaper, and misses only rows beyond its
+/// widest error bounds.
 fn has_exhaustive_search(segment: &dyn SegmentView, round: &SearchRound<'_>) -> bool {
     !round.is_multi
         && segment.clusters(round.search.column_name()).is_some_and(|index| index.has_error_bounds())

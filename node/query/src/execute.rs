@@ -2,8 +2,8 @@
 //!
 //! [`effort`](super::effort) determines the number of candidates.
 //!
-//! If a segment contains most of the hits, for example because similar records were written together, it is searched again with
-//! all candidates ([`search_dense_segments`]).
+//! If a segment contains most of the hits, for example because similar records were written together, it is
+//! searched again with all candidates ([`search_dense_segments`]).
 
 use std::collections::HashSet;
 
@@ -25,18 +25,20 @@ const TIES_MAX: usize = 4_096;
 const DENSITY_MIN: f64 = 1.5;
 /// Each further search of multivectors keeps this many times as many candidates.
 const WIDENING_FACTOR: usize = 4;
-/// Minimum number of candidates per hit for multivectors. With fewer, a narrower search re-ranks as many records, and both agree.
+/// Minimum number of candidates per hit for multivectors. With fewer, a narrower search re-ranks as many
+/// records, and both agree.
 const MULTIVECTOR_CANDIDATES_PER_HIT: usize = 16;
-/// Minimum share of common hits of two searches of multivectors. Searches with a low recall can have many common hits too.
+/// Minimum share of common hits of two searches of multivectors. Searches with a low recall can have many
+/// common hits too.
 const AGREEMENT_MIN: f32 = 0.95;
 /// Minimum number of hits that are compared between two searches of multivectors.
 const COMPARED_HITS_MIN: usize = 10;
 /// Cost of reading one value of an index to evaluate a filter, in the unit of the plan.
 const FILTER_VALUE: u64 = 4;
 
-/// Returns the nearest rows of one segment: at least the limit, if enough rows are accepted. `position` is that of the segment in
-/// the view. `query` must already be scaled to length 1 if the distance requires it. Rows beyond `distance_max` may be
-/// missing.
+/// Returns the nearest rows of one segment: at least the limit, if enough rows are accepted. `position` is
+/// that of the segment in the view. `query` must already be scaled to length 1 if the distance requires it.
+/// Rows beyond `distance_max` may be missing.
 pub(super) fn segment(
     position: usize,
     segment: &dyn SegmentView,
@@ -134,8 +136,8 @@ pub(super) fn plan_input(segment: &dyn SegmentView, round: &SearchRound<'_>) -> 
     }
 }
 
-/// Estimates the cost of searching a segment, in the unit of the plan. With a filter, the estimate is an upper bound, because the
-/// number of accepted rows is not known yet.
+/// Estimates the cost of searching a segment, in the unit of the plan. With a filter, the estimate is an
+/// upper bound, because the number of accepted rows is not known yet.
 pub(super) fn estimated_cost(segment: &dyn SegmentView, round: &SearchRound<'_>) -> u64 {
     let input = plan_input(segment, round);
     if !input.exact && segment.creates_codes(round.search.column_name()) {
@@ -190,7 +192,8 @@ pub(super) fn search_dense_segments(
     Ok(())
 }
 
-/// Whether the search of a graph that returned this number of hits kept far fewer candidates per hit than requested.
+/// Whether the search of a graph that returned this number of hits kept far fewer candidates per hit than
+/// requested.
 fn is_dense(segment: &dyn SegmentView, round: &SearchRound<'_>, hits: usize) -> bool {
     let all_rows = SearchRound { rows: 0, ..*round };
     let [kept, requested] = [round, &all_rows].map(|round| effort(segment, round).0.max(round.limit));
@@ -247,11 +250,11 @@ impl SegmentSearch<'_> {
         self.scan()
     }
 
-    /// Searches multivectors with more and more candidates, until a wider search changes few hits or a scan is cheaper. Sets `step`
-    /// to the last search.
+    /// Searches multivectors with more and more candidates, until a wider search changes few hits or a scan
+    /// is cheaper. Sets `step` to the last search.
     ///
-    /// A record can be among the nearest although none of its vectors is near one of the query. The number of such records depends on
-    /// the query, so the calibration of the index cannot predict it.
+    /// A record can be among the nearest although none of its vectors is near one of the query. The number of
+    /// such records depends on the query, so the calibration of the index cannot predict it.
     fn widen(
         &mut self,
         step: &mut SegmentPlan,
@@ -302,8 +305,9 @@ impl SegmentSearch<'_> {
         Ok(found.iter().filter(|neighbor| self.rows.is_none_or(|rows| rows.contains(neighbor.row))).count())
     }
 
-    /// Searches exactly and includes ties with the last hit. A segment breaks ties by row, but the result needs the order of
-    /// keys. With more than [`TIES_MAX`] records at the same distance, the row numbers decide.
+    /// Searches exactly and includes ties with the last hit. A segment breaks ties by row, but the result
+    /// needs the order of keys. With more than [`TIES_MAX`] records at the same distance, the row numbers
+    /// decide.
     fn scan(&mut self) -> Result<Vec<Neighbor>, Fault> {
         let limit = self.limit;
         if let Some(sparse) = self.segment.sparse_index(self.vector) {

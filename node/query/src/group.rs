@@ -1,15 +1,18 @@
 //! Grouped search: returns the nearest groups of one partition, each with its nearest records.
 //!
-//! Groups are sorted by their best hits, ties in order of group. A normal search returns rows without regard to groups, so a
-//! grouped search needs several rounds, in three stages:
+//! Groups are sorted by their best hits, ties in order of group. A normal search returns rows without regard
+//! to groups, so a grouped search needs several rounds, in three stages:
 //!
-//! 1. **Open**: search the nearest rows of any group. Often, this already returns all requested groups, complete.
-//! 2. **Find**: while groups are missing, search the nearest rows outside the groups found so far. Each round finds at least
-//!    one new group.
-//! 3. **Fill**: while groups are incomplete, search the nearest rows within these groups. Each round completes at least one.
+//! 1. **Open**: search the nearest rows of any group. Often, this already returns all requested groups,
+//!    complete.
+//! 2. **Find**: while groups are missing, search the nearest rows outside the groups found so far. Each round
+//!    finds at least one new group.
+//! 3. **Fill**: while groups are incomplete, search the nearest rows within these groups. Each round
+//!    completes at least one.
 //!
 //! **Invariants.**
-//! * A round returns the nearest rows of each group without gaps. So the hits of a group are always taken from a single round.
+//! * A round returns the nearest rows of each group without gaps. So the hits of a group are always taken
+//!   from a single round.
 //! * A round that returns fewer rows than its limit has returned all rows.
 //! * The number of rounds is limited. A search that reaches the limit sets [`SearchResult::is_cut`].
 
@@ -23,10 +26,11 @@ use flotilla_storage::{Fault, SegmentView, cancellation};
 
 use super::{PartialHit, PartitionSearch, PlanReport, RoundFilter, SearchResult, SearchRound, run_round};
 
-/// Minimum and maximum number of rows per round. The maximum is at least the highest permitted product of groups and group
-/// size.
+/// Minimum and maximum number of rows per round. The maximum is at least the highest permitted product of
+/// groups and group size.
 const ROWS_PER_ROUND: (usize, usize) = (64, 10_000);
-/// Maximum number of rounds in the first stage. Later rounds add a condition on the field, and evaluating it takes time.
+/// Maximum number of rounds in the first stage. Later rounds add a condition on the field, and evaluating it
+/// takes time.
 const OPEN_ROUNDS_MAX: u64 = 2;
 /// Factor by which the number of rows grows from round to round.
 const GROWTH: usize = 4;

@@ -1,9 +1,9 @@
 //! Hides the rows of certain keys from reads.
 //!
-//! While slots are moved between partitions, a partition contains rows that belong to another one. Reads then use wrapped
-//! segments, which treat hidden rows like deleted ones in every method. In a sealed segment, the hidden rows depend only on the
-//! keys. They are computed once per segment and cached until the hidden keys change. Growing segments are small and are checked
-//! on each read.
+//! While slots are moved between partitions, a partition contains rows that belong to another one. Reads then
+//! use wrapped segments, which treat hidden rows like deleted ones in every method. In a sealed segment, the
+//! hidden rows depend only on the keys. They are computed once per segment and cached until the hidden keys
+//! change. Growing segments are small and are checked on each read.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};

@@ -1,23 +1,24 @@
 //! Reads of one partition: vector and text search, counts, aggregations, and pages of records in order.
 //!
-//! The input is a frozen view: a list of segments ([`SegmentView`]). This crate does not depend on Raft or on the network
-//! protocol. A **search** has three phases, each in its own file:
+//! The input is a frozen view: a list of segments ([`SegmentView`]). This crate does not depend on Raft or on
+//! the network protocol. A **search** has three phases, each in its own file:
 //!
 //! ```text
 //! plan (per segment: exact, codes, graph, filtered graph, clusters)  ->  execute  ->  merge (distance, then key)
 //! ```
 //!
-//! A **text search** ([`text`]) always uses the same plan; its distance is the negated score. A **grouped search** ([`group`])
-//! runs several searches, each with a filter that depends on the previous results. An **aggregation** ([`aggregate`]) reads the
-//! fields of all matching rows, segment by segment.
+//! A **text search** ([`text`]) always uses the same plan; its distance is the negated score. A **grouped
+//! search** ([`group`]) runs several searches, each with a filter that depends on the previous results. An
+//! **aggregation** ([`aggregate`]) reads the fields of all matching rows, segment by segment.
 //!
 //! **Invariants.**
-//! * A search evaluates its filter once per segment, to the set of live rows that pass it. Every plan uses this set, so plans differ
-//!   only in cost and recall, and never return a record that the filter rejects.
-//! * A search returns at least `min(limit, matching records that contain the vector)` hits. If a graph search returns too few,
-//!   the segment is searched again exactly. A sparse vector without an index of the query is not a hit.
-//! * Hits are sorted by distance, then by key; NaN sorts last. Ties are not broken by row number, because it differs between
-//!   replicas.
+//! * A search evaluates its filter once per segment, to the set of live rows that pass it. Every plan uses
+//!   this set, so plans differ only in cost and recall, and never return a record that the filter rejects.
+//! * A search returns at least `min(limit, matching records that contain the vector)` hits. If a graph search
+//!   returns too few, the segment is searched again exactly. A sparse vector without an index of the query is
+//!   not a hit.
+//! * Hits are sorted by distance, then by key; NaN sorts last. Ties are not broken by row number, because it
+//!   differs between replicas.
 //!
 //! **Not done here:** choosing the view, reading the payloads of hits, and converting distances to scores.
 
@@ -87,12 +88,13 @@ pub struct PartitionSearch {
     pub limit: usize,
     /// Number of candidates that a graph search keeps; at least `limit`.
     pub ef: usize,
-    /// The recall for which an index search keeps more candidates than `ef`. `target_recall` and `oversampling` override it.
+    /// The recall for which an index search keeps more candidates than `ef`. `target_recall` and
+    /// `oversampling` override it.
     pub recall_goal: RecallGoal,
     /// The fraction of the nearest records to find, 0 to 1. Overrides `ef`.
     pub target_recall: Option<f32>,
-    /// Number of candidates found by quantized codes to re-rank with the full vectors, as a multiple of `limit`. `None` uses
-    /// the default of the codes.
+    /// Number of candidates found by quantized codes to re-rank with the full vectors, as a multiple of
+    /// `limit`. `None` uses the default of the codes.
     pub oversampling: Option<f32>,
     /// Use an exact scan instead of a graph search.
     pub exact: bool,
@@ -127,7 +129,8 @@ impl PartitionSearch {
     }
 }
 
-/// One pass of a search over all segments. A grouped search needs several, each with its own filter and limit.
+/// One pass of a search over all segments. A grouped search needs several, each with its own filter and
+/// limit.
 #[derive(Clone, Copy)]
 struct SearchRound<'a> {
     search: &'a PartitionSearch,
@@ -203,12 +206,13 @@ pub struct SearchResult {
 /// The execution plan of a search and its statistics.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PlanReport {
-    /// The method used for each segment, in the order of the view, for each round. If a graph search returned too few rows and
-    /// was repeated exactly, the list contains [`SegmentPlan::Exact`].
+    /// The method used for each segment, in the order of the view, for each round. If a graph search returned
+    /// too few rows and was repeated exactly, the list contains [`SegmentPlan::Exact`].
     pub steps: Vec<SegmentPlan>,
     /// The name of the device of the steps [`SegmentPlan::Gpu`].
     pub device: Option<String>,
-    /// Number of passes over the view; more than one for a grouped search. The other counters are totals of all passes.
+    /// Number of passes over the view; more than one for a grouped search. The other counters are totals of
+    /// all passes.
     pub rounds: u64,
     /// Number of segments in the view.
     pub segments: u64,
@@ -267,11 +271,12 @@ impl PlanReport {
     }
 }
 
-/// Returns the nearest records of the view, or the best matches of a text search; in groups, if requested. Returns no hits if
-/// `spec` does not contain the vector.
+/// Returns the nearest records of the view, or the best matches of a text search; in groups, if requested.
+/// Returns no hits if `spec` does not contain the vector.
 ///
 /// # Errors
-/// [`Fault::Cancelled`] if `cancelled` returns true, which is checked between segments; errors of the segments.
+/// [`Fault::Cancelled`] if `cancelled` returns true, which is checked between segments; errors of the
+/// segments.
 pub fn search(
     segments: &[&dyn SegmentView],
     spec: &CollectionSpec,
@@ -290,8 +295,8 @@ pub fn search(
     Ok(SearchResult { hits, plan, ..SearchResult::default() })
 }
 
-/// Estimates the duration of a search. Returns `None` if the plan has no cost model for it: for groups, records with several
-/// vectors, and most long searches of posting lists.
+/// Estimates the duration of a search. Returns `None` if the plan has no cost model for it: for groups,
+/// records with several vectors, and most long searches of posting lists.
 pub fn estimated_time(
     segments: &[&dyn SegmentView],
     spec: &CollectionSpec,
@@ -335,8 +340,8 @@ fn estimated_postings_time(segments: &[&dyn SegmentView], search: &PartitionSear
     Some(Duration::from_nanos(postings.saturating_mul(POSTING_NANOS)))
 }
 
-/// Returns the number of partitions that share the nearest records of any query equally. It is 1 if similar records may have
-/// similar keys and therefore the same partition.
+/// Returns the number of partitions that share the nearest records of any query equally. It is 1 if similar
+/// records may have similar keys and therefore the same partition.
 pub fn partitions_sharing_hits(spec: &CollectionSpec) -> u32 {
     if spec.strategy == schema::Strategy::ConsistentHash { spec.partitions.max(1) } else { 1 }
 }
@@ -421,8 +426,8 @@ pub fn count(segments: &[&dyn SegmentView], filter: Option<&CompiledFilter>) -> 
     counts.sum()
 }
 
-/// Returns the keys of the live records that pass the filter, in ascending order. The result is the same on every replica with
-/// the same state.
+/// Returns the keys of the live records that pass the filter, in ascending order. The result is the same on
+/// every replica with the same state.
 pub fn matching_keys(segments: &[&dyn SegmentView], filter: &CompiledFilter) -> Result<Vec<Key>, Fault> {
     let mut keys = Vec::new();
     for segment in segments {

@@ -8,7 +8,8 @@ use flotilla_model::record::Key;
 use flotilla_storage::{Fault, SegmentView};
 use rustc_hash::FxHashSet;
 
-/// A hit without its payload. Sorted by distance (NaN last, -0 equals 0), then by key; the other fields are not compared.
+/// A hit without its payload. Sorted by distance (NaN last, -0 equals 0), then by key; the other fields are
+/// not compared.
 #[derive(Clone, Debug)]
 pub struct PartialHit {
     /// The key of the record.
@@ -95,7 +96,8 @@ impl Merge {
         self.found.iter().filter(move |(other, _)| *other == segment).map(|(_, neighbor)| neighbor.row)
     }
 
-    /// Removes neighbours that are further than the last hit. Keeps all ties with it, because only `finish` reads the keys.
+    /// Removes neighbours that are further than the last hit. Keeps all ties with it, because only `finish`
+    /// reads the keys.
     fn prune(&mut self) {
         if self.found.len() <= self.limit {
             return;

@@ -1,5 +1,5 @@
-//! A simple segment in memory, as a reference for tests. Its graph search is intentionally poor: it misses rows and returns too
-//! few.
+//! A simple segment in memory, as a reference for tests. Its graph search is intentionally poor: it misses
+//! rows and returns too few.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

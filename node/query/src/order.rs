@@ -1,8 +1,9 @@
 //! Pages of records in the order of a field.
 //!
-//! Each segment returns its first rows after the end of the previous page, and the first of these form the page. For a declared
-//! field, the values are read from its column and compared as integers, called **ranks**, which sort like the values. Rows
-//! without a column value are decoded. Only the rows of the result get a full sort key ([`flotilla_model::order`]).
+//! Each segment returns its first rows after the end of the previous page, and the first of these form the
+//! page. For a declared field, the values are read from its column and compared as integers, called
+//! **ranks**, which sort like the values. Rows without a column value are decoded. Only the rows of the
+//! result get a full sort key ([`flotilla_model::order`]).
 //!
 //! The further fields of an order are read from the payload, for the rows that their rank does not exclude.
 
@@ -29,7 +30,8 @@ pub struct OrderedRow {
     pub row: u32,
 }
 
-/// Returns the first `limit` live rows after the sort key `after` that pass the filter, in order, and whether there are more.
+/// Returns the first `limit` live rows after the sort key `after` that pass the filter, in order, and whether
+/// there are more.
 pub fn scan_ordered(
     segments: &[&dyn SegmentView],
     order: &OrderBy,
@@ -299,8 +301,8 @@ fn bound(order: &OrderBy, column: &FieldColumn, after: &[u8]) -> Result<Bound, F
     }
     let rank = match class {
         3 => {
-            // Terms in a column are never longer than the part of a text that is used for sorting, so the sort key contains the
-            // whole term.
+            // Terms in a column are never longer than the part of a text that is used for sorting, so the
+            // sort key contains the whole term.
             debug_assert!(rest.len() <= 2 * ORDER_BYTES_MAX + 2);
             let term = unescaped(rest);
             match column.ordinal_of(&term)? {

@@ -1,25 +1,28 @@
 //! Decides how a segment is searched. It contains only pure functions.
 //!
-//! **Cost model.** The unit is 1/100 of the cost of one vector in a scan. A segment has `rows` rows, of which the filter
-//! accepts `accepted`.
+//! **Cost model.** The unit is 1/100 of the cost of one vector in a scan. A segment has `rows` rows, of which
+//! the filter accepts `accepted`.
 //!
 //! * *Exact* reads the vector of each accepted row.
-//! * *Codes* reads the sketch of each accepted row, one cache line, and re-ranks a few rows with their vectors. For a repeated
-//!   filter, the sketches are stored contiguously. The recall is almost that of *exact*.
-//! * *Graph* collects `ef` accepted rows. It visits about `ef * rows / accepted` vertices, at most `rows`. With codes, a vertex
-//!   is one contiguous read. Without codes, it takes about [`DISTANCES_PER_CANDIDATE`] vectors, each at twice the cost of a
-//!   scanned one because of memory latency.
-//! * *Clusters* reads the sketches of whole lists until it has seen a number of accepted rows that follows from `ef`.
+//! * *Codes* reads the sketch of each accepted row, one cache line, and re-ranks a few rows with their
+//!   vectors. For a repeated filter, the sketches are stored contiguously. The recall is almost that of
+//!   *exact*.
+//! * *Graph* collects `ef` accepted rows. It visits about `ef * rows / accepted` vertices, at most `rows`.
+//!   With codes, a vertex is one contiguous read. Without codes, it takes about [`DISTANCES_PER_CANDIDATE`]
+//!   vectors, each at twice the cost of a scanned one because of memory latency.
+//! * *Clusters* reads the sketches of whole lists until it has seen a number of accepted rows that follows
+//!   from `ef`.
 //!
-//! **Correlation.** Rows that pass the filter may be more or less frequent near the query than in the whole segment. If both
-//! methods are expensive, the search first looks up the nearest rows without the filter ([`is_worth_a_probe`]). A weighted mean
-//! of their acceptance rate and the overall rate ([`PlanInput::acceptance_rate`]) then replaces `accepted / rows`.
+//! **Correlation.** Rows that pass the filter may be more or less frequent near the query than in the whole
+//! segment. If both methods are expensive, the search first looks up the nearest rows without the filter
+//! ([`is_worth_a_probe`]). A weighted mean of their acceptance rate and the overall rate
+//! ([`PlanInput::acceptance_rate`]) then replaces `accepted / rows`.
 //!
 //! Deleted rows have the same effect on a search without a filter, and are counted in the same way.
 //!
-//! Measured (2026-11, 100,000 x 384, `m` 16, one core): 140 ns for a scattered vector, 22 ns for a scattered sketch, 5 to 7 ns
-//! for a contiguous one, and 1.1 us for a vertex with codes. The number of visited vertices was within 10 % of `ef * rows /
-//! accepted`, for acceptance rates from 1 to 1/50.
+//! Measured (2026-11, 100,000 x 384, `m` 16, one core): 140 ns for a scattered vector, 22 ns for a scattered
+//! sketch, 5 to 7 ns for a contiguous one, and 1.1 us for a vertex with codes. The number of visited vertices
+//! was within 10 % of `ef * rows / accepted`, for acceptance rates from 1 to 1/50.
 
 use std::time::Duration;
 
@@ -156,7 +159,8 @@ impl PlanInput {
         let rows = self.rows.max(1);
         match self.probe_accepted {
             None => (rows, self.accepted.max(1)),
-            // In hundredths of rows: the rows of the probe, plus [`PROBE_PRIOR_ROWS`] rows with the overall rate.
+            // In hundredths of rows: the rows of the probe, plus [`PROBE_PRIOR_ROWS`] rows with the overall
+            // rate.
             Some(probed) => {
                 let accepted = probed as u64 * 100 + PROBE_PRIOR_ROWS * 100 * self.accepted / rows;
                 ((PROBE_ROWS as u64 + PROBE_PRIOR_ROWS) * 100, accepted.max(1))

@@ -1,7 +1,7 @@
 //! The filter of a search, with the rows of each segment that pass it.
 //!
-//! A segment counts each evaluation as another use of the filter, and copies the codes of the rows once a filter is repeated. A
-//! search that visits a segment several times therefore evaluates the filter only once.
+//! A segment counts each evaluation as another use of the filter, and copies the codes of the rows once a
+//! filter is repeated. A search that visits a segment several times therefore evaluates the filter only once.
 
 use std::cell::OnceCell;
 

@@ -1,4 +1,5 @@
-//! Random samples. The score of a record is a hash of its key, so the best records of all partitions are a uniform sample.
+//! Random samples. The score of a record is a hash of its key, so the best records of all partitions are a
+//! uniform sample.
 
 use flotilla_index::{Neighbor, TopK};
 use flotilla_storage::{Fault, SegmentView, cancellation};
@@ -6,7 +7,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{PlanReport, SearchRound, SegmentPlan};
 
-/// Returns the accepted rows with the highest random scores, from 0 to 1. `position` is that of the segment in the view.
+/// Returns the accepted rows with the highest random scores, from 0 to 1. `position` is that of the segment
+/// in the view.
 pub(super) fn segment(
     position: usize,
     segment: &dyn SegmentView,

@@ -1,8 +1,8 @@
 //! Pages of records in the order of keys, over all segments.
 //!
-//! A page for a prefix starts at the first key with this prefix and ends after the last one, so its cost depends only on its
-//! size. Without a filter, or if most records pass it, the records are read in the order of keys. If indexes return a short
-//! list of matching rows, these rows are looked up and sorted instead.
+//! A page for a prefix starts at the first key with this prefix and ends after the last one, so its cost
+//! depends only on its size. Without a filter, or if most records pass it, the records are read in the order
+//! of keys. If indexes return a short list of matching rows, these rows are looked up and sorted instead.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -11,8 +11,8 @@ use flotilla_model::filter::CompiledFilter;
 use flotilla_model::record::Key;
 use flotilla_storage::{Fault, FilterMatches, PrefetchPart, SegmentView, cancellation};
 
-/// Number of rows whose payload is decoded to check the filter, before the filter is evaluated for the whole segment. The
-/// evaluation is too expensive if most records pass, and cheaper if few do.
+/// Number of rows whose payload is decoded to check the filter, before the filter is evaluated for the whole
+/// segment. The evaluation is too expensive if most records pass, and cheaper if few do.
 const DECODED_MAX: usize = 512;
 
 /// How many rows ahead of the current one the data is prefetched.
@@ -40,8 +40,8 @@ impl KeyRange {
         self.prefix.as_ref().is_none_or(|prefix| key.is_some_and(|key| key.has_prefix(prefix)))
     }
 
-    /// Returns where keys with the prefix can continue after `key`, which lacks it. They are adjacent only among texts and among
-    /// numbers of the same length: 42, then 420 to 429, then 4,200 to 4,299.
+    /// Returns where keys with the prefix can continue after `key`, which lacks it. They are adjacent only
+    /// among texts and among numbers of the same length: 42, then 420 to 429, then 4,200 to 4,299.
     fn next_start(&self, key: Option<&Key>) -> Option<Key> {
         let prefix = self.prefix.as_deref()?;
         let number = Some(Key::from(prefix)).filter(|key| matches!(key, Key::Number(_)));
@@ -56,7 +56,8 @@ impl KeyRange {
 /// A row of a page: its key, the index of its segment in the view, and its row number.
 pub type PageRow = (Key, usize, u32);
 
-/// Returns the first `limit` live rows of the range that pass the filter, in the order of keys, and whether there are more.
+/// Returns the first `limit` live rows of the range that pass the filter, in the order of keys, and whether
+/// there are more.
 pub fn scan(
     segments: &[&dyn SegmentView],
     filter: Option<&CompiledFilter>,
@@ -103,8 +104,8 @@ pub fn scan(
     Ok((page, more))
 }
 
-/// Adds the rows after `after` until a key lacks the prefix of the range, and returns this key. Returns `None` after the last
-/// key, and if the page has more than `limit` rows.
+/// Adds the rows after `after` until a key lacks the prefix of the range, and returns this key. Returns
+/// `None` after the last key, and if the page has more than `limit` rows.
 fn add_adjacent(
     segments: &[&dyn SegmentView],
     page_filter: &mut PageFilter<'_>,
@@ -148,7 +149,8 @@ enum MatchingRows {
 }
 
 impl MatchingRows {
-    /// Returns the matching rows of `segment`: as a list, if an index contains one with at most `rows_max` rows.
+    /// Returns the matching rows of `segment`: as a list, if an index contains one with at most `rows_max`
+    /// rows.
     fn of(
         segment: &dyn SegmentView,
         filter: &CompiledFilter,

@@ -1,10 +1,11 @@
 //! The statistics that weigh the words of a text query and the indices of a sparse vector.
 //!
-//! The router adds them up over all partitions, so that scores are comparable between partitions. The only partition of a collection
-//! counts them within the search ([`Statistics::Local`]).
+//! The router adds them up over all partitions, so that scores are comparable between partitions. The only
+//! partition of a collection counts them within the search ([`Statistics::Local`]).
 //!
-//! They cover exactly the live records, or those that pass a filter, so scores do not depend on merges. An index stores the number of
-//! rows of each word. The deleted ones among them are [counted once and cached](SegmentView::deleted_sum).
+//! They cover exactly the live records, or those that pass a filter, so scores do not depend on merges. An
+//! index stores the number of rows of each word. The deleted ones among them are [counted once and
+//! cached](SegmentView::deleted_sum).
 
 use std::collections::BTreeMap;
 
@@ -64,15 +65,16 @@ pub struct FieldStats {
     pub totals: FieldTotals,
     /// For each requested word, the number of counted records with it.
     pub containing: Vec<u64>,
-    /// For each expansion: the matching words of all live records, each with its number of counted records, and whether rarer words
-    /// are omitted.
+    /// For each expansion: the matching words of all live records, each with its number of counted records,
+    /// and whether rarer words are omitted.
     pub expansions: Vec<(Vec<(String, u64)>, bool)>,
 }
 
 /// Returns the statistics of each requested field.
 ///
 /// # Errors
-/// [`Fault::Cancelled`] if `cancelled` returns true, which is checked between segments; errors of the segments.
+/// [`Fault::Cancelled`] if `cancelled` returns true, which is checked between segments; errors of the
+/// segments.
 pub fn text_stats(
     segments: &[&dyn SegmentView],
     request: &TextStatsRequest,
@@ -249,7 +251,8 @@ fn count_among(list: PostingList<'_>, rows: &[u32]) -> u64 {
     count
 }
 
-/// Words with the number of rows that contain each, collected over several segments. Keeps only the most frequent words.
+/// Words with the number of rows that contain each, collected over several segments. Keeps only the most
+/// frequent words.
 #[derive(Clone, Debug)]
 struct TopWords {
     words_max: usize,
@@ -276,7 +279,8 @@ impl TopWords {
         }
     }
 
-    /// Returns the words in alphabetical order with their numbers of rows, and whether other words were dropped.
+    /// Returns the words in alphabetical order with their numbers of rows, and whether other words were
+    /// dropped.
     fn finish(mut self) -> (Vec<(String, u64)>, bool) {
         self.truncate();
         (self.words.into_iter().collect(), self.is_truncated)

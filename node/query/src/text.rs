@@ -1,7 +1,8 @@
 //! Text search: returns the best rows of each segment by BM25.
 //!
-//! The query contains its [statistics](crate::statistics). Each of its clauses becomes a list of scored rows, and
-//! [`pruning`](flotilla_index::pruning) finds the highest sums. The result equals that of scoring every row.
+//! The query contains its [statistics](crate::statistics). Each of its clauses becomes a list of scored rows,
+//! and [`pruning`](flotilla_index::pruning) finds the highest sums. The result equals that of scoring every
+//! row.
 
 mod clause_list;
 
@@ -25,8 +26,8 @@ pub(super) fn text_field(field: &QueryField) -> TextField {
     TextField::new(&field.name, &field.analyzer)
 }
 
-/// Returns the best rows of one segment up to the distance `bound`: at least the limit, if there are enough, including ties
-/// with the last hit. `position` is that of the segment in the view.
+/// Returns the best rows of one segment up to the distance `bound`: at least the limit, if there are enough,
+/// including ties with the last hit. `position` is that of the segment in the view.
 pub(super) fn segment(
     position: usize,
     segment: &dyn SegmentView,
@@ -61,7 +62,8 @@ pub(super) fn segment(
     Ok(found)
 }
 
-/// Returns the queries of which the best score counts. A hit is among the best rows of the one that gives it this score.
+/// Returns the queries of which the best score counts. A hit is among the best rows of the one that gives it
+/// this score.
 fn passes(query: &TermQuery) -> impl Iterator<Item = Cow<'_, TermQuery>> {
     let count = if query.combination == FieldCombination::BestField { query.fields.len() } else { 1 };
     (0..count)
@@ -96,8 +98,8 @@ fn search_parts(
     Ok(visited)
 }
 
-/// Estimates the cost of searching a segment without pruning, in postings. Returns `None` if it exceeds `cost_max`, or if the search
-/// may have to build an index.
+/// Estimates the cost of searching a segment without pruning, in postings. Returns `None` if it exceeds
+/// `cost_max`, or if the search may have to build an index.
 pub(super) fn estimated_postings(segment: &dyn SegmentView, query: &TermQuery, cost_max: u64) -> Option<u64> {
     let mut cost = 0;
     for (number, field) in query.fields.iter().enumerate() {

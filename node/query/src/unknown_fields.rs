@@ -1,7 +1,7 @@
 //! Finds the fields that no record of the view has, so that a response can warn about misspelled names.
 //!
-//! A sample of the records answers most requests. Only for fields that the sample does not contain, the whole view is evaluated,
-//! with the same indexes and caches as a filter on the field.
+//! A sample of the records answers most requests. Only for fields that the sample does not contain, the whole
+//! view is evaluated, with the same indexes and caches as a filter on the field.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +27,8 @@ pub struct UnknownFields {
     pub fields: Vec<(String, Option<String>)>,
 }
 
-/// Returns those of `fields` that no record has. `fields` contains dotted paths that the collection does not declare.
+/// Returns those of `fields` that no record has. `fields` contains dotted paths that the collection does not
+/// declare.
 pub fn unknown_fields(
     segments: &[&dyn SegmentView],
     fields: &[String],

@@ -1,5 +1,5 @@
-//! Restrictions on a group right after its node has started, see "Boot gate" and "Quiet after boot" in the crate's module
-//! docs.
+//! Restrictions on a group right after its node has started, see "Boot gate" and "Quiet after boot" in the
+//! crate's module docs.
 
 use std::time::Duration;
 
@@ -25,8 +25,8 @@ impl BootGate {
         BootGate { index, votes_from: clock::now() + quiet }
     }
 
-    /// Whether this leader has applied all acknowledged writes: it has applied an entry of its own `term`, and the boot
-    /// index.
+    /// Whether this leader has applied all acknowledged writes: it has applied an entry of its own `term`,
+    /// and the boot index.
     pub fn is_passed(&self, term: u64, entry_term: u64, applied: LogIndex) -> bool {
         #[cfg(feature = "sim")]
         if flotilla_env::planted::has(flotilla_env::planted::Bug::BootGateOff) {

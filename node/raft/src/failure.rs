@@ -52,8 +52,8 @@ impl Group {
         })
     }
 
-    /// Returns [`ApiError::NotLeader`] if the disk is full and this replica has voted for another node. openraft
-    /// cannot report this itself, because it waits until the vote is durable.
+    /// Returns [`ApiError::NotLeader`] if the disk is full and this replica has voted for another node.
+    /// openraft cannot report this itself, because it waits until the vote is durable.
     pub fn redirect_if_disk_full(&self) -> Result<(), ApiError> {
         if self.log.disk_full_reason().is_some()
             && let Ok(Some(vote)) = LogStore::new(self.log.clone()).latest_vote()
@@ -72,8 +72,8 @@ impl Group {
         quorum_error(self.id, responsive, voters.len())
     }
 
-    /// Returns the error of a stopped group. Only a broken state machine or log counts as data loss: after a poisoned log
-    /// lane, all acknowledged writes exist and the next start reads them.
+    /// Returns the error of a stopped group. Only a broken state machine or log counts as data loss: after a
+    /// poisoned log lane, all acknowledged writes exist and the next start reads them.
     pub(super) fn stopped(&self, error: &Fatal<Types>) -> ApiError {
         stop_error(self.id, &self.log, error)
     }
@@ -86,8 +86,8 @@ impl Group {
         }
     }
 
-    /// Waits until a fault of this replica stops the group, and returns the fault. Never completes if the cause is a poisoned
-    /// log lane, which is a fault of the node, or a requested stop.
+    /// Waits until a fault of this replica stops the group, and returns the fault. Never completes if the
+    /// cause is a poisoned log lane, which is a fault of the node, or a requested stop.
     pub async fn wait_failed(&self) -> String {
         let mut metrics = self.raft.metrics();
         loop {

@@ -1,16 +1,20 @@
-//! Gives a group a new quorum after it has lost most of its voters for good. Works on the log of a stopped replica.
+//! Gives a group a new quorum after it has lost most of its voters for good. Works on the log of a stopped
+//! replica.
 //!
-//! Each surviving replica appends a membership entry that no leader has proposed. The survivors then elect a leader as usual, which
-//! commits all entries in its log. This is safe only if the lost replicas never take part again.
+//! Each surviving replica appends a membership entry that no leader has proposed. The survivors then elect a
+//! leader as usual, which commits all entries in its log. This is safe only if the lost replicas never take
+//! part again.
 //!
-//! **Log id.** The entry has the leader of the previous entry, in a much later term. So it differs from every regular entry, equal
-//! logs get equal entries, and the order of the logs stays the same.
+//! **Log id.** The entry has the leader of the previous entry, in a much later term. So it differs from every
+//! regular entry, equal logs get equal entries, and the order of the logs stays the same.
 //!
-//! **Empty logs.** A replica without entries gets the lowest possible log id instead. It then never wins against a replica with data,
-//! even one without a forced entry, but it can still lead a group in which all survivors are empty.
+//! **Empty logs.** A replica without entries gets the lowest possible log id instead. It then never wins
+//! against a replica with data, even one without a forced entry, but it can still lead a group in which all
+//! survivors are empty.
 //!
-//! **Voters.** All survivors vote, also former learners, and the first election needs all their votes. So the newest log wins, and no
-//! survivor truncates an entry that it has applied. Afterwards, the leader changes the membership in the regular way.
+//! **Voters.** All survivors vote, also former learners, and the first election needs all their votes. So the
+//! newest log wins, and no survivor truncates an entry that it has applied. Afterwards, the leader changes
+//! the membership in the regular way.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -26,7 +30,8 @@ use crate::log_store::LogStore;
 use crate::members::Members;
 use crate::types::{Entry, LogId, Mark, Types, Vote};
 
-/// Distance between the terms of the last regular entry and of the forced one. Elections never advance a term this far.
+/// Distance between the terms of the last regular entry and of the forced one. Elections never advance a term
+/// this far.
 const TERM_GAP: u64 = 1 << 32;
 
 /// Whether more than half of `voters` are not in `lost`. False without voters.
@@ -47,8 +52,8 @@ pub struct StoppedLog {
 }
 
 impl StoppedLog {
-    /// Reads the log after `mark`, which is the boot mark of the replica's machine. Calls `on_command` for each command, in order,
-    /// also if it is not committed. Changes nothing.
+    /// Reads the log after `mark`, which is the boot mark of the replica's machine. Calls `on_command` for
+    /// each command, in order, also if it is not committed. Changes nothing.
     pub async fn read(
         log: GroupLog,
         mark: &[u8],
@@ -89,7 +94,8 @@ impl StoppedLog {
         Ok(StoppedLog { store, applied: mark.applied, last, members, is_joining })
     }
 
-    /// Whether the replica has received only a part of its group's history. Its last membership is then an earlier one.
+    /// Whether the replica has received only a part of its group's history. Its last membership is then an
+    /// earlier one.
     pub fn is_joining(&self) -> bool {
         self.is_joining
     }
@@ -104,13 +110,15 @@ impl StoppedLog {
         &self.members.voters() | &self.members.learners
     }
 
-    /// Whether each configuration of the last membership has a quorum without the nodes in `lost`. False for an empty replica.
+    /// Whether each configuration of the last membership has a quorum without the nodes in `lost`. False for
+    /// an empty replica.
     pub fn has_quorum(&self, lost: &BTreeSet<NodeId>) -> bool {
         let configurations = &self.members.configurations;
         !configurations.is_empty() && configurations.iter().all(|voters| has_quorum(voters, lost))
     }
 
-    /// Appends a membership that consists of `survivors`. Durable on return. After a crash, read the log and call it again.
+    /// Appends a membership that consists of `survivors`. Durable on return. After a crash, read the log and
+    /// call it again.
     pub async fn force_members(mut self, survivors: &BTreeSet<NodeId>) -> io::Result<()> {
         let leader = match self.last {
             Some(id) => {
@@ -145,7 +153,8 @@ fn next_index(id: Option<LogId>) -> LogIndex {
 fn unanimous_membership(survivors: &BTreeSet<NodeId>) -> io::Result<Membership<u64, BasicNode>> {
     let ids: BTreeSet<u64> = survivors.iter().map(|node| node.0).collect();
     let nodes: BTreeMap<u64, BasicNode> = ids.iter().map(|id| (*id, BasicNode::default())).collect();
-    // A joint membership needs a majority of each configuration. A majority of one or two voters already consists of all.
+    // A joint membership needs a majority of each configuration. A majority of one or two voters already
+    // consists of all.
     let mut configurations: Vec<BTreeSet<u64>> =
         if ids.len() > 2 { ids.iter().map(|id| [*id].into()).collect() } else { Vec::new() };
     configurations.push(ids);

@@ -17,7 +17,8 @@ use super::types::{Entry, LogId, Proposal, Types, decode_entry, encode_entry};
 
 /// Fuzzes the decoder of log entries. Returns the command of the entry, if any.
 ///
-/// **Property.** Decoding never panics. A decoded entry encodes, and decoding it again returns the same entry.
+/// **Property.** Decoding never panics. A decoded entry encodes, and decoding it again returns the same
+/// entry.
 pub fn entry(bytes: &Bytes) -> Option<Bytes> {
     let decoded = decode_entry(bytes)?;
     let encode = |entry: &Entry| encode_entry(entry).expect("a decoded entry must encode");

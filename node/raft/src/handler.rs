@@ -1,4 +1,5 @@
-//! The entry point for calls from other replicas of a group. It does not depend on the type of the state machine.
+//! The entry point for calls from other replicas of a group. It does not depend on the type of the state
+//! machine.
 
 use std::cmp::Ordering;
 
@@ -136,8 +137,8 @@ impl RaftHandler for Group {
         if end.index > self.applied() {
             return Ok(OfferDecision::Accept(end.index));
         }
-        // An applied entry may not be durable yet: a committed entry is applied while the log still waits for its disk. A
-        // replica may only acknowledge entries that survive a crash.
+        // An applied entry may not be durable yet: a committed entry is applied while the log still waits for
+        // its disk. A replica may only acknowledge entries that survive a crash.
         if !self.log.is_durable(end.index).map_err(|error| ApiError::Internal(error.to_string()))? {
             return Err(ApiError::Unavailable(format!(
                 "partition {}: entry {} is not durable on this node yet; retry later",

@@ -1,25 +1,31 @@
 //! Hibernation: idle groups need no heartbeats and no election timeouts.
 //!
-//! openraft's timer sends heartbeats and starts elections. Hibernation stops it on all members. The group then causes no work.
+//! openraft's timer sends heartbeats and starts elections. Hibernation stops it on all members. The group
+//! then causes no work.
 //!
-//! **A group without other members** needs no timer. No other node can become its leader, so its lease never ends
-//! (`linearizable_reads`). The timer stops once this node leads the group. Proposals and reads do not need it.
+//! **A group without other members** needs no timer. No other node can become its leader, so its lease never
+//! ends (`linearizable_reads`). The timer stops once this node leads the group. Proposals and reads do not
+//! need it.
 //!
 //! **A group with other members** hibernates after a time without requests, in three steps:
-//! 1. The leader announces that the group is idle, with its term and last log index ([`Group::announce_idle`]). One message per
-//!    node and heartbeat interval contains the announcements of all its groups.
-//! 2. A member accepts if it has applied the same log, and no request has used it ([`Group::accept_hibernation`]). If a majority
-//!    accepts, and all other members are silent, the leader stops its timer ([`Group::finish_announcement`]).
+//! 1. The leader announces that the group is idle, with its term and last log index
+//!    ([`Group::announce_idle`]). One message per node and heartbeat interval contains the announcements of
+//!    all its groups.
+//! 2. A member accepts if it has applied the same log, and no request has used it
+//!    ([`Group::accept_hibernation`]). If a majority accepts, and all other members are silent, the leader
+//!    stops its timer ([`Group::finish_announcement`]).
 //! 3. The next announcement contains this, and the other members stop their timers.
 //!
-//! The leader repeats its announcements during the hibernation. It starts its timer again if a member refuses one, if the
-//! majority is silent, or if a request needs a lease ([`Group::resume`]). Its heartbeats and appends then wake the other members. A
-//! member without an announcement for [`ANNOUNCEMENT_INTERVALS_MAX`] heartbeat intervals starts its timer, and then an election. If
-//! many groups need one, the node defers some of them ([`Group::defer_election`]).
+//! The leader repeats its announcements during the hibernation. It starts its timer again if a member refuses
+//! one, if the majority is silent, or if a request needs a lease ([`Group::resume`]). Its heartbeats and
+//! appends then wake the other members. A member without an announcement for [`ANNOUNCEMENT_INTERVALS_MAX`]
+//! heartbeat intervals starts its timer, and then an election. If many groups need one, the node defers some
+//! of them ([`Group::defer_election`]).
 //!
-//! **Safety does not depend on hibernation.** It only changes when heartbeats are sent and when elections start. Votes and leases
-//! follow the same rules as in a group that is awake. In particular, an announcement never extends a lease: the lease expires, and
-//! the first write or linearizable read waits until a quorum has answered a new heartbeat.
+//! **Safety does not depend on hibernation.** It only changes when heartbeats are sent and when elections
+//! start. Votes and leases follow the same rules as in a group that is awake. In particular, an announcement
+//! never extends a lease: the lease expires, and the first write or linearizable read waits until a quorum
+//! has answered a new heartbeat.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -34,10 +40,11 @@ use openraft::{ReadPolicy, ServerState};
 use super::Group;
 use super::rollback::FolderState;
 
-/// Number of heartbeat intervals without an accepted announcement after which a member starts its timer. With the next tick, it
-/// starts an election, at about the same time as a member that is awake.
+/// Number of heartbeat intervals without an accepted announcement after which a member starts its timer. With
+/// the next tick, it starts an election, at about the same time as a member that is awake.
 const ANNOUNCEMENT_INTERVALS_MAX: u32 = 4;
-/// The same for the leader. It is higher, because the heartbeats of all groups would add to the load that delays the answers.
+/// The same for the leader. It is higher, because the heartbeats of all groups would add to the load that
+/// delays the answers.
 const LEADER_ANNOUNCEMENT_INTERVALS_MAX: u32 = 32;
 /// Number of heartbeat intervals without a new entry after which a further one is unlikely to follow soon.
 const IDLE_INTERVALS_MIN: u32 = 5;
@@ -122,8 +129,8 @@ impl Group {
         (timer.is_stopped || is_old).then_some(log_index)
     }
 
-    /// Returns the last index of the log, also of an entry that is not durable yet. No later entry can have been committed with this
-    /// replica. Returns `None` unless the group has exactly these voters.
+    /// Returns the last index of the log, also of an entry that is not durable yet. No later entry can have
+    /// been committed with this replica. Returns `None` unless the group has exactly these voters.
     pub fn last_index_among(&self, voters: &[NodeId]) -> Option<LogIndex> {
         let members = self.members();
         let is_expected = !members.is_joint() && members.voters() == voters.iter().copied().collect();
@@ -132,7 +139,8 @@ impl Group {
         Some(state.last_index.or(state.purged.map(|(index, _)| index))?.max(self.applied()))
     }
 
-    /// Whether this node leads the group: with a valid lease, while the group hibernates, or as its only member.
+    /// Whether this node leads the group: with a valid lease, while the group hibernates, or as its only
+    /// member.
     pub fn is_active_leader(&self) -> bool {
         let age_max = self.heartbeat * ANNOUNCEMENT_INTERVALS_MAX;
         // After the removal of all other members, no answers renew the lease.
@@ -140,8 +148,9 @@ impl Group {
             || self.is_leader() && (self.is_only_member() || self.timer.lock().has_agreement(age_max))
     }
 
-    /// Returns the time since leader and members last agreed to hibernate; `None` if they never did. It limits the lag of this
-    /// replica in metrics. Not for reads: the leader may have been replaced before its announcement arrived.
+    /// Returns the time since leader and members last agreed to hibernate; `None` if they never did. It
+    /// limits the lag of this replica in metrics. Not for reads: the leader may have been replaced before its
+    /// announcement arrived.
     pub fn time_since_agreement(&self) -> Option<Duration> {
         let (is_stopped, accepted_at) = {
             let timer = self.timer.lock();
@@ -160,7 +169,8 @@ impl Group {
         self.keep_awake(&mut self.timer.lock());
     }
 
-    /// Returns the time since a leader has last reached this replica; `None` if none has since the replica was opened.
+    /// Returns the time since a leader has last reached this replica; `None` if none has since the replica
+    /// was opened.
     pub fn time_since_leader(&self) -> Option<Duration> {
         self.timer.lock().leader_heard_at.map(Instant::elapsed)
     }
@@ -205,12 +215,14 @@ impl Group {
         }
     }
 
-    /// Delays the election of this replica, or ends the delay. The replica still votes. A message from a leader also ends the delay.
+    /// Delays the election of this replica, or ends the delay. The replica still votes. A message from a
+    /// leader also ends the delay.
     pub fn defer_election(&self, is_deferred: bool) {
         self.set_deferred(&mut self.timer.lock(), is_deferred);
     }
 
-    /// Stops the timer if the group has no other members, and starts it if the announcements have ended. Call it regularly.
+    /// Stops the timer if the group has no other members, and starts it if the announcements have ended. Call
+    /// it regularly.
     pub fn update_timer(&self) -> ElectionNeed {
         self.follow_guard();
         let mut timer = self.timer.lock();
@@ -255,8 +267,9 @@ impl Group {
             && membership.voter_ids().any(|node| node == self.node.0)
     }
 
-    /// Returns the announcement that the group is idle, and its receivers. Returns `None` if the group is not idle, has no other
-    /// members, or has another leader. `take_was_used` returns whether a request has used this replica since its last call.
+    /// Returns the announcement that the group is idle, and its receivers. Returns `None` if the group is not
+    /// idle, has no other members, or has another leader. `take_was_used` returns whether a request has used
+    /// this replica since its last call.
     pub fn announce_idle(
         &self,
         take_was_used: impl FnOnce() -> bool,
@@ -275,8 +288,9 @@ impl Group {
         is_idle.then_some((peer::IdleGroup { partition: self.id.0, term, log_index, is_hibernating }, others))
     }
 
-    /// Returns the term, the last log index and the other members. Returns `None` if this node is not the leader, a transfer or a
-    /// membership change is in progress, entries are not applied yet, or there are no other members.
+    /// Returns the term, the last log index and the other members. Returns `None` if this node is not the
+    /// leader, a transfer or a membership change is in progress, entries are not applied yet, or there are no
+    /// other members.
     fn settled_leader_state(&self) -> Option<(u64, LogIndex, Vec<NodeId>)> {
         let metrics = self.raft.metrics();
         let current = metrics.borrow_watched();
@@ -295,7 +309,8 @@ impl Group {
         (is_settled && !others.is_empty()).then_some((term, log_index, others))
     }
 
-    /// Ends an announcement of this leader. `answer_of` returns whether a member has accepted it, or `None` without an answer.
+    /// Ends an announcement of this leader. `answer_of` returns whether a member has accepted it, or `None`
+    /// without an answer.
     pub fn finish_announcement(
         &self,
         announced: &peer::IdleGroup,
@@ -340,8 +355,8 @@ impl Group {
         }
     }
 
-    /// Returns whether this member accepts the announcement of the leader `from`. `was_used` is whether a request has used this
-    /// replica since the previous announcement.
+    /// Returns whether this member accepts the announcement of the leader `from`. `was_used` is whether a
+    /// request has used this replica since the previous announcement.
     pub fn accept_hibernation(&self, from: NodeId, announced: &peer::IdleGroup, was_used: bool) -> bool {
         let has_same_log = {
             let metrics = self.raft.metrics();
@@ -356,8 +371,8 @@ impl Group {
         };
         let mut timer = self.timer.lock();
         if was_used {
-            // If the timer is stopped, it does not start yet: the election timeout has passed, but the leader is alive. After this
-            // answer, the leader sends heartbeats again.
+            // If the timer is stopped, it does not start yet: the election timeout has passed, but the leader
+            // is alive. After this answer, the leader sends heartbeats again.
             timer.runs_until = clock::now() + self.hibernate_after;
         }
         let is_accepted = has_same_log && clock::now() >= timer.runs_until;
@@ -369,8 +384,9 @@ impl Group {
         is_accepted
     }
 
-    /// Whether the group hibernates and its leader has responded recently. Members then reject votes, as they do before a lease
-    /// expires. If this node is the leader, it wakes, so that its heartbeats reach the candidate.
+    /// Whether the group hibernates and its leader has responded recently. Members then reject votes, as they
+    /// do before a lease expires. If this node is the leader, it wakes, so that its heartbeats reach the
+    /// candidate.
     pub(crate) fn has_hibernating_leader(&self) -> bool {
         let mut timer = self.timer.lock();
         let has_leader = timer.is_stopped && timer.has_agreement(self.lease);
@@ -380,7 +396,8 @@ impl Group {
         has_leader
     }
 
-    /// Wakes the group if this leader may have lost its lease by hibernating, and waits until a quorum has answered a heartbeat.
+    /// Wakes the group if this leader may have lost its lease by hibernating, and waits until a quorum has
+    /// answered a heartbeat.
     pub(crate) fn resume(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             if !self.may_lack_lease.load(Ordering::SeqCst) || !self.is_leader() {

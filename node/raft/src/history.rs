@@ -1,10 +1,11 @@
 //! Tells whether a replica's state continues a state that any replica has reported earlier.
 //!
-//! Within a cluster, Raft guarantees this. But after a forced membership, and in copies of the data folders, the log has other
-//! commands at the same indexes, and possibly with the same terms.
+//! Within a cluster, Raft guarantees this. But after a forced membership, and in copies of the data folders,
+//! the log has other commands at the same indexes, and possibly with the same terms.
 //!
-//! All commands of a term come from one process, so a history can fork only where a term ends. The hash of a term's first command
-//! identifies the term, because commands contain random request ids. Each replica stores the last terms with its state.
+//! All commands of a term come from one process, so a history can fork only where a term ends. The hash of a
+//! term's first command identifies the term, because commands contain random request ids. Each replica stores
+//! the last terms with its state.
 
 use flotilla_model::ids::LogIndex;
 use serde::{Deserialize, Serialize};
@@ -61,7 +62,8 @@ impl History {
         }
     }
 
-    /// Whether the applied commands begin with those of `earlier`. False if the replica does not remember them.
+    /// Whether the applied commands begin with those of `earlier`. False if the replica does not remember
+    /// them.
     pub fn continues(&self, earlier: HistoryPosition) -> bool {
         match earlier.id {
             0 => self.0.len() < TERMS_MAX && self.0.iter().all(|term| term.first > earlier.index),

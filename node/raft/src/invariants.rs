@@ -1,7 +1,8 @@
-//! Invariants of the Raft layer. Each has a name and a separate file with its definition, its reason, and its check.
+//! Invariants of the Raft layer. Each has a name and a separate file with its definition, its reason, and its
+//! check.
 //!
-//! The checks also run in production: a replica that violates an invariant stops instead of continuing from an invalid state.
-//! The simulator (`tests/sim`) checks the invariants that involve several nodes.
+//! The checks also run in production: a replica that violates an invariant stops instead of continuing from
+//! an invalid state. The simulator (`tests/sim`) checks the invariants that involve several nodes.
 //!
 //! | id | invariant | checked |
 //! |---|---|---|

@@ -1,10 +1,12 @@
 //! Keeps a replica that joins its group from acting on an earlier membership.
 //!
-//! A new replica receives the log in parts, and uses the last membership in each part at once. If its node was a member before, it is
-//! a voter in some of them, perhaps the only one. It would then elect itself without the later entries.
+//! A new replica receives the log in parts, and uses the last membership in each part at once. If its node
+//! was a member before, it is a voter in some of them, perhaps the only one. It would then elect itself
+//! without the later entries.
 //!
-//! So the first append sets a *floor*: a log id that follows all these memberships. Below its floor, the replica starts no election.
-//! It votes for no candidate below the floor. The floor is stored with the vote, which is durable before the first entry.
+//! So the first append sets a *floor*: a log id that follows all these memberships. Below its floor, the
+//! replica starts no election. It votes for no candidate below the floor. The floor is stored with the vote,
+//! which is durable before the first entry.
 
 use std::sync::{Arc, OnceLock};
 
@@ -24,7 +26,8 @@ impl JoinFloor {
 
     /// Sets the floor if this is the first append.
     pub fn record_append(&self, leader: &Vote, leader_commit: Option<LogId>) {
-        // A new leader may not have a commit index yet. Any entry of its term follows the entries of earlier leaders.
+        // A new leader may not have a commit index yet. Any entry of its term follows the entries of earlier
+        // leaders.
         self.0.get_or_init(|| leader_commit.max(Some(LogId::new(leader.leader_id.to_committed(), 0))));
     }
 

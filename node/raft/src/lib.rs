@@ -4,31 +4,33 @@
 //! propose -> append (log lanes, fsync) -> commit (quorum) -> apply (machine) -> reply
 //! ```
 //!
-//! A [`Group`] is one Raft group on this node: a partition or the meta group. All groups share one type configuration
-//! ([`types::Types`]): a command is opaque bytes, a reply is a [`machine::Reply`].
+//! A [`Group`] is one Raft group on this node: a partition or the meta group. All groups share one type
+//! configuration ([`types::Types`]): a command is opaque bytes, a reply is a [`machine::Reply`].
 //!
-//! Three adapters connect openraft with the other layers: [`log_store`] uses `flotilla_log`, [`state_machine`] uses a
-//! [`Machine`], and [`network`] sends calls to the same group on other nodes, which receive them through a [`handler::RaftHandler`]. If
-//! a replica needs entries that are already purged, the leader sends it the files of the durable state ([`snapshot_sender`] to
-//! [`snapshot_receiver`]).
+//! Three adapters connect openraft with the other layers: [`log_store`] uses `flotilla_log`,
+//! [`state_machine`] uses a [`Machine`], and [`network`] sends calls to the same group on other nodes, which
+//! receive them through a [`handler::RaftHandler`]. If a replica needs entries that are already purged, the
+//! leader sends it the files of the durable state ([`snapshot_sender`] to [`snapshot_receiver`]).
 //!
-//! **Boot gate.** A group records the last log index at boot and serves no linearizable read before it has applied this
-//! index. Otherwise a restarted leader that resumes its term could serve a state older than its acknowledged writes.
-//! Restoring the leadership without an election is disabled.
+//! **Boot gate.** A group records the last log index at boot and serves no linearizable read before it has
+//! applied this index. Otherwise a restarted leader that resumes its term could serve a state older than its
+//! acknowledged writes. Restoring the leadership without an election is disabled.
 //!
-//! **Quiet after boot.** A leader serves reads under its lease: no follower that acknowledged it votes for another candidate
-//! before the lease expires. A restarted follower has lost the time of its last acknowledgement, so it grants no vote for the
-//! duration of one lease.
+//! **Quiet after boot.** A leader serves reads under its lease: no follower that acknowledged it votes for
+//! another candidate before the lease expires. A restarted follower has lost the time of its last
+//! acknowledgement, so it grants no vote for the duration of one lease.
 //!
-//! **Hibernation.** An idle group has no heartbeats and no election timeouts. One message per pair of nodes replaces the heartbeats
-//! of all idle groups (`hibernation`).
+//! **Hibernation.** An idle group has no heartbeats and no election timeouts. One message per pair of nodes
+//! replaces the heartbeats of all idle groups (`hibernation`).
 //!
-//! **Old copies of a data folder.** A node that has lost acknowledged entries in this way must not decide elections ([`rollback`]).
+//! **Old copies of a data folder.** A node that has lost acknowledged entries in this way must not decide
+//! elections ([`rollback`]).
 //!
-//! **New replicas.** A replica that still receives the history of its group must not decide elections either (`join_floor`).
+//! **New replicas.** A replica that still receives the history of its group must not decide elections either
+//! (`join_floor`).
 //!
-//! **Errors after a proposal mean an unknown result.** After a command was proposed, every error except a rejection leaves
-//! open whether it is applied. Callers retry with the same request id.
+//! **Errors after a proposal mean an unknown result.** After a command was proposed, every error except a
+//! rejection leaves open whether it is applied. Callers retry with the same request id.
 
 mod boot_gate;
 mod failure;
@@ -90,16 +92,19 @@ use crate::peers::Peers;
 /// Timing and log retention of a group.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Interval of the leader's heartbeats in milliseconds (default 400, 50 to 10,000). A follower without a heartbeat starts
-    /// an election after the leader lease (3 intervals) plus a random time of 2 to 3 intervals.
+    /// Interval of the leader's heartbeats in milliseconds (default 400, 50 to 10,000). A follower without a
+    /// heartbeat starts an election after the leader lease (3 intervals) plus a random time of 2 to 3
+    /// intervals.
     ///
-    /// Measured on 2026-11-21: with an interval of 300 ms and a random time of 4 to 6 intervals, a new leader was elected 3.0
-    /// to 3.5 s after a kill, but the limit is 3 s. The present values take 2.0 to 2.4 s with as few heartbeats as possible.
+    /// Measured on 2026-11-21: with an interval of 300 ms and a random time of 4 to 6 intervals, a new leader
+    /// was elected 3.0 to 3.5 s after a kill, but the limit is 3 s. The present values take 2.0 to 2.4 s with
+    /// as few heartbeats as possible.
     pub heartbeat_ms: u64,
-    /// Number of log entries to keep after they are durable in the state machine (default 0, in a cluster 1,000). A follower
-    /// that lags no more than this catches up without a snapshot.
+    /// Number of log entries to keep after they are durable in the state machine (default 0, in a cluster
+    /// 1,000). A follower that lags no more than this catches up without a snapshot.
     pub entries_kept: u64,
-    /// Time without requests after which a group with several members hibernates, in milliseconds (default 5,000).
+    /// Time without requests after which a group with several members hibernates, in milliseconds (default
+    /// 5,000).
     pub hibernate_after_ms: u64,
 }
 
@@ -131,9 +136,9 @@ impl Options {
             enable_elect: false,
             enable_pre_vote: Some(true),
             enable_leader_restore: Some(false),
-            // If a follower lost entries that it had acknowledged, the leader sends them again, and `network` reports it. (A
-            // changed disk block at the very end of a log looks like a torn write.) Without this option openraft never writes
-            // to that follower again.
+            // If a follower lost entries that it had acknowledged, the leader sends them again, and `network`
+            // reports it. (A changed disk block at the very end of a log looks like a torn write.) Without
+            // this option openraft never writes to that follower again.
             allow_log_reversion: Some(true),
             // Room for statistics that are not compiled in. The default takes 150 KiB per group.
             log_stage_capacity: Some(1),
@@ -156,8 +161,8 @@ pub struct NodeContext {
 /// Initialization of a group with an empty log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GroupStart {
-    /// Create a new group with these voters. Each voter writes the same first entry, so any majority of them can start the
-    /// group. The first voter starts an election immediately.
+    /// Create a new group with these voters. Each voter writes the same first entry, so any majority of them
+    /// can start the group. The first voter starts an election immediately.
     Create(Vec<NodeId>),
     /// Wait for the leader of an existing group to send entries.
     Join,
@@ -210,11 +215,11 @@ pub struct Group {
 }
 
 impl Group {
-    /// Opens a group with its log and state machine. `folder` contains the files of the machine. Returns when the group is
-    /// running; it may still be applying entries, and reads wait for them.
+    /// Opens a group with its log and state machine. `folder` contains the files of the machine. Returns when
+    /// the group is running; it may still be applying entries, and reads wait for them.
     ///
-    /// Most functions here return boxed futures. The code of openraft is then compiled once in this crate, and not in each
-    /// crate that awaits it.
+    /// Most functions here return boxed futures. The code of openraft is then compiled once in this crate,
+    /// and not in each crate that awaits it.
     pub fn open(
         id: PartitionId,
         start: GroupStart,
@@ -327,8 +332,8 @@ impl Group {
     /// Proposes a command and waits until it is applied on this node.
     ///
     /// # Errors
-    /// An error before the proposal names the node or the delay for a retry. After the proposal, [`ApiError::Unavailable`]
-    /// means that the result is unknown: the command may or may not be applied.
+    /// An error before the proposal names the node or the delay for a retry. After the proposal,
+    /// [`ApiError::Unavailable`] means that the result is unknown: the command may or may not be applied.
     pub async fn propose(&self, command: Bytes) -> Result<Reply, ApiError> {
         self.redirect_if_disk_full()?;
         self.check_disk_space()?;

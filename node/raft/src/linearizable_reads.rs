@@ -1,20 +1,21 @@
 //! Linearizable reads: a read sees all writes acknowledged before it started.
 //!
-//! While a leader's **lease** is valid, no other node has been the leader since a quorum last responded. All acknowledged
-//! writes were therefore acknowledged by this leader, and it publishes a write before it acknowledges it. Such a leader
-//! serves reads from its current state, once it has applied the commit index that it sent to others. It decides this from
-//! openraft's published metrics and does not call the Raft core. The metrics may be old, but then the lease only appears
-//! shorter. Two cases need more:
-//! - A leadership transfer ends the leadership before the lease expires. [`Group::transfer_leadership`] therefore records the transfer
-//!   before it starts.
-//! - A new leader may lack writes that the old leader acknowledged, until it has applied an entry of its own term.
+//! While a leader's **lease** is valid, no other node has been the leader since a quorum last responded. All
+//! acknowledged writes were therefore acknowledged by this leader, and it publishes a write before it
+//! acknowledges it. Such a leader serves reads from its current state, once it has applied the commit index
+//! that it sent to others. It decides this from openraft's published metrics and does not call the Raft core.
+//! The metrics may be old, but then the lease only appears shorter. Two cases need more:
+//! - A leadership transfer ends the leadership before the lease expires. [`Group::transfer_leadership`]
+//!   therefore records the transfer before it starts.
+//! - A new leader may lack writes that the old leader acknowledged, until it has applied an entry of its own
+//!   term.
 //!
-//! Without a valid lease the replica asks the Raft core. After a hibernation it first renews the lease ([`Group::resume`]). The
-//! only voter of a group needs no lease, because no other node can become the leader before a membership change.
-//! [`Group::change`] records the change before it starts.
+//! Without a valid lease the replica asks the Raft core. After a hibernation it first renews the lease
+//! ([`Group::resume`]). The only voter of a group needs no lease, because no other node can become the leader
+//! before a membership change. [`Group::change`] records the change before it starts.
 //!
-//! Measured on 2026-11-21 with 64 idle partitions: three nodes query the replica lag 690 times per second (computed), and the
-//! Raft cores used 25 % of a node's CPU time (profiled).
+//! Measured on 2026-11-21 with 64 idle partitions: three nodes query the replica lag 690 times per second
+//! (computed), and the Raft cores used 25 % of a node's CPU time (profiled).
 
 use std::sync::atomic::Ordering;
 
@@ -29,20 +30,22 @@ use openraft::{Instant as _, ReadPolicy, ServerState};
 use super::{DurableProgress, Group};
 
 impl Group {
-    /// Waits until this replica has applied all writes acknowledged before the call. A view created afterwards is
-    /// linearizable. Returns the log index that was required. Returns an error if this node is not the leader.
+    /// Waits until this replica has applied all writes acknowledged before the call. A view created
+    /// afterwards is linearizable. Returns the log index that was required. Returns an error if this node is
+    /// not the leader.
     pub async fn read_fence(&self) -> Result<LogIndex, ApiError> {
         let index = self.read_index().await?;
         self.wait_applied(index).await?;
         Ok(index)
     }
 
-    /// Returns the log index that a replica must have applied to serve a read that starts now. Returns an error if this node
-    /// is not the leader.
+    /// Returns the log index that a replica must have applied to serve a read that starts now. Returns an
+    /// error if this node is not the leader.
     pub async fn read_index(&self) -> Result<LogIndex, ApiError> {
         if self.is_confirmed_leader() {
-            // A follower may apply a committed entry and show it to readers before this replica does, as soon as it has
-            // received the commit index. openraft's metrics may be older, if its core waits for a disk.
+            // A follower may apply a committed entry and show it to readers before this replica does, as soon
+            // as it has received the commit index. openraft's metrics may be older, if its core waits for a
+            // disk.
             return Ok(self.applied().max(self.sent_commit_index.load(Ordering::SeqCst)));
         }
         self.request_read_index().await

@@ -5,8 +5,9 @@ use tracing::{Level, Metadata};
 /// The module of openraft that sends heartbeats.
 const HEARTBEAT_WORKER: &str = "openraft::core::heartbeat::worker";
 
-/// Whether a log line only means that a group has stopped while it waited for the response to a heartbeat. openraft logs this as an
-/// error. If the group has stopped because of a fault, another line contains the fault.
+/// Whether a log line only means that a group has stopped while it waited for the response to a heartbeat.
+/// openraft logs this as an error. If the group has stopped because of a fault, another line contains the
+/// fault.
 pub fn is_stopped_heartbeat(line: &Metadata<'_>) -> bool {
     *line.level() == Level::ERROR && line.target() == HEARTBEAT_WORKER
 }

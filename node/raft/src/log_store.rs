@@ -1,8 +1,8 @@
 //! openraft's log storage on top of one group of the log lanes.
 //!
-//! This module encodes entries once; the lanes store them as opaque bytes. A vote is durable when `save_vote` returns. An
-//! append is durable when its callback runs; the lane runs callbacks in order. The committed mark is written together with a
-//! later write, because it only speeds up the next boot.
+//! This module encodes entries once; the lanes store them as opaque bytes. A vote is durable when `save_vote`
+//! returns. An append is durable when its callback runs; the lane runs callbacks in order. The committed mark
+//! is written together with a later write, because it only speeds up the next boot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -49,8 +49,9 @@ impl LogStore {
         LogStore { durable: Some(durable), ..self }
     }
 
-    /// Adapts the log to a machine state that ends with `applied`, after a snapshot replaced that state. If the log has a
-    /// different entry at this index, or ends before it with an entry of a later term, removes all its entries.
+    /// Adapts the log to a machine state that ends with `applied`, after a snapshot replaced that state. If
+    /// the log has a different entry at this index, or ends before it with an entry of a later term, removes
+    /// all its entries.
     pub async fn align_with_state(&self, applied: LogId) -> io::Result<()> {
         let leader = *applied.committed_leader_id();
         if leader.term() == 0 && self.log.vote().map_err(io::Error::other)?.is_none() {
@@ -70,9 +71,9 @@ impl LogStore {
         self.log.truncate_after(purged).await.map_err(io::Error::other)
     }
 
-    /// Writes the first entry of a new group: the membership with these voters. Does nothing if the log has entries or the
-    /// replica has already voted. All voters write the same entry, as if the first voter had been the leader in term 0.
-    /// Returns whether it wrote the entry.
+    /// Writes the first entry of a new group: the membership with these voters. Does nothing if the log has
+    /// entries or the replica has already voted. All voters write the same entry, as if the first voter had
+    /// been the leader in term 0. Returns whether it wrote the entry.
     pub async fn bootstrap(&self, voters: &[NodeId]) -> io::Result<bool> {
         let Some(first) = voters.first() else { return Ok(false) };
         let state = self.log.state().map_err(io::Error::other)?;

@@ -36,7 +36,8 @@ pub enum Reply {
         log_index: LogIndex,
         /// The rejected records, each with its position in the command, in ascending order.
         rejected: Vec<(u32, RejectedRecord)>,
-        /// Number of further rejected records that are not listed. Always 0 for a command that names its records.
+        /// Number of further rejected records that are not listed. Always 0 for a command that names its
+        /// records.
         unlisted: u64,
     },
 }
@@ -46,7 +47,8 @@ pub enum Reply {
 pub enum Rejection {
     /// The command refers to another incarnation of the collection.
     OtherIncarnation,
-    /// The request is older than all remembered requests of its client, so it is unknown whether it was applied.
+    /// The request is older than all remembered requests of its client, so it is unknown whether it was
+    /// applied.
     TooOld {
         /// Serial number of the request.
         serial: u64,
@@ -86,11 +88,12 @@ pub enum Rejection {
 
 /// The state machine that a Raft group replicates.
 pub trait Machine: Send + Sync + 'static {
-    /// Returns the mark of the current state, as last passed to [`Machine::publish`]; empty for a new machine. Called once at
-    /// boot. Raft then applies the entries after this mark.
+    /// Returns the mark of the current state, as last passed to [`Machine::publish`]; empty for a new
+    /// machine. Called once at boot. Raft then applies the entries after this mark.
     fn boot_mark(&self) -> Vec<u8>;
 
-    /// Returns the mark of the durable state. The log may be purged up to this mark. Never ahead of the current state.
+    /// Returns the mark of the durable state. The log may be purged up to this mark. Never ahead of the
+    /// current state.
     fn durable_mark(&self) -> Vec<u8>;
 
     /// Applies the command at `index`. Readers see its effect only after [`Machine::publish`].
@@ -99,13 +102,13 @@ pub trait Machine: Send + Sync + 'static {
     /// Ends a batch and makes all applied commands up to `index` visible. `mark` describes this position.
     fn publish(&mut self, index: LogIndex, mark: Vec<u8>) -> Result<(), Fault>;
 
-    /// Creates hard links to the durable state in the folder `into`, and returns the mark of that state. Another replica that
-    /// lags too far replaces its folder with these files. `into` is on the same file system and may not exist yet. Returns an
-    /// empty mark if no durable state exists.
+    /// Creates hard links to the durable state in the folder `into`, and returns the mark of that state.
+    /// Another replica that lags too far replaces its folder with these files. `into` is on the same file
+    /// system and may not exist yet. Returns an empty mark if no durable state exists.
     fn link(&mut self, into: &Path) -> Result<Vec<u8>, Fault>;
 
-    /// Makes as much state durable as possible without waiting for further commands. Called before the log is purged.
-    /// Afterwards [`Machine::durable_mark`] returns the new position.
+    /// Makes as much state durable as possible without waiting for further commands. Called before the log is
+    /// purged. Afterwards [`Machine::durable_mark`] returns the new position.
     fn checkpoint(&mut self) -> Result<(), Fault>;
 }
 

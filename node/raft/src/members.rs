@@ -23,7 +23,8 @@ const READ_MAX: Duration = Duration::from_secs(10);
 /// Membership of a group, from the view of this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
-    /// The voters of each active configuration: two during a joint membership (joint consensus), otherwise one.
+    /// The voters of each active configuration: two during a joint membership (joint consensus), otherwise
+    /// one.
     pub configurations: Vec<BTreeSet<NodeId>>,
     /// Learners, which replicate without a vote.
     pub learners: BTreeSet<NodeId>,
@@ -56,7 +57,8 @@ impl Members {
 }
 
 impl Group {
-    /// Whether the log or the state of this replica contains other members. Waits until a new group has read them.
+    /// Whether the log or the state of this replica contains other members. Waits until a new group has read
+    /// them.
     pub fn has_other_members(&self) -> BoxFuture<'_, bool> {
         Box::pin(async {
             let wait = self.raft.wait(Some(READ_MAX));
@@ -96,8 +98,8 @@ impl Group {
         self.raft.is_leader()
     }
 
-    /// Returns the number of entries that `node` lacks. `None` if this node is not the leader or has no response from `node`
-    /// yet.
+    /// Returns the number of entries that `node` lacks. `None` if this node is not the leader or has no
+    /// response from `node` yet.
     pub fn lag_of(&self, node: NodeId) -> Option<u64> {
         let metrics = self.raft.metrics();
         let current = metrics.borrow_watched();
@@ -138,11 +140,11 @@ impl Group {
         self.change(ChangeMembers::RemoveNodes([node.0].into()), false).await
     }
 
-    /// Changes the voters in one step, or completes a joint membership. The new voters must be members. With `keeps_removed`, removed
-    /// voters stay in the group as learners.
+    /// Changes the voters in one step, or completes a joint membership. The new voters must be members. With
+    /// `keeps_removed`, removed voters stay in the group as learners.
     ///
-    /// Before the call, check that a majority of the present and of the new voters responds. Otherwise the group accepts no further
-    /// change until enough of them return.
+    /// Before the call, check that a majority of the present and of the new voters responds. Otherwise the
+    /// group accepts no further change until enough of them return.
     pub async fn set_voters(&self, voters: &BTreeSet<NodeId>, keeps_removed: bool) -> Result<(), ApiError> {
         let voters = voters.iter().map(|node| node.0).collect();
         self.change(ChangeMembers::ReplaceAllVoters(voters), keeps_removed).await
@@ -161,7 +163,8 @@ impl Group {
         change: ChangeMembers<u64, BasicNode>,
         retain: bool,
     ) -> Result<(), ApiError> {
-        // From now on another node may become the leader before this replica's metrics show the new membership.
+        // From now on another node may become the leader before this replica's metrics show the new
+        // membership.
         self.has_changed_members.store(true, Ordering::SeqCst);
         self.wake();
         self.resume().await;
@@ -187,8 +190,8 @@ impl Group {
         }
     }
 
-    /// Starts a transfer of the leadership to `to`, which takes over once it has all entries. Does nothing if this node is
-    /// not the leader.
+    /// Starts a transfer of the leadership to `to`, which takes over once it has all entries. Does nothing if
+    /// this node is not the leader.
     pub async fn transfer_leadership(&self, to: NodeId) -> Result<(), ApiError> {
         // From now on the lease is invalid, because the others vote before it expires.
         let term = self.raft.metrics().borrow_watched().current_term;
@@ -199,8 +202,8 @@ impl Group {
         self.raft.trigger().transfer_leader(to.0).await.map_err(|error| self.stopped(&error))
     }
 
-    /// Starts a transfer of the leadership to the most up-to-date other voter. Returns false if this node is not the leader or no
-    /// other voter responds.
+    /// Starts a transfer of the leadership to the most up-to-date other voter. Returns false if this node is
+    /// not the leader or no other voter responds.
     pub async fn transfer_to_best_follower(&self) -> Result<bool, ApiError> {
         if !self.is_leader() {
             return Ok(false);

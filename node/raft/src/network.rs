@@ -1,7 +1,8 @@
 //! openraft's calls to other replicas of a group, over the gRPC package `flotilla.peer.v1`.
 //!
-//! A call contains openraft's message (postcard), entries in the log's encoding, and the intended recipient. If a node cannot
-//! be reached or does not have the replica (yet), the call returns *unreachable*, and openraft waits before it retries.
+//! A call contains openraft's message (postcard), entries in the log's encoding, and the intended recipient.
+//! If a node cannot be reached or does not have the replica (yet), the call returns *unreachable*, and
+//! openraft waits before it retries.
 
 use std::future::Future;
 use std::io;
@@ -30,7 +31,8 @@ use crate::peers::append_queue::Append;
 
 /// Pause before entries are sent again after a failure.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Replaces [`RETRY_PAUSE`] for a silent node. Its first answer ends the pause ([`Group::retry_replication`](crate::Group)).
+/// Replaces [`RETRY_PAUSE`] for a silent node. Its first answer ends the pause
+/// ([`Group::retry_replication`](crate::Group)).
 const SILENT_RETRY_PAUSE: Duration = Duration::from_secs(30);
 
 /// Header of an append: vote, previous log id, commit index.
@@ -47,7 +49,8 @@ pub struct Network {
     pub throttle: Arc<Throttle>,
     /// Interval of the heartbeats.
     pub heartbeat: Duration,
-    /// The highest commit index that this node has sent to other replicas. Their readers may see entries up to this index.
+    /// The highest commit index that this node has sent to other replicas. Their readers may see entries up
+    /// to this index.
     pub sent_commit_index: Arc<AtomicU64>,
 }
 
@@ -205,12 +208,14 @@ impl RaftNetworkV2<Types> for Connection {
         let Network { peers, group, heartbeat, .. } = &self.network;
         peers.guard().floor(*group).map_err(unreachable)?;
         let has_news = !entries.is_empty() || self.received_commit != request.leader_commit;
-        // A request waits for the first heartbeat after a hibernation. Other heartbeats can wait to share a message.
+        // A request waits for the first heartbeat after a hibernation. Other heartbeats can wait to share a
+        // message.
         let is_first = self.sent_at.is_some_and(|sent_at| sent_at.elapsed() > *heartbeat * 2);
         let delay_max = if has_news || is_first { Duration::ZERO } else { *heartbeat / 10 };
         self.sent_at = Some(clock::now());
         let client = peers.append_client(self.target, has_news.then_some(*group)).map_err(unreachable)?;
-        // Store it before sending: a reader on the target may see these entries first, and reads here must then include them.
+        // Store it before sending: a reader on the target may see these entries first, and reads here must
+        // then include them.
         let committed = request.leader_commit.map_or(0, |committed| committed.index);
         self.network.sent_commit_index.fetch_max(committed, Ordering::SeqCst);
         let append = Append { group: *group, head: encode_body(&head)?, entries, delay_max };

@@ -1,5 +1,5 @@
-//! Delays the proposals of a group, so that a backup can take a cut while writes arrive. A pause only makes progress more likely:
-//! callers must not rely on it for correctness.
+//! Delays the proposals of a group, so that a backup can take a cut while writes arrive. A pause only makes
+//! progress more likely: callers must not rely on it for correctness.
 
 use std::sync::{Arc, Weak};
 

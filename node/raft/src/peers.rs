@@ -1,16 +1,17 @@
 //! Connections to the other nodes.
 //!
-//! The placement map contains the addresses; [`Peers::update_addresses`] applies each newer map. A channel connects on first use and
-//! resolves the host name on each attempt. It reconnects when the address changes or the connection breaks. For each peer
-//! there are [`CONNECTIONS`] connections for groups, each with an [`AppendQueue`] for appends. The first one is for votes and
-//! heartbeats, so that large appends do not delay them; the others are for entries. One more connection is for bulk data
-//! (Raft snapshots and moved rows).
+//! The placement map contains the addresses; [`Peers::update_addresses`] applies each newer map. A channel
+//! connects on first use and resolves the host name on each attempt. It reconnects when the address changes
+//! or the connection breaks. For each peer there are [`CONNECTIONS`] connections for groups, each with an
+//! [`AppendQueue`] for appends. The first one is for votes and heartbeats, so that large appends do not delay
+//! them; the others are for entries. One more connection is for bulk data (Raft snapshots and moved rows).
 //!
-//! If many nodes change their addresses at once, the meta group has no quorum to store the new ones. Each node therefore also
-//! uses the addresses that the others announce to it ([`Peers::use_announced_address`]), until the map changes.
+//! If many nodes change their addresses at once, the meta group has no quorum to store the new ones. Each
+//! node therefore also uses the addresses that the others announce to it ([`Peers::use_announced_address`]),
+//! until the map changes.
 //!
-//! Every call contains the cluster and the intended node ([`Peers::recipient`]). A process that has taken over an address rejects
-//! calls for another node.
+//! Every call contains the cluster and the intended node ([`Peers::recipient`]). A process that has taken
+//! over an address rejects calls for another node.
 
 pub mod append_queue;
 pub mod connect;
@@ -98,7 +99,8 @@ impl Peers {
         }
     }
 
-    /// Returns a number that increases whenever a group of this node opens or needs attention after a hibernation.
+    /// Returns a number that increases whenever a group of this node opens or needs attention after a
+    /// hibernation.
     pub fn wakeups(&self) -> u64 {
         self.wakeups.load(Ordering::SeqCst)
     }
@@ -160,8 +162,8 @@ impl Peers {
         });
     }
 
-    /// Connects to a member at the address that it has announced. `map` is the current placement map; the announced address is
-    /// used until a later map changes the addresses of the member.
+    /// Connects to a member at the address that it has announced. `map` is the current placement map; the
+    /// announced address is used until a later map changes the addresses of the member.
     pub fn use_announced_address(&self, map: &PlacementMap, node: &Node) {
         let Some(former) = map.node(node.id).filter(|former| former.uuid == node.uuid) else { return };
         let announced = AnnouncedNode { node: node.clone(), former: former.clone() };
@@ -211,8 +213,8 @@ impl Peers {
         }
     }
 
-    /// Replaces the connections to `node`, so that its host name is resolved again. A connection to another process at its former IP
-    /// address would otherwise stay open.
+    /// Replaces the connections to `node`, so that its host name is resolved again. A connection to another
+    /// process at its former IP address would otherwise stay open.
     pub fn reconnect(&self, node: NodeId) {
         if let Some(peer) = self.connections.write().get_mut(&node)
             && let Ok(opened) = self.open_connections(node, &peer.peer_address, &peer.address)
@@ -269,7 +271,8 @@ impl Peers {
         nodes.into_iter().find(|node| self.command_set(*node).is_some_and(|known| known < command_set))
     }
 
-    /// Returns the newest set of commands that `node` can apply, or `None` if it has not answered an append yet.
+    /// Returns the newest set of commands that `node` can apply, or `None` if it has not answered an append
+    /// yet.
     pub fn command_set(&self, node: NodeId) -> Option<u32> {
         // After an upgrade of the node, an unused stream still has the former value.
         self.with_peer(node, |peer| peer.append_queues.iter().filter_map(AppendQueue::command_set).max())

@@ -1,14 +1,15 @@
 //! Batches the proposals of a group, so that the log writes and replicates them together.
 //!
-//! One task per group submits the queued proposals to openraft. An idle group submits a proposal immediately. While a batch
-//! is in progress, the next one waits until it is large enough ([`BATCH_MIN`], [`BATCH_BYTES_MIN`]) or the previous one has
-//! completed. This is Nagle's algorithm for TCP segments (RFC 896). Large batches do not wait for each other.
+//! One task per group submits the queued proposals to openraft. An idle group submits a proposal immediately.
+//! While a batch is in progress, the next one waits until it is large enough ([`BATCH_MIN`],
+//! [`BATCH_BYTES_MIN`]) or the previous one has completed. This is Nagle's algorithm for TCP segments (RFC
+//! 896). Large batches do not wait for each other.
 //!
-//! A traced proposal has a span "replicate". It starts when the batch is submitted, and ends when a majority has stored the
-//! proposal and this node has applied it.
+//! A traced proposal has a span "replicate". It starts when the batch is submitted, and ends when a majority
+//! has stored the proposal and this node has applied it.
 //!
-//! Measured on 2026-11-21: with 64 clients that write one record each, batching saves 10 % of the syncs per record. The
-//! throughput did not change measurably.
+//! Measured on 2026-11-21: with 64 clients that write one record each, batching saves 10 % of the syncs per
+//! record. The throughput did not change measurably.
 
 use std::time::Duration;
 

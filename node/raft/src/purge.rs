@@ -1,7 +1,7 @@
 //! Checkpoints of a group's machine, and purges of its log.
 //!
-//! This module requests all purges itself. openraft's own policy would keep a fixed number of entries, and could replace a delayed
-//! purge with an earlier one.
+//! This module requests all purges itself. openraft's own policy would keep a fixed number of entries, and
+//! could replace a delayed purge with an earlier one.
 
 use std::time::Duration;
 
@@ -17,21 +17,22 @@ const STEP_TIMEOUT: Duration = Duration::from_millis(500);
 const CHECKPOINT_ATTEMPTS: usize = 4;
 
 impl Group {
-    /// Requests a call of [`Machine::checkpoint`](crate::machine::Machine::checkpoint), and returns without waiting for it.
+    /// Requests a call of [`Machine::checkpoint`](crate::machine::Machine::checkpoint), and returns without
+    /// waiting for it.
     pub fn checkpoint(&self) -> BoxFuture<'_, Result<(), ApiError>> {
         Box::pin(async { self.raft.trigger().snapshot().await.map_err(|error| self.stopped(&error)) })
     }
 
-    /// Requests a purge up to `durable`, except for [`entries_kept`](super::Options::entries_kept). `durable` is the log index of
-    /// the machine's durable state after its next checkpoint.
+    /// Requests a purge up to `durable`, except for [`entries_kept`](super::Options::entries_kept). `durable`
+    /// is the log index of the machine's durable state after its next checkpoint.
     pub fn purge(&self, durable: LogIndex) -> BoxFuture<'_, Result<(), ApiError>> {
         Box::pin(self.request_purge(durable, self.entries_kept))
     }
 
     /// Like [`Group::purge`], but keeps no entries, and waits briefly. Returns whether the purge is complete.
     ///
-    /// A leader delays a purge while it sends the entries to another replica. If it loses the leadership meanwhile, only a purge
-    /// with a higher index completes it.
+    /// A leader delays a purge while it sends the entries to another replica. If it loses the leadership
+    /// meanwhile, only a purge with a higher index completes it.
     pub fn purge_all(&self, durable: LogIndex) -> BoxFuture<'_, Result<bool, ApiError>> {
         Box::pin(async move {
             self.request_purge(durable, 0).await?;

@@ -1,17 +1,20 @@
 //! Keeps a node that has started from an old copy of its data folder from deciding anything.
 //!
-//! Such a node has forgotten votes and acknowledged entries. With a replica that lags, it could elect a leader without these entries.
+//! Such a node has forgotten votes and acknowledged entries. With a replica that lags, it could elect a
+//! leader without these entries.
 //!
-//! **Detection.** A [`FolderMark`] identifies a state of a data folder. Nodes send their marks with their answers, and members and
-//! routers keep the latest mark of each node. The folder is an old copy if another process of this node has sent a later mark than
-//! this process has started from. The same applies to a mark of this process that is later than all that it remembers: then its
-//! memory was restored too, as with a snapshot of a running virtual machine.
+//! **Detection.** A [`FolderMark`] identifies a state of a data folder. Nodes send their marks with their
+//! answers, and members and routers keep the latest mark of each node. The folder is an old copy if another
+//! process of this node has sent a later mark than this process has started from. The same applies to a mark
+//! of this process that is later than all that it remembers: then its memory was restored too, as with a
+//! snapshot of a running virtual machine.
 //!
-//! **Recovery.** The node neither votes nor accepts entries until all other shard nodes have returned the end of each of their logs.
-//! The highest vote and the highest log id of a group are its *floor*. From then on, the node acts as if its own replica had reached
-//! the floor: it rejects older leaders and candidates with shorter logs, also itself. The leaders then send it the missing entries or
-//! files. If all nodes were restored, the replica with the longest log wins. Source: the recovery protocol in B. Liskov and J. Cowling,
-//! "Viewstamped Replication Revisited", 2012.
+//! **Recovery.** The node neither votes nor accepts entries until all other shard nodes have returned the end
+//! of each of their logs. The highest vote and the highest log id of a group are its *floor*. From then on,
+//! the node acts as if its own replica had reached the floor: it rejects older leaders and candidates with
+//! shorter logs, also itself. The leaders then send it the missing entries or files. If all nodes were
+//! restored, the replica with the longest log wins. Source: the recovery protocol in B. Liskov and J.
+//! Cowling, "Viewstamped Replication Revisited", 2012.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -105,7 +108,8 @@ impl RollbackGuard {
         mark
     }
 
-    /// Records a mark of any node. A later mark of this node that this process has not sent stops all its groups.
+    /// Records a mark of any node. A later mark of this node that this process has not sent stops all its
+    /// groups.
     pub fn record(&self, mark: FolderMark) {
         let mut state = self.state.lock();
         if mark.node != self.node.0 {
@@ -185,8 +189,8 @@ impl RollbackGuard {
 }
 
 impl super::Group {
-    /// Whether this replica contains everything that it may have acknowledged before it joined, or before its node started from an
-    /// old copy.
+    /// Whether this replica contains everything that it may have acknowledged before it joined, or before its
+    /// node started from an old copy.
     pub fn has_reached_floor(&self) -> bool {
         let Ok(LogEnd { last: mut floor, .. }) = self.peers.guard().floor(self.id) else { return false };
         if !self.may_campaign.load(Ordering::Relaxed) {
@@ -198,7 +202,8 @@ impl super::Group {
         floor.is_none() || LogStore::new(self.log.clone()).end().is_ok_and(|end| end.last >= floor)
     }
 
-    /// Allows or forbids elections of this replica. The only voter of a group would win them without a call. Call it regularly.
+    /// Allows or forbids elections of this replica. The only voter of a group would win them without a call.
+    /// Call it regularly.
     pub fn follow_guard(&self) {
         if !self.may_campaign.load(Ordering::Relaxed) && self.has_reached_floor() {
             self.may_campaign.store(true, Ordering::Relaxed);

@@ -1,5 +1,5 @@
-//! Receiver of a Raft snapshot. It writes the files to a staging folder next to the replica's folder, and then replaces that
-//! folder as a whole.
+//! Receiver of a Raft snapshot. It writes the files to a staging folder next to the replica's folder, and
+//! then replaces that folder as a whole.
 //!
 //! ```text
 //! <folder>                    state of the replica
@@ -8,9 +8,10 @@
 //! <folder>.old                previous state, exists only between two renames
 //! ```
 //!
-//! The node stops the replica before [`SnapshotReceiver::install`] and opens it again afterwards. After a crash in between,
-//! [`recover`] completes the replacement at the next start. An installed state is always committed and never older than the
-//! replica's own state: during the transfer, the replica may receive and apply entries from the log.
+//! The node stops the replica before [`SnapshotReceiver::install`] and opens it again afterwards. After a
+//! crash in between, [`recover`] completes the replacement at the next start. An installed state is always
+//! committed and never older than the replica's own state: during the transfer, the replica may receive and
+//! apply entries from the log.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -63,8 +64,8 @@ fn is_plain_name(part: &str) -> bool {
 }
 
 impl SnapshotReceiver {
-    /// Starts or continues the transfer of `files` as the replacement for `folder`. Links the files that the replica already
-    /// has. Returns, for each file, the offset from which the sender must continue.
+    /// Starts or continues the transfer of `files` as the replacement for `folder`. Links the files that the
+    /// replica already has. Returns, for each file, the offset from which the sender must continue.
     pub fn open(folder: &Path, files: Vec<peer::SnapshotFile>) -> io::Result<(SnapshotReceiver, Vec<u64>)> {
         if files.len() > FILES_MAX {
             return Err(invalid_input(format!(
@@ -93,13 +94,14 @@ impl SnapshotReceiver {
         Ok((SnapshotReceiver { staging, files, open: None, is_verified: false }, offsets))
     }
 
-    /// Returns the number of bytes that exist: the whole file if the replica or an earlier transfer has it, or the part that
-    /// an interrupted transfer received.
+    /// Returns the number of bytes that exist: the whole file if the replica or an earlier transfer has it,
+    /// or the part that an interrupted transfer received.
     fn existing_bytes(own: &Path, staged: &Path, file: &peer::SnapshotFile) -> io::Result<u64> {
         if fs::exists(staged)? {
             let length = fs::open(staged)?.len()?;
-            // A shorter file is the result of an interrupted transfer. But if it has a second hard link, it belongs to the
-            // replica and was linked for an earlier offer. Appending to it would change the replica's file.
+            // A shorter file is the result of an interrupted transfer. But if it has a second hard link, it
+            // belongs to the replica and was linked for an earlier offer. Appending to it would change the
+            // replica's file.
             if length < file.bytes && fs::link_count(staged)? == 1 || has_content(staged, file)? {
                 return Ok(length.min(file.bytes));
             }
@@ -190,16 +192,16 @@ impl SnapshotReceiver {
         Ok(())
     }
 
-    /// Verifies the files and marks the state as complete. From then on, [`recover`] installs it after a crash, so the replica must
-    /// not apply entries any more.
+    /// Verifies the files and marks the state as complete. From then on, [`recover`] installs it after a
+    /// crash, so the replica must not apply entries any more.
     pub fn finish(mut self) -> io::Result<()> {
         self.verify()?;
         fs::write_atomic(&self.staging.join(COMPLETE), b"complete\n")
     }
 
-    /// Replaces the folder of a stopped replica with the received state. Discards the received state instead if the replica has
-    /// applied more than its last entry, `end`: the entries after it may be missing from the log. Returns whether it replaced the
-    /// folder.
+    /// Replaces the folder of a stopped replica with the received state. Discards the received state instead
+    /// if the replica has applied more than its last entry, `end`: the entries after it may be missing from
+    /// the log. Returns whether it replaced the folder.
     pub fn install(self, folder: &Path, applied: LogIndex, end: LogIndex) -> io::Result<bool> {
         if applied >= end {
             fs::remove_dir_all(&self.staging)?;
@@ -506,7 +508,8 @@ mod tests {
         let (receiver, offsets) = SnapshotReceiver::open(&folder, list(&source).unwrap()).unwrap();
         assert_eq!(offsets, [5000, 0, 3 << 20], "the replica already has all files");
         drop(receiver);
-        // The transfer is interrupted. Another leader then offers a longer file with the same name and the same beginning.
+        // The transfer is interrupted. Another leader then offers a longer file with the same name and the
+        // same beginning.
         std::fs::write(source.join("MANIFEST"), vec![1; 6000]).unwrap();
         let files = list(&source).unwrap();
         let (mut receiver, offsets) = SnapshotReceiver::open(&folder, files.clone()).unwrap();

@@ -1,5 +1,5 @@
-//! Sender of a Raft snapshot. It creates hard links to the durable state, offers the files with their checksums, and sends
-//! only the missing data, in pieces and with a rate limit.
+//! Sender of a Raft snapshot. It creates hard links to the durable state, offers the files with their
+//! checksums, and sends only the missing data, in pieces and with a rate limit.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,12 +1,13 @@
 //! openraft's state machine on top of a [`Machine`].
 //!
-//! openraft passes entries as a stream. The state machine applies them one by one, publishes them together, and then sends
-//! the replies. A client with a reply therefore also sees the effect. A batch ends with the stream or after [`BATCH_MAX`]
-//! entries.
+//! openraft passes entries as a stream. The state machine applies them one by one, publishes them together,
+//! and then sends the replies. A client with a reply therefore also sees the effect. A batch ends with the
+//! stream or after [`BATCH_MAX`] entries.
 //!
-//! A *Raft snapshot* refers to the machine's durable state. Creating one costs nothing and allows openraft to purge the log
-//! behind it. A snapshot that is sent contains hard links to that state until it is dropped (`snapshot_sender`). This module never
-//! installs a snapshot: the node stops the receiving replica, replaces its folder, and opens it again (`snapshot_receiver`).
+//! A *Raft snapshot* refers to the machine's durable state. Creating one costs nothing and allows openraft to
+//! purge the log behind it. A snapshot that is sent contains hard links to that state until it is dropped
+//! (`snapshot_sender`). This module never installs a snapshot: the node stops the receiving replica, replaces
+//! its folder, and opens it again (`snapshot_receiver`).
 
 use std::io;
 use std::path::PathBuf;
@@ -34,7 +35,8 @@ const MARK_BYTES: usize = 256;
 pub struct StateMachine {
     machine: Box<dyn Machine>,
     mark: Mark,
-    /// Stored after the encoded mark, where readers of the mark ignore it. Restored and older states have none.
+    /// Stored after the encoded mark, where readers of the mark ignore it. Restored and older states have
+    /// none.
     history: Arc<Mutex<History>>,
     /// Prefix for folders with links to the state that is sent.
     links_prefix: PathBuf,
@@ -59,8 +61,8 @@ fn decode(mark: &[u8]) -> Result<Mark, Fault> {
 }
 
 impl StateMachine {
-    /// Creates the adapter for a machine that was just opened. `links_prefix` is the prefix for folders with links to sent state.
-    /// The adapter creates such links only after `is_open` is set.
+    /// Creates the adapter for a machine that was just opened. `links_prefix` is the prefix for folders with
+    /// links to sent state. The adapter creates such links only after `is_open` is set.
     pub fn new(
         machine: Box<dyn Machine>,
         links_prefix: PathBuf,

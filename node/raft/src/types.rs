@@ -41,8 +41,8 @@ pub type StoredMembership = StoredMembershipOf<Types>;
 /// A log entry.
 pub type Entry = openraft::alias::EntryOf<Types>;
 
-/// The position of a state machine's state: the last applied entry and the membership at that point. The state machine stores
-/// it as opaque bytes.
+/// The position of a state machine's state: the last applied entry and the membership at that point. The
+/// state machine stores it as opaque bytes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Mark {
     /// The last applied entry.
@@ -51,8 +51,8 @@ pub struct Mark {
     pub membership: StoredMembership,
 }
 
-/// Returns the encoded mark of a restored state at `index`, with `node` as the only voter. The state looks like the result of
-/// a log that this node wrote in term 0 and has purged since.
+/// Returns the encoded mark of a restored state at `index`, with `node` as the only voter. The state looks
+/// like the result of a log that this node wrote in term 0 and has purged since.
 pub fn restored_mark(node: flotilla_model::ids::NodeId, index: u64) -> Result<Vec<u8>, postcard::Error> {
     use openraft::vote::RaftLeaderId as _;
     let leader = openraft::alias::LeaderIdOf::<Types>::new(0, node.0).to_committed();
@@ -68,8 +68,8 @@ enum EntryHeader {
     Membership(Membership<u64, BasicNode>),
 }
 
-/// Encodes an entry for the log: length of the header (u32, little endian), header (log id and type, as postcard), command.
-/// Decoding does not copy the command.
+/// Encodes an entry for the log: length of the header (u32, little endian), header (log id and type, as
+/// postcard), command. Decoding does not copy the command.
 pub fn encode_entry(entry: &Entry) -> Result<Bytes, postcard::Error> {
     let (head, command) = match &entry.payload {
         EntryPayload::Blank => (EntryHeader::Blank, &[][..]),

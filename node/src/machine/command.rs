@@ -1,8 +1,8 @@
 //! The commands in a partition's log. The leader encodes each command once, and every replica decodes it.
 //!
-//! Layout: a version byte, followed by postcard. A command contains everything that determines its result: rows in their
-//! stored form, and the field types that the leader used to interpret a filter. The replicas cannot use their own types,
-//! because they apply changes to the collection's fields at different times.
+//! Layout: a version byte, followed by postcard. A command contains everything that determines its result:
+//! rows in their stored form, and the field types that the leader used to interpret a filter. The replicas
+//! cannot use their own types, because they apply changes to the collection's fields at different times.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,14 +30,13 @@ const VERSION_WITH_ROW_VERSIONS: u8 = 6;
 /// Maximum number of conditions that a write by keys tests on a worker thread of the runtime.
 const FAST_CONDITIONS_MAX: usize = 32;
 
-/// Identifies the operations that this version can apply. Increases with each new operation: see [`Operation::command_set`].
-/// Set 2 adds target recalls to the changes of the catalogue. Set 3 adds changes of replication factors and of preferred leaders.
-/// Set 4 adds patterns that ignore case, and patches by filter in steps. Set 5 adds text types and text settings to the catalogue.
-/// Set 6 adds annotations to the catalogue.
-/// In filters, set 6 adds slices and higher limits.
-/// Set 7 adds empty sparse vectors, derived vectors, and restores over a collection.
-/// Set 8 adds writes that keep the versions of records, and replacements of any size.
-/// In filters, set 8 adds JSON paths.
+/// Identifies the operations that this version can apply. Increases with each new operation: see
+/// [`Operation::command_set`]. Set 2 adds target recalls to the changes of the catalogue. Set 3 adds changes
+/// of replication factors and of preferred leaders. Set 4 adds patterns that ignore case, and patches by
+/// filter in steps. Set 5 adds text types and text settings to the catalogue. Set 6 adds annotations to the
+/// catalogue. In filters, set 6 adds slices and higher limits. Set 7 adds empty sparse vectors, derived
+/// vectors, and restores over a collection. Set 8 adds writes that keep the versions of records, and
+/// replacements of any size. In filters, set 8 adds JSON paths.
 pub const COMMAND_SET: u32 = 8;
 /// See [`COMMAND_SET`].
 pub const VERSIONS_COMMAND_SET: u32 = 8;
@@ -51,7 +50,8 @@ pub struct Command {
     pub request: Option<RequestId>,
     /// The operation that every replica applies.
     pub body: Operation,
-    /// The vectors that the leader knew, if the collection has added or dropped any. Replicas declare them before the operation.
+    /// The vectors that the leader knew, if the collection has added or dropped any. Replicas declare them
+    /// before the operation.
     pub vectors: Vec<VectorSlot>,
 }
 
@@ -62,7 +62,8 @@ pub struct RequestId {
     pub client: u64,
     /// Increases with each write of the client.
     pub serial: u64,
-    /// The [`content_hash`](flotilla_proto::content_hash) of the write, which is the same in a retry. 0: unknown.
+    /// The [`content_hash`](flotilla_proto::content_hash) of the write, which is the same in a retry. 0:
+    /// unknown.
     pub content_hash: u64,
 }
 
@@ -80,7 +81,8 @@ pub enum Operation {
     Upsert(Vec<StoredRow>),
     /// Deletes the records with these keys.
     Delete(Vec<Key>),
-    /// Changes no records. Stores the digest of the current state, and with `deep` also a view of it for a limited time.
+    /// Changes no records. Stores the digest of the current state, and with `deep` also a view of it for a
+    /// limited time.
     Digest {
         /// Whether the records will be read.
         deep: bool,
@@ -154,7 +156,8 @@ pub enum Operation {
     },
     /// Applies a step of a patch by filter that is too large for [`Operation::PatchMatching`].
     PatchInSteps(FilterPatch, PatchStep),
-    /// Like [`Operation::Change`], for the server's own fill of derived vectors. The records keep their versions.
+    /// Like [`Operation::Change`], for the server's own fill of derived vectors. The records keep their
+    /// versions.
     Fill {
         /// The vectors of single records.
         patches: Vec<PatchRow>,
@@ -181,7 +184,8 @@ pub struct FilterPatch {
 /// A step of a large patch by filter. All steps have the id of the request.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub enum PatchStep {
-    /// Changes those of the records that still match the filter. The reply counts only these, and is not stored.
+    /// Changes those of the records that still match the filter. The reply counts only these, and is not
+    /// stored.
     Change(Vec<Key>),
     /// Stores the result of all steps for retries of the request.
     Finish {
@@ -193,7 +197,8 @@ pub enum PatchStep {
 }
 
 impl Operation {
-    /// Returns the first [`COMMAND_SET`] with this operation. A replica with an older one would skip the command.
+    /// Returns the first [`COMMAND_SET`] with this operation. A replica with an older one would skip the
+    /// command.
     pub fn command_set(&self) -> u32 {
         if self.keeps_versions() {
             return VERSIONS_COMMAND_SET;

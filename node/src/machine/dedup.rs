@@ -1,39 +1,46 @@
-//! Deduplication of client requests: a repeated request is applied once and returns the same reply as the first time.
+//! Deduplication of client requests: a repeated request is applied once and returns the same reply as the
+//! first time.
 //!
-//! A window stores the replies to the latest [`REQUESTS_PER_CLIENT_MAX`] requests of each client, in any order of arrival. It
-//! contains at most [`CLIENTS_MAX`] clients and evicts the one that was inactive for the longest time, by log index. If a client
-//! exceeds its limit, the request with the lowest serial number is evicted. Requests up to that number are rejected from then
-//! on, because the window cannot show whether they were applied. The windows are part of the machine's state: they depend
-//! only on the log, and the manifest contains them.
+//! A window stores the replies to the latest [`REQUESTS_PER_CLIENT_MAX`] requests of each client, in any
+//! order of arrival. It contains at most [`CLIENTS_MAX`] clients and evicts the one that was inactive for the
+//! longest time, by log index. If a client exceeds its limit, the request with the lowest serial number is
+//! evicted. Requests up to that number are rejected from then on, because the window cannot show whether they
+//! were applied. The windows are part of the machine's state: they depend only on the log, and the manifest
+//! contains them.
 //!
-//! **Slot moves.** A request can contain records of several partitions, and slot moves change which partition receives which
-//! records. A partition therefore has one window for the keys that it always owned, and one for each *piece* of the key space
-//! that it received by a move. The window of a piece begins as a copy of the source partition's window, taken after the
-//! source was frozen. The state machine checks a command against the window of each piece that contains some of its keys, and
-//! applies it to the pieces that have not seen it. As long as the ID of a request is stored:
+//! **Slot moves.** A request can contain records of several partitions, and slot moves change which partition
+//! receives which records. A partition therefore has one window for the keys that it always owned, and one
+//! for each *piece* of the key space that it received by a move. The window of a piece begins as a copy of
+//! the source partition's window, taken after the source was frozen. The state machine checks a command
+//! against the window of each piece that contains some of its keys, and applies it to the pieces that have
+//! not seen it. As long as the ID of a request is stored:
 //!
-//! * Each record is written once, however often the request is sent and wherever the slot has moved. The records of one piece
-//!   are always sent to the piece's owner together, and the owner's reply moves with the piece.
-//! * A repeated request returns a log index of this partition: that of the write, or that of the import that transferred the
-//!   reply.
-//! * For upserts, the reply counts all records in the request. For a transferred reply, only the number of deleted or inserted
-//!   records among all keys of the source partition is known. The reply contains that number, but at most the number of keys
-//!   in the request.
-//! * Deletes and patches by filter are sent to every partition, and each partition counts its own changes. The source
-//!   partition continues to report the changes that it made before a move.
+//! * Each record is written once, however often the request is sent and wherever the slot has moved. The
+//!   records of one piece are always sent to the piece's owner together, and the owner's reply moves with the
+//!   piece.
+//! * A repeated request returns a log index of this partition: that of the write, or that of the import that
+//!   transferred the reply.
+//! * For upserts, the reply counts all records in the request. For a transferred reply, only the number of
+//!   deleted or inserted records among all keys of the source partition is known. The reply contains that
+//!   number, but at most the number of keys in the request.
+//! * Deletes and patches by filter are sent to every partition, and each partition counts its own changes.
+//!   The source partition continues to report the changes that it made before a move.
 //!
-//! The number of pieces is limited ([`PIECES_MAX`]). When the oldest piece is removed, its keys belong to the partition's own
-//! window, as if they had always been there. If a client then repeats an older request, it may be applied again.
+//! The number of pieces is limited ([`PIECES_MAX`]). When the oldest piece is removed, its keys belong to the
+//! partition's own window, as if they had always been there. If a client then repeats an older request, it
+//! may be applied again.
 //!
-//! If a client uses the id of a stored request for another write, the state machine rejects this write. It compares the hashes
-//! of the whole requests ([`content_hash`](flotilla_proto::content_hash)), because after a move, the part of a retry can contain
-//! other records than that of the first attempt.
+//! If a client uses the id of a stored request for another write, the state machine rejects this write. It
+//! compares the hashes of the whole requests ([`content_hash`](flotilla_proto::content_hash)), because after
+//! a move, the part of a retry can contain other records than that of the first attempt.
 //!
-//! If the state machine decides a request record by record, the reply also contains the rejected records ([`rejections`]). They
-//! are stored by key and move with their piece, so that the owner can answer for exactly the records that it receives.
+//! If the state machine decides a request record by record, the reply also contains the rejected records
+//! ([`rejections`]). They are stored by key and move with their piece, so that the owner can answer for
+//! exactly the records that it receives.
 //!
-//! 2026-11-21: the windows are not stored in the derived store. Windows that are newer than the manifest would treat replayed
-//! requests as repeated ones. With the windows in the manifest, the replay rebuilds them exactly.
+//! 2026-11-21: the windows are not stored in the derived store. Windows that are newer than the manifest
+//! would treat replayed requests as repeated ones. With the windows in the manifest, the replay rebuilds them
+//! exactly.
 
 mod rejections;
 
@@ -90,8 +97,8 @@ pub struct DedupWindow {
 }
 
 impl DedupWindow {
-    /// Returns the reply to `request` if it was already applied or is too old; `None` if it is new. Rejects another write with
-    /// the same id.
+    /// Returns the reply to `request` if it was already applied or is too old; `None` if it is new. Rejects
+    /// another write with the same id.
     pub fn reply_to(&self, request: RequestId) -> Option<Reply> {
         let client = self.clients.get(&request.client)?;
         match client.done.get(&request.serial) {
@@ -131,7 +138,8 @@ impl DedupWindow {
         }
     }
 
-    /// Adds the counts of a piece that is removed: this window then reports the changes that the partition made to it.
+    /// Adds the counts of a piece that is removed: this window then reports the changes that the partition
+    /// made to it.
     fn merge_counts(&mut self, piece: &ReceivedPiece) {
         for (id, client) in &piece.window.clients {
             let Some(own) = self.clients.get_mut(id) else { continue };
@@ -222,7 +230,8 @@ impl Dedup {
         self.window(window).reply_to(request)
     }
 
-    /// Whether this partition applied the request with the reply `log_index`, and not the previous owner of the piece.
+    /// Whether this partition applied the request with the reply `log_index`, and not the previous owner of
+    /// the piece.
     pub fn is_applied_here(&self, window: WindowId, log_index: LogIndex) -> bool {
         window.and_then(|index| self.pieces.get(index)).is_none_or(|piece| log_index > piece.imported_at)
     }
@@ -261,7 +270,8 @@ impl Dedup {
         self.window_mut(window).record_rejections(request, index, Some(rejected));
     }
 
-    /// Returns the replies to transfer with `area`, in parts. Each window provides at least one part, even if it is empty.
+    /// Returns the replies to transfer with `area`, in parts. Each window provides at least one part, even if
+    /// it is empty.
     pub(super) fn export_replies(&self, area: &KeySet) -> Vec<TransferredReplies> {
         let mut own = area.clone();
         let mut parts = Vec::new();
@@ -306,7 +316,8 @@ impl Dedup {
         }
     }
 
-    /// Returns the rejected records of the requests in [`Dedup::export_replies`], for each window that contains any.
+    /// Returns the rejected records of the requests in [`Dedup::export_replies`], for each window that
+    /// contains any.
     pub(super) fn export_rejections(&self, area: &KeySet) -> Vec<TransferredRejections> {
         let mut own = area.clone();
         let mut parts = Vec::new();

@@ -14,7 +14,8 @@ pub struct DerivedVectors {
     pub fields: BTreeMap<u16, Vec<String>>,
     /// Number of all vectors, including dropped ones. The maximum if the command does not contain it.
     pub slots: usize,
-    /// The [`text_hash`] of each vector that a router has computed, by the position of its patch and its ordinal.
+    /// The [`text_hash`] of each vector that a router has computed, by the position of its patch and its
+    /// ordinal.
     pub text_hashes: BTreeMap<(usize, u16), u64>,
 }
 
@@ -53,8 +54,8 @@ impl DerivedVectors {
         }
     }
 
-    /// Whether a vector of the patch at `position` applies to a record with these texts. A concurrent write can have changed a text
-    /// since the router read it. The vectors of callers always apply.
+    /// Whether a vector of the patch at `position` applies to a record with these texts. A concurrent write
+    /// can have changed a text since the router read it. The vectors of callers always apply.
     pub(super) fn applies(&self, position: usize, ordinal: u16, texts: &[Option<String>]) -> bool {
         self.text_hashes.get(&(position, ordinal)).is_none_or(|hash| {
             let mut texts = self.fields.keys().zip(texts);

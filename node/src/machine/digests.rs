@@ -1,8 +1,10 @@
-//! Stores the rolling digests at the log indexes that leaders requested last, and for a limited time the views there.
+//! Stores the rolling digests at the log indexes that leaders requested last, and for a limited time the
+//! views there.
 //!
-//! All replicas apply a `Digest` command at the same log index. The stored digests are not part of the machine's state. After
-//! a restart, requests for them fail, and the leader compares at a newer index. A view keeps segments alive, so only a few
-//! are stored, for at most [`DIGEST_VIEW_AGE_MAX`]. The owner must call [`Digests::expire`] after [`Digests::wait_for_view`].
+//! All replicas apply a `Digest` command at the same log index. The stored digests are not part of the
+//! machine's state. After a restart, requests for them fail, and the leader compares at a newer index. A view
+//! keeps segments alive, so only a few are stored, for at most [`DIGEST_VIEW_AGE_MAX`]. The owner must call
+//! [`Digests::expire`] after [`Digests::wait_for_view`].
 
 use std::collections::VecDeque;
 use std::time::Duration;

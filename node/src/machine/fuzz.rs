@@ -9,10 +9,11 @@ use flotilla_storage::row::{StoredRow, decode_payload};
 use super::command::{Command, Operation};
 use super::persisted_state::{self, PersistedState};
 
-/// The first byte selects the format of the others: a log entry, a command, or the header of a snapshot offer.
+/// The first byte selects the format of the others: a log entry, a command, or the header of a snapshot
+/// offer.
 ///
-/// **Property.** Decoding returns a value or an error and never panics, even if the input claims to be deeply nested. A
-/// decoded value survives encoding and decoding.
+/// **Property.** Decoding returns a value or an error and never panics, even if the input claims to be deeply
+/// nested. A decoded value survives encoding and decoding.
 pub fn log_entry(bytes: &[u8]) {
     let Some((format, bytes)) = bytes.split_first() else { return };
     let bytes = Bytes::copy_from_slice(bytes);
@@ -25,7 +26,8 @@ pub fn log_entry(bytes: &[u8]) {
 
 /// Decodes the state of a state machine.
 ///
-/// **Property.** Decoding returns a value or an error and never panics. A decoded state survives encoding and decoding.
+/// **Property.** Decoding returns a value or an error and never panics. A decoded state survives encoding and
+/// decoding.
 pub fn machine_state(bytes: &[u8]) {
     let Ok(state) = PersistedState::decode(bytes) else { return };
     let PersistedState { mark, dedup, digest, moves, touched, replaces } = state;

@@ -5,20 +5,22 @@
 //! target B: BeginImport ─> Import* ─> (the last: complete) ─> meta commits ─> EndImport{committed} ─> settled
 //! ```
 //!
-//! Every step is a command in the log, so all replicas have the same state, and a restart loses nothing. A step can arrive
-//! twice, late, or from a former leader. The following rules keep moves correct:
+//! Every step is a command in the log, so all replicas have the same state, and a restart loses nothing. A
+//! step can arrive twice, late, or from a former leader. The following rules keep moves correct:
 //!
-//! * **Fence.** Each driver of a move first proposes `Begin` in A; the log index of that command is its fence. B accepts
-//!   imports only with the newest fence, and each sequence number only once per fence. Imports of two drivers therefore never
-//!   mix: B applies those of one driver, and then those of the next one, which continues at B's cursor.
-//! * **Touched keys.** After `Begin`, A stores each key written in the area, with the log index of its last write, until B
-//!   has received it (`Shipped`). If there are too many, the move starts again with the same ID.
-//! * **Freeze** rejects writes to the area in A. **HandOver** also rejects reads, because from then on the meta group can
-//!   assign the area to B at any time, and A does not see the writes that B then accepts.
-//! * **The placement map decides.** Only a map of the move's epoch or later shows whether the move was committed: it was if A
-//!   does not own the area any more, or if B owns it.
-//! * **Areas that were given away stay closed.** A rejects writes to them and does not return their rows, even to callers
-//!   with an old map, until another move brings the area back.
+//! * **Fence.** Each driver of a move first proposes `Begin` in A; the log index of that command is its
+//!   fence. B accepts imports only with the newest fence, and each sequence number only once per fence.
+//!   Imports of two drivers therefore never mix: B applies those of one driver, and then those of the next
+//!   one, which continues at B's cursor.
+//! * **Touched keys.** After `Begin`, A stores each key written in the area, with the log index of its last
+//!   write, until B has received it (`Shipped`). If there are too many, the move starts again with the same
+//!   ID.
+//! * **Freeze** rejects writes to the area in A. **HandOver** also rejects reads, because from then on the
+//!   meta group can assign the area to B at any time, and A does not see the writes that B then accepts.
+//! * **The placement map decides.** Only a map of the move's epoch or later shows whether the move was
+//!   committed: it was if A does not own the area any more, or if B owns it.
+//! * **Areas that were given away stay closed.** A rejects writes to them and does not return their rows,
+//!   even to callers with an old map, until another move brings the area back.
 //!
 //! This module does not use clocks, placement maps or rows. [`crate::worker::slot_moves`] drives the moves.
 
@@ -87,7 +89,8 @@ pub enum MoveStep {
         area: KeySet,
         /// Epoch of the placement map that contains the move.
         epoch: Epoch,
-        /// Log index at which A began to store touched keys. If it changes, B discards the rows received so far.
+        /// Log index at which A began to store touched keys. If it changes, B discards the rows received so
+        /// far.
         begun: LogIndex,
         /// The driver's fence.
         fence: LogIndex,
@@ -110,7 +113,8 @@ pub enum MoveStep {
         /// Whether these are the last rows of the area.
         is_last: bool,
     },
-    /// B: gives later writes to the area higher versions than all that A has assigned, also to records that are deleted by now.
+    /// B: gives later writes to the area higher versions than all that A has assigned, also to records that
+    /// are deleted by now.
     RaiseVersions {
         /// The ID of the move.
         id: u64,
@@ -279,7 +283,8 @@ impl SlotMoves {
         self.dropping.iter().any(|(_, dropped)| dropped.overlaps(area))
     }
 
-    /// Applies [`MoveStep::Begin`]. Returns true if touched keys are stored from `index` on, and earlier ones must be removed.
+    /// Applies [`MoveStep::Begin`]. Returns true if touched keys are stored from `index` on, and earlier ones
+    /// must be removed.
     pub(super) fn begin(&mut self, index: LogIndex, new: OutgoingMove) -> Result<bool, StepRejection> {
         if let Some(current) = &mut self.outgoing {
             if current.id != new.id {
@@ -339,8 +344,8 @@ impl SlotMoves {
         Some(ended.area)
     }
 
-    /// Applies [`MoveStep::BeginImport`]. If `begun` has changed, it discards the rows received so far and returns
-    /// [`StepRejection::Busy`], so that the driver retries.
+    /// Applies [`MoveStep::BeginImport`]. If `begun` has changed, it discards the rows received so far and
+    /// returns [`StepRejection::Busy`], so that the driver retries.
     pub(super) fn begin_import(&mut self, new: IncomingMove) -> Result<(), StepRejection> {
         if self.received.overlaps(&new.area) {
             return Err(StepRejection::Ended);
@@ -416,8 +421,8 @@ impl SlotMoves {
 /// Encoded keys written since a move began, with the log index of their last write.
 pub type TouchedKeys = BTreeMap<Vec<u8>, LogIndex>;
 
-/// The state that a state machine publishes to other components on this node. It updates `moves` and `replaces` at the end of
-/// a batch, and the other fields with each command.
+/// The state that a state machine publishes to other components on this node. It updates `moves` and
+/// `replaces` at the end of a batch, and the other fields with each command.
 #[derive(Debug)]
 pub struct PublishedState {
     /// The moves as of the last published batch.
@@ -447,7 +452,8 @@ impl PublishedState {
         self.moves.borrow().clone()
     }
 
-    /// Returns the replies to transfer with an area, in parts that fit a message. There is always at least one part.
+    /// Returns the replies to transfer with an area, in parts that fit a message. There is always at least
+    /// one part.
     pub fn export_replies(&self, area: &KeySet) -> Vec<TransferredReplies> {
         self.dedup.lock().export_replies(area)
     }

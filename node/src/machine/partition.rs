@@ -1,10 +1,10 @@
 //! The state machine of a partition: applies commands to its store.
 //!
-//! Before a write changes rows, the state machine answers two questions, using only its own state, so that all replicas
-//! decide equally. Was the request already applied? The deduplication windows of its keys contain the answer
-//! ([`super::dedup`]). Can the keys be written here, or are they moving ([`super::moves`])? Normally, both checks only find
-//! empty sets ([`admit`]). Then the write changes the rows ([`apply`]). [`move_steps`] applies the steps of slot moves, and
-//! [`replace`] those of replacements.
+//! Before a write changes rows, the state machine answers two questions, using only its own state, so that
+//! all replicas decide equally. Was the request already applied? The deduplication windows of its keys
+//! contain the answer ([`super::dedup`]). Can the keys be written here, or are they moving
+//! ([`super::moves`])? Normally, both checks only find empty sets ([`admit`]). Then the write changes the
+//! rows ([`apply`]). [`move_steps`] applies the steps of slot moves, and [`replace`] those of replacements.
 
 mod admit;
 mod apply;
@@ -121,8 +121,9 @@ impl PartitionMachine {
         self.published_state.clone()
     }
 
-    /// Returns the specification for a filter that the leader has checked with these fields. It depends only on the log, because
-    /// replicas receive changes of the collection at different times. A valid filter has the same meaning if its fields are lenient.
+    /// Returns the specification for a filter that the leader has checked with these fields. It depends only
+    /// on the log, because replicas receive changes of the collection at different times. A valid filter has
+    /// the same meaning if its fields are lenient.
     fn spec_for_filter(&self, fields: BTreeMap<String, FieldType>) -> CollectionSpec {
         let vector_slots = self.store.vector_slots();
         let lenient_fields = fields.keys().cloned().collect();
@@ -140,7 +141,8 @@ impl PartitionMachine {
         if !command.vectors.is_empty() {
             self.store.declare_vectors(&command.vectors);
         }
-        // A leader with a stale placement may not know a derived vector whose text it changes. The router retries the patch.
+        // A leader with a stale placement may not know a derived vector whose text it changes. The router
+        // retries the patch.
         if command.body.rules().is_some_and(|rules| rules.derived.slots < self.store.vector_slots().len()) {
             return Ok(Reply::Rejected(Rejection::Moved));
         }
@@ -222,8 +224,8 @@ impl PartitionMachine {
         })
     }
 
-    /// Publishes the commands before this one, because the filter applies to their result. Ignores rows that the partition
-    /// may not change. Rejects the command while the owner of some keys is undecided.
+    /// Publishes the commands before this one, because the filter applies to their result. Ignores rows that
+    /// the partition may not change. Rejects the command while the owner of some keys is undecided.
     fn delete_matching(
         &mut self,
         index: LogIndex,

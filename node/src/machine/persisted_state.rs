@@ -1,5 +1,5 @@
-//! The part of a partition's manifest that contains the state machine's own state. It depends only on the log up to its mark.
-//! The format version of the manifest covers it.
+//! The part of a partition's manifest that contains the state machine's own state. It depends only on the log
+//! up to its mark. The format version of the manifest covers it.
 
 use flotilla_model::ids::{LogIndex, NodeId};
 use flotilla_storage::{Digest, Fault};

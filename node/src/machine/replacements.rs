@@ -1,23 +1,29 @@
-//! The state of replacements in a partition's state machine: staged records, and the results of committed replacements.
+//! The state of replacements in a partition's state machine: staged records, and the results of committed
+//! replacements.
 //!
 //! ```text
 //! Begin -> Stage 1, 2, 3 … -> (the meta group commits) -> Settle
 //!                          -> (or cancels)             -> Forget
 //! ```
 //!
-//! * **Staged** records are not visible to reads, digests or counts. The newest ones are buffered in the machine's state, and the
-//!   store writes full buffers as [staged segments](flotilla_storage::Store::stage). Manifests and Raft snapshots contain both.
-//! * **Unchanged** records are staged as their keys. Such a key represents the stored record, so the machine stages a copy of that
-//!   record before another write or delete removes it.
-//! * **The placement map decides.** Only the map shows whether a replacement was committed. `Settle` transfers this result to
-//!   the partition. The partition applies committed replacements in order, with one log entry each, so that reads never see
-//!   an intermediate state. Its generation is the one that the last applied replacement began.
-//! * **Newer records stay.** A replacement neither overwrites nor deletes records that users wrote after its `Begin`,
-//!   because those writes are already acknowledged. It does replace records that another replacement wrote in the meantime.
-//! * **No slot moves** begin while records are staged, and no replacement begins while slots move. This fixes the keys that
-//!   belong to the partition from `Begin` on. If the placement map moves slots nevertheless, it cancels the replacement.
+//! * **Staged** records are not visible to reads, digests or counts. The newest ones are buffered in the
+//!   machine's state, and the store writes full buffers as [staged segments](flotilla_storage::Store::stage).
+//!   Manifests and Raft snapshots contain both.
+//! * **Unchanged** records are staged as their keys. Such a key represents the stored record, so the machine
+//!   stages a copy of that record before another write or delete removes it.
+//! * **The placement map decides.** Only the map shows whether a replacement was committed. `Settle`
+//!   transfers this result to the partition. The partition applies committed replacements in order, with one
+//!   log entry each, so that reads never see an intermediate state. Its generation is the one that the last
+//!   applied replacement began.
+//! * **Newer records stay.** A replacement neither overwrites nor deletes records that users wrote after its
+//!   `Begin`, because those writes are already acknowledged. It does replace records that another replacement
+//!   wrote in the meantime.
+//! * **No slot moves** begin while records are staged, and no replacement begins while slots move. This fixes
+//!   the keys that belong to the partition from `Begin` on. If the placement map moves slots nevertheless, it
+//!   cancels the replacement.
 //!
-//! This module does not use clocks or placement maps. `server/replacements.rs` completes abandoned replacements.
+//! This module does not use clocks or placement maps. `server/replacements.rs` completes abandoned
+//! replacements.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,10 +60,12 @@ pub enum ReplacementStep {
         id: ReplacementId,
         /// Sequence number of the parts for this partition, from 1.
         sequence: u64,
-        /// The records. A row with a version contains only a key, and represents the stored record with that version.
+        /// The records. A row with a version contains only a key, and represents the stored record with that
+        /// version.
         rows: Vec<StoredRow>,
     },
-    /// Applies a committed replacement, which begins this generation. Replacements are applied one at a time, in order.
+    /// Applies a committed replacement, which begins this generation. Replacements are applied one at a time,
+    /// in order.
     Settle {
         /// Identifies the committed attempt of the client's request.
         id: ReplacementId,
@@ -78,7 +86,8 @@ pub struct StagedReplacement {
     pub id: ReplacementId,
     /// The first epoch with a placement map that contains the replacement.
     pub epoch: Epoch,
-    /// Log index of `Begin`. Records written after it are newer than the staged ones. It also identifies the staged segments.
+    /// Log index of `Begin`. Records written after it are newer than the staged ones. It also identifies the
+    /// staged segments.
     pub begun: LogIndex,
     /// Selects the records to replace.
     pub filter: Filter,
@@ -107,7 +116,8 @@ pub struct AppliedReplacement {
     /// Number of records that equal the stored ones.
     #[serde(skip)]
     pub unchanged: u64,
-    /// Number of records that users wrote after `Begin`, and that the replacement would otherwise have written or removed.
+    /// Number of records that users wrote after `Begin`, and that the replacement would otherwise have
+    /// written or removed.
     #[serde(skip)]
     pub kept: u64,
 }
@@ -115,7 +125,8 @@ pub struct AppliedReplacement {
 /// The staged and the applied replacements of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PartitionReplacements {
-    /// The partition's generation: the number of the collection's committed replacements, up to the last one applied here.
+    /// The partition's generation: the number of the collection's committed replacements, up to the last one
+    /// applied here.
     pub generation: u64,
     /// Replacements that can still be committed.
     pub staged: Vec<StagedReplacement>,
@@ -176,7 +187,8 @@ impl PartitionReplacements {
         Ok(())
     }
 
-    /// Returns the position of the replacement in `staged` if this is its next part, or `None` for a repeated part.
+    /// Returns the position of the replacement in `staged` if this is its next part, or `None` for a repeated
+    /// part.
     pub(super) fn find_part(
         &self,
         id: ReplacementId,
@@ -225,7 +237,8 @@ impl PartitionReplacements {
         self.applied.push(applied);
     }
 
-    /// Whether a replacement with its `Begin` at log index `begun` replaces a record that a user wrote at `index`.
+    /// Whether a replacement with its `Begin` at log index `begun` replaces a record that a user wrote at
+    /// `index`.
     pub(super) fn is_replaceable(&self, index: LogIndex, begun: LogIndex) -> bool {
         index <= begun || self.applied.iter().any(|applied| applied.index == index)
     }

@@ -1,4 +1,5 @@
-//! Tests a partition's state machine with a real store: digests at a log index, and the state after a restart.
+//! Tests a partition's state machine with a real store: digests at a log index, and the state after a
+//! restart.
 
 mod derived_vectors;
 mod repeated_requests;

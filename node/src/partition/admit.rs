@@ -14,7 +14,8 @@ use super::{ComputedVectors, Ownership, WriteOperation};
 use crate::machine::command::{LimitedRows, Operation, PatchRow, PayloadRules};
 use crate::machine::moves::{ImportCursor, MoveStep, SlotMoves};
 
-/// Returns the step to propose first: the end of an import, if the caller's map assigns the imported keys to this partition.
+/// Returns the step to propose first: the end of an import, if the caller's map assigns the imported keys to
+/// this partition.
 pub(super) fn pending_import_end(moves: &SlotMoves, ownership: &Ownership) -> Option<MoveStep> {
     let incoming = moves.incoming.as_ref()?;
     let is_due = incoming.cursor == ImportCursor::Complete && incoming.area.is_subset(&ownership.area);
@@ -77,11 +78,12 @@ pub(super) fn admit(
     })
 }
 
-/// Adds the tenant's limits to a command, according to the newest placement map on this node. Deletes are always allowed.
+/// Adds the tenant's limits to a command, according to the newest placement map on this node. Deletes are
+/// always allowed.
 ///
-/// The leader of the meta group sums up the storage of each tenant every few seconds. The map contains whether a tenant has
-/// reached its limit. [`quota`](super::quota) limits the bytes written between two sums. The state machine checks the number
-/// of records, because it depends on the order of the log.
+/// The leader of the meta group sums up the storage of each tenant every few seconds. The map contains
+/// whether a tenant has reached its limit. [`quota`](super::quota) limits the bytes written between two sums.
+/// The state machine checks the number of records, because it depends on the order of the log.
 pub(super) fn apply_tenant_limits(body: Operation, ownership: &Ownership) -> Result<Operation, ApiError> {
     let Some(tenancy) = &ownership.tenancy else { return Ok(body) };
     let is_write = matches!(
@@ -112,8 +114,9 @@ pub(super) fn apply_tenant_limits(body: Operation, ownership: &Ownership) -> Res
     })
 }
 
-/// Returns the number of bytes that a command adds to the store, without those that only the store can determine: changes by
-/// filter, and the unchanged parts of patched records. The next sum of the tenant's storage includes them.
+/// Returns the number of bytes that a command adds to the store, without those that only the store can
+/// determine: changes by filter, and the unchanged parts of patched records. The next sum of the tenant's
+/// storage includes them.
 pub(super) fn added_bytes(body: &Operation) -> u64 {
     match body {
         Operation::Upsert(rows)
@@ -141,8 +144,8 @@ fn patch_size(patch: &PatchRow) -> u64 {
     (patch.key.len() + values) as u64
 }
 
-/// Rejects an invalid filter, and a caller's map that is older or newer than the partition's state. The state machine checks
-/// `layout` again, because slots can move in the meantime.
+/// Rejects an invalid filter, and a caller's map that is older or newer than the partition's state. The state
+/// machine checks `layout` again, because slots can move in the meantime.
 fn check_matching(
     spec: &CollectionSpec,
     moves: &SlotMoves,

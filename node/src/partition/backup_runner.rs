@@ -1,5 +1,5 @@
-//! The part of the process that uses the backup repository. It is a client of the cluster, so it is implemented
-//! above this crate.
+//! The part of the process that uses the backup repository. It is a client of the cluster, so it is
+//! implemented above this crate.
 
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::{shard, v1};

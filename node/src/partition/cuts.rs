@@ -1,11 +1,13 @@
 //! The states of partitions that this node keeps for backups.
 //!
-//! A cut has two phases. First, the leader of each partition *pins* a linearizable view. When all have done so, each one *confirms*
-//! that its partition is still at the same log index. Then all views were current at one instant between the phases, so the cut is
-//! a state that the cluster really had (a double collect: Afek et al., "Atomic snapshots of shared memory", 1993). To let this
-//! succeed under load, a leader can pause its proposals between the phases.
+//! A cut has two phases. First, the leader of each partition *pins* a linearizable view. When all have done
+//! so, each one *confirms* that its partition is still at the same log index. Then all views were current at
+//! one instant between the phases, so the cut is a state that the cluster really had (a double collect: Afek
+//! et al., "Atomic snapshots of shared memory", 1993). To let this succeed under load, a leader can pause its
+//! proposals between the phases.
 //!
-//! A partition without recent writes is pinned without a lease, so that it can hibernate. The logs of its voters then confirm it.
+//! A partition without recent writes is pinned without a lease, so that it can hibernate. The logs of its
+//! voters then confirm it.
 //!
 //! A cut ends [`IDLE_MAX`] after its last renewal, because its views keep the files of merged segments.
 
@@ -31,7 +33,8 @@ use super::{ReadTerms, Replica};
 
 const IDLE_MAX: Duration = Duration::from_secs(60);
 const CUTS_MAX: usize = 16;
-/// Replaces [`IDLE_MAX`] if a new cut finds no room. Callers renew their cuts every 2 s, so the others were abandoned.
+/// Replaces [`IDLE_MAX`] if a new cut finds no room. Callers renew their cuts every 2 s, so the others were
+/// abandoned.
 const CROWDED_IDLE_MAX: Duration = Duration::from_secs(10);
 /// Number of reads for backups that run at once. Searches need the other cores.
 const READS_MAX: usize = 1;
@@ -57,7 +60,8 @@ struct PinnedPartition {
     complete: OnceCell<Arc<Export>>,
     /// With the cut that the changes refer to.
     changes: OnceCell<(Option<u64>, Arc<Export>)>,
-    /// The description of the same state in an earlier cut. A marker does not request one for an unchanged partition.
+    /// The description of the same state in an earlier cut. A marker does not request one for an unchanged
+    /// partition.
     inherited: Option<Arc<Export>>,
 }
 
@@ -69,7 +73,8 @@ struct PinnedCut {
 /// The cuts of this node, by id.
 pub struct Cuts {
     cuts: Mutex<BTreeMap<u64, PinnedCut>>,
-    /// Separate permits for complete exports and for changes, so that a long backup does not delay the markers.
+    /// Separate permits for complete exports and for changes, so that a long backup does not delay the
+    /// markers.
     read_permits: [Arc<Semaphore>; 2],
 }
 
@@ -80,8 +85,8 @@ impl Default for Cuts {
 }
 
 impl Cuts {
-    /// Keeps the present state of a partition that this node leads, and returns its log index and history. Pauses new writes
-    /// until [`Cuts::confirm`], but at most for `pause`.
+    /// Keeps the present state of a partition that this node leads, and returns its log index and history.
+    /// Pauses new writes until [`Cuts::confirm`], but at most for `pause`.
     pub async fn pin(
         self: &Arc<Cuts>,
         cut: u64,
@@ -105,7 +110,8 @@ impl Cuts {
         self.keep(cut, replica, read, read_terms.ownership.area.clone(), Some(end_pause))
     }
 
-    /// Like [`Cuts::pin`], for an idle partition of this leader with the placement of `epoch`. Returns `None` for all others.
+    /// Like [`Cuts::pin`], for an idle partition of this leader with the placement of `epoch`. Returns `None`
+    /// for all others.
     pub fn pin_idle(
         self: &Arc<Cuts>,
         cut: u64,
@@ -302,7 +308,8 @@ impl Cuts {
         });
         done.await.unwrap_or(Err(Fault::Cancelled)).map_err(|fault| match fault {
             Fault::Cancelled => ApiError::Aborted("the read of the cut was cancelled".to_owned()),
-            // A file is also missing if a Raft snapshot or a move has replaced the folder. A check of the files shows the cause.
+            // A file is also missing if a Raft snapshot or a move has replaced the folder. A check of the
+            // files shows the cause.
             fault => ApiError::DataLoss(fault.to_string()),
         })
     }

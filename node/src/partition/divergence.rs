@@ -5,17 +5,20 @@
 //!                                        └─> other replicas: their digests at i, once they have applied i
 //! ```
 //!
-//! The leader of each partition requests the rolling digests at a low rate ([`Options::every`]); they are always up to date
-//! and need no computation. A deep digest reads every record, and is only computed on request. A comparison only uses digests
-//! of the same log index. A lagging replica therefore answers late, but not wrongly. Replicas that do not answer are ignored.
+//! The leader of each partition requests the rolling digests at a low rate ([`Options::every`]); they are
+//! always up to date and need no computation. A deep digest reads every record, and is only computed on
+//! request. A comparison only uses digests of the same log index. A lagging replica therefore answers late,
+//! but not wrongly. Replicas that do not answer are ignored.
 //!
-//! Before a deep digest, each replica checks and repairs its files: a digest covers the records, but not their indexes.
+//! Before a deep digest, each replica checks and repairs its files: a digest covers the records, but not
+//! their indexes.
 //!
-//! **Verdict.** Replicas that differ from the majority are divergent. Without a majority, replicas that differ from the
-//! leader are divergent, because the leader answered the writes. A second comparison at a newer log index must confirm it.
+//! **Verdict.** Replicas that differ from the majority are divergent. Without a majority, replicas that
+//! differ from the leader are divergent, because the leader answered the writes. A second comparison at a
+//! newer log index must confirm it.
 //!
-//! **Consequences.** The leader sends the majority's digest to the divergent replica, which then quarantines itself. A metric
-//! counts the event, and the hook passed to [`DivergenceChecker`] requests a rebuild.
+//! **Consequences.** The leader sends the majority's digest to the divergent replica, which then quarantines
+//! itself. A metric counts the event, and the hook passed to [`DivergenceChecker`] requests a rebuild.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -163,7 +166,8 @@ impl DigestComparison {
         }
     }
 
-    /// Returns the digest of the majority of the replicas that answered. Without a majority, returns the leader's digest.
+    /// Returns the digest of the majority of the replicas that answered. Without a majority, returns the
+    /// leader's digest.
     pub fn majority(&self) -> Option<&str> {
         let digests = self.digests.values().filter_map(|digest| digest.as_deref().ok());
         let total = digests.clone().count();
@@ -191,7 +195,8 @@ impl Replica {
     /// Compares the digests of all replicas at a new log index. Requires leadership.
     ///
     /// # Errors
-    /// [`ApiError::NotLeader`], or another error of the proposal. Errors of other replicas are part of the result.
+    /// [`ApiError::NotLeader`], or another error of the proposal. Errors of other replicas are part of the
+    /// result.
     pub async fn compare_digests(&self, deep: bool, timeout: Duration) -> Result<DigestComparison, ApiError> {
         self.compare_digests_from(&*self.peers, self.group.replica_nodes(), deep, timeout).await
     }
@@ -335,7 +340,8 @@ pub struct DivergenceChecker {
 }
 
 impl DivergenceChecker {
-    /// Creates the comparison for this node's replicas. Calls `on_divergent` for each replica that must be rebuilt.
+    /// Creates the comparison for this node's replicas. Calls `on_divergent` for each replica that must be
+    /// rebuilt.
     pub fn new(
         node: NodeId,
         registry: Arc<Registry>,
@@ -376,7 +382,8 @@ impl DivergenceChecker {
             }
             for replica in replicas {
                 clock::sleep(share.max(PAUSE_MIN)).await;
-                // With a silent node, no comparison would be complete, and each one would wake the partition again.
+                // With a silent node, no comparison would be complete, and each one would wake the partition
+                // again.
                 let mut nodes = replica.group.replica_nodes();
                 nodes.retain(|node| !replica.peers.contacts().is_silent(*node));
                 if let Err(error) = self.check_partition(&replica, nodes).await {
@@ -386,7 +393,8 @@ impl DivergenceChecker {
         }
     }
 
-    /// Compares the replicas of one partition, if this node leads it. Skips replicas that have not changed since they were last equal.
+    /// Compares the replicas of one partition, if this node leads it. Skips replicas that have not changed
+    /// since they were last equal.
     pub(crate) async fn check_partition(
         &self,
         replica: &Replica,

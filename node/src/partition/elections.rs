@@ -1,8 +1,9 @@
 //! Limits the number of elections that run on a node at the same time.
 //!
-//! When a node with many leaders fails, all their groups need an election at once. On a busy machine, the votes then time out, and each
-//! new attempt adds to the load. So the groups take turns. Like the congestion window of TCP, the number of turns grows with each
-//! elected leader, and halves when an election has not ended in its turn.
+//! When a node with many leaders fails, all their groups need an election at once. On a busy machine, the
+//! votes then time out, and each new attempt adds to the load. So the groups take turns. Like the congestion
+//! window of TCP, the number of turns grows with each elected leader, and halves when an election has not
+//! ended in its turn.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

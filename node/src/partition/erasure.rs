@@ -1,7 +1,8 @@
-//! Erasure on request: removes all data that is dead at a log index from the segments and the log of a replica.
+//! Erasure on request: removes all data that is dead at a log index from the segments and the log of a
+//! replica.
 //!
-//! The replica stores no job. The caller repeats [`Replica::erase`] with the same log index until no work remains, so an erasure
-//! also continues after a restart or a Raft snapshot.
+//! The replica stores no job. The caller repeats [`Replica::erase`] with the same log index until no work
+//! remains, so an erasure also continues after a restart or a Raft snapshot.
 
 use std::time::Duration;
 
@@ -16,14 +17,16 @@ use super::{ReadTerms, Replica};
 const VIEW_AGE_MAX: Duration = Duration::from_secs(1);
 
 impl Replica {
-    /// Waits until this replica has applied all writes that were acknowledged before the call, and returns its log index.
+    /// Waits until this replica has applied all writes that were acknowledged before the call, and returns
+    /// its log index.
     pub(super) async fn catch_up(&self, timeout: Duration) -> Result<LogIndex, ApiError> {
         let fresh =
             ReadFreshness { consistency: Consistency::Bounded(Duration::ZERO), log_index_min: 0, timeout };
         Ok(self.view_for(ReadTerms { at: 0, fresh, ownership: &self.ownership() }).await?.at)
     }
 
-    /// Starts or continues the erasure up to `index`. Returns the remaining work as a predicate, or `None` if it is complete.
+    /// Starts or continues the erasure up to `index`. Returns the remaining work as a predicate, or `None` if
+    /// it is complete.
     pub(super) async fn erase(&self, index: LogIndex) -> Result<Option<String>, ApiError> {
         if self.group.applied() < index {
             return Ok(Some(format!("has not applied log index {index} yet")));

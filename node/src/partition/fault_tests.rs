@@ -75,8 +75,8 @@ async fn flipped_bit_is_repaired_or_quarantines_replica() {
         bytes[original.len() / 2] ^= 4;
         std::fs::write(path, bytes).unwrap();
         let name = path.strip_prefix(&folder).unwrap().display().to_string();
-        // First open with rare background checks, to see which damage is found at open. Then use frequent checks for the
-        // rest.
+        // First open with rare background checks, to see which damage is found at open. Then use frequent
+        // checks for the rest.
         let node = ReplicaTestNode::open(dir.path(), 2).await;
         let opened = node.replica(1).await.map(drop);
         let node = match &opened {
@@ -108,7 +108,8 @@ async fn flipped_bit_is_repaired_or_quarantines_replica() {
         }
         assert_eq!(count(&node, 2).await.unwrap(), 120, "{name}: the other partition serves");
         node.close().await;
-        // A repair replaces the segment. Also, open replicas have mapped their files, which must not be overwritten.
+        // A repair replaces the segment. Also, open replicas have mapped their files, which must not be
+        // overwritten.
         std::fs::remove_dir_all(&folder).unwrap();
         for (path, original) in paths.iter().zip(&originals) {
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();

@@ -1,13 +1,14 @@
 //! Freshness of reads: which writes a replica must have applied before it answers, and the wait for them.
 //!
-//! * **Linearizable**: uses the leader's read fence. Other replicas reject the read and return the leader's ID.
-//! * **Bounded**: requires all writes that were acknowledged longer ago than the bound. [`lag`](super::lag) provides this
-//!   without a call to the leader. Also requires all writes acknowledged before the partition's slots last changed, so that
-//!   moved records are present.
+//! * **Linearizable**: uses the leader's read fence. Other replicas reject the read and return the leader's
+//!   ID.
+//! * **Bounded**: requires all writes that were acknowledged longer ago than the bound. [`lag`](super::lag)
+//!   provides this without a call to the leader. Also requires all writes acknowledged before the partition's
+//!   slots last changed, so that moved records are present.
 //! * **Any**: uses the local state, once the replica has caught up with the last change of its slots.
 //!
-//! A **commit token** adds a log index that must be applied. Each wait ends before the caller's timeout; the error then
-//! suggests another replica.
+//! A **commit token** adds a log index that must be applied. Each wait ends before the caller's timeout; the
+//! error then suggests another replica.
 
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ use flotilla_storage::View;
 
 use super::Replica;
 
-/// Maximum time to wait for a lagging replica. After that long without news from its leader, it will hardly catch up in time.
+/// Maximum time to wait for a lagging replica. After that long without news from its leader, it will hardly
+/// catch up in time.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The wait ends when 1/20 of the caller's timeout is left, so that the error still reaches the caller.
 const TIMEOUT_RESERVE_DIVISOR: u32 = 20;
@@ -49,22 +51,26 @@ impl Replica {
     /// Returns a view that is fresh enough.
     ///
     /// # Errors
-    /// [`ApiError::NotLeader`] for a linearizable read on a replica that does not lead; [`ApiError::Unavailable`] if this
-    /// replica does not catch up in time. Another replica may be able to answer.
+    /// [`ApiError::NotLeader`] for a linearizable read on a replica that does not lead;
+    /// [`ApiError::Unavailable`] if this replica does not catch up in time. Another replica may be able to
+    /// answer.
     pub async fn view(&self, fresh: ReadFreshness) -> Result<View, ApiError> {
         self.check_serving()?;
         let reached = match fresh.consistency {
             Consistency::Linearizable => self.group.read_fence().await.map(drop),
             Consistency::Bounded(lag) => self.wait_for_lag(lag, fresh).await,
-            // Even stale reads must contain records that were moved here. Otherwise a session could lose its own writes.
+            // Even stale reads must contain records that were moved here. Otherwise a session could lose its
+            // own writes.
             Consistency::Any => self.wait_for_lag(Duration::MAX, fresh).await,
         };
-        // If the replica was quarantined in the meantime, return that reason instead of "the group has stopped".
+        // If the replica was quarantined in the meantime, return that reason instead of "the group has
+        // stopped".
         reached.map_err(|error| self.check_serving().err().unwrap_or(error))?;
         Ok(self.views.insert(self.store.view()))
     }
 
-    /// Returns the view at `log_index`, if it is still stored; otherwise a fresh enough one that is not older.
+    /// Returns the view at `log_index`, if it is still stored; otherwise a fresh enough one that is not
+    /// older.
     pub async fn view_at(&self, log_index: LogIndex, fresh: ReadFreshness) -> Result<View, ApiError> {
         self.check_serving()?;
         match self.views.find(log_index) {
@@ -96,12 +102,14 @@ impl Replica {
     async fn wait_for_lag(&self, lag: Duration, fresh: ReadFreshness) -> Result<(), ApiError> {
         self.wait_for_token(fresh).await?;
         let now = clock::now();
-        // After a slot change, all writes from before the change are required, because they contain the moved records.
+        // After a slot change, all writes from before the change are required, because they contain the moved
+        // records.
         let time = now.before(lag).max(self.ownership.changed_at().unwrap_or(now.before(lag)));
         if self.has_writes_before(time) {
             return Ok(());
         }
-        // The leader uses its read fence, in particular until it has answered its own first request, and in groups of one.
+        // The leader uses its read fence, in particular until it has answered its own first request, and in
+        // groups of one.
         if self.group.leader() == Some(self.group.node()) && self.group.read_fence().await.is_ok() {
             return Ok(());
         }
@@ -143,7 +151,8 @@ impl Replica {
     pub fn lag_stats(&self) -> (Option<Duration>, u64) {
         let applied = self.group.applied();
         let (lag, entries) = self.lag.with_lag(applied, |lag| lag.stats(applied, clock::now()));
-        // The lag is not measured while the group hibernates. Its members then regularly agree that they have no lag.
+        // The lag is not measured while the group hibernates. Its members then regularly agree that they have
+        // no lag.
         (lag.into_iter().chain(self.group.time_since_agreement()).min(), entries)
     }
 }

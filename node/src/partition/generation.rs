@@ -1,11 +1,13 @@
-//! Keeps reads and writes consistent with replacements. Each committed replacement begins a new generation of its collection.
+//! Keeps reads and writes consistent with replacements. Each committed replacement begins a new generation of
+//! its collection.
 //!
-//! A request fixes one epoch of its collection, and thereby one generation. All partitions must answer from that generation.
-//! A partition that is behind first applies the replacements that the placement map contains as committed: the leader
-//! proposes them, and other replicas wait for them. A partition that is ahead rejects the request as stale, and the router
-//! repeats it on all partitions with the newer map.
+//! A request fixes one epoch of its collection, and thereby one generation. All partitions must answer from
+//! that generation. A partition that is behind first applies the replacements that the placement map contains
+//! as committed: the leader proposes them, and other replicas wait for them. A partition that is ahead
+//! rejects the request as stale, and the router repeats it on all partitions with the newer map.
 //!
-//! Before a write, a partition catches up in the same way, so that the write is ordered after these replacements.
+//! Before a write, a partition catches up in the same way, so that the write is ordered after these
+//! replacements.
 
 use std::time::Duration;
 
@@ -28,7 +30,8 @@ impl Replica {
         self.view(fresh).await
     }
 
-    /// Waits until this replica has applied the replacements committed in the caller's map. The leader proposes them first.
+    /// Waits until this replica has applied the replacements committed in the caller's map. The leader
+    /// proposes them first.
     async fn wait_for_generation(&self, ownership: &Ownership, timeout: Duration) -> Result<(), ApiError> {
         let required = ownership.replaces.generation;
         let mut state = self.published_state.replaces.subscribe();
@@ -47,7 +50,8 @@ impl Replica {
         }
     }
 
-    /// Proposes the replacements that the caller's map contains as committed, in their order. Requires leadership.
+    /// Proposes the replacements that the caller's map contains as committed, in their order. Requires
+    /// leadership.
     pub(crate) async fn apply_committed_replacements(&self, ownership: &Ownership) -> Result<(), ApiError> {
         let required = ownership.replaces.generation;
         for CommittedReplacement { generation, id, .. } in ownership.replaces.committed.iter().copied() {

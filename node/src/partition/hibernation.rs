@@ -1,7 +1,8 @@
-//! Hibernation of idle partitions: sends the announcements of all groups that this node leads, and answers those of other nodes.
+//! Hibernation of idle partitions: sends the announcements of all groups that this node leads, and answers
+//! those of other nodes.
 //!
-//! Each node receives one message per heartbeat interval, for all groups together, and none if no group is idle.
-//! `node/raft/src/hibernation.rs` describes the protocol of a group.
+//! Each node receives one message per heartbeat interval, for all groups together, and none if no group is
+//! idle. `node/raft/src/hibernation.rs` describes the protocol of a group.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,7 +31,8 @@ struct Announcement {
 }
 
 impl Registry {
-    /// Returns for each group whether its replica on this node accepts the hibernation. `from` is the leader of the groups.
+    /// Returns for each group whether its replica on this node accepts the hibernation. `from` is the leader
+    /// of the groups.
     pub fn accept_hibernation(&self, from: NodeId, groups: &[peer::IdleGroup]) -> Vec<bool> {
         let replicas: BTreeMap<PartitionId, Arc<Replica>> =
             self.serving().into_iter().map(|replica| (replica.id(), replica)).collect();
@@ -43,7 +45,8 @@ impl Registry {
     }
 }
 
-/// Announces the idle groups once per heartbeat interval, and updates the timers of all groups twice. Never returns.
+/// Announces the idle groups once per heartbeat interval, and updates the timers of all groups twice. Never
+/// returns.
 pub async fn run_hibernation(registry: Arc<Registry>, peers: Arc<Peers>, heartbeat: Duration) {
     // Separate loops: a node that does not answer must not delay the election of its successors.
     tokio::join!(update_timers(&registry, heartbeat), repeat_announcements(&registry, &peers, heartbeat));

@@ -1,13 +1,15 @@
 //! Measures how far a replica may lag behind its leader, without comparing the clocks of two machines.
 //!
-//! Every [`Options::sync_interval_ms`], a node sends one request to each node that leads some of its partitions, and receives
-//! the read index of each partition. Writes that were acknowledged before the request was sent are at or below that log
-//! index. Once the replica has applied it, the replica lags by at most the time since the request was **sent**, measured with
-//! its own clock. For replicas without writes and waiting reads, one request per second is sufficient. A leader also asks
-//! itself, so that it can bound the age of its state after it is cut off. For a hibernating group, only replicas with waiting reads
-//! send requests.
+//! Every [`Options::sync_interval_ms`], a node sends one request to each node that leads some of its
+//! partitions, and receives the read index of each partition. Writes that were acknowledged before the
+//! request was sent are at or below that log index. Once the replica has applied it, the replica lags by at
+//! most the time since the request was **sent**, measured with its own clock. For replicas without writes and
+//! waiting reads, one request per second is sufficient. A leader also asks itself, so that it can bound the
+//! age of its state after it is cut off. For a hibernating group, only replicas with waiting reads send
+//! requests.
 //!
-//! [`Lag`] does the bookkeeping without I/O, [`ReplicaLag`] adds notifications, and [`measure_lag`] sends the requests.
+//! [`Lag`] does the bookkeeping without I/O, [`ReplicaLag`] adds notifications, and [`measure_lag`] sends the
+//! requests.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

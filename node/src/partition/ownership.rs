@@ -1,13 +1,14 @@
 //! The keys that a partition owns at an epoch, and the rows that it returns to reads at that epoch.
 //!
-//! A request uses one epoch of its collection, so all partitions that answer it agree on the owner of each slot. While slots
-//! move, a partition may contain rows that it does not own at that epoch; it hides them. It may also lack rows that it owns
-//! at that epoch, because it has given them away since or has not received them yet. It then rejects the request as stale,
-//! and the router repeats it with the newer map. The state that a read uses contains this information
-//! ([`Presence`](flotilla_storage::Presence)), so the decision does not depend on clocks or timing.
+//! A request uses one epoch of its collection, so all partitions that answer it agree on the owner of each
+//! slot. While slots move, a partition may contain rows that it does not own at that epoch; it hides them. It
+//! may also lack rows that it owns at that epoch, because it has given them away since or has not received
+//! them yet. It then rejects the request as stale, and the router repeats it with the newer map. The state
+//! that a read uses contains this information ([`Presence`](flotilla_storage::Presence)), so the decision
+//! does not depend on clocks or timing.
 //!
-//! Generations work in the same way. A partition rejects requests with an earlier generation than its own. It catches up
-//! before it answers requests with a later one ([`generation`](super::generation)).
+//! Generations work in the same way. A partition rejects requests with an earlier generation than its own. It
+//! catches up before it answers requests with a later one ([`generation`](super::generation)).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -93,8 +94,8 @@ pub(super) struct OwnershipState {
 #[derive(Clone, Default)]
 struct OwnershipHistory {
     ownership: Arc<Ownership>,
-    /// Time at which this process received the current area. At startup the previous area is unknown, so the first placement
-    /// counts as a change.
+    /// Time at which this process received the current area. At startup the previous area is unknown, so the
+    /// first placement counts as a change.
     changed_at: Option<Instant>,
     /// Keys owned earlier. A lagging replica may not have applied yet that it gave them away.
     previous_area: KeySet,
@@ -130,13 +131,15 @@ impl OwnershipState {
         self.history.load().ownership.clone()
     }
 
-    /// Returns the time of the last change of the owned keys, as seen by this process. A replica that has applied all writes
-    /// acknowledged before then contains all keys that it received, and has recorded those that it gave away.
+    /// Returns the time of the last change of the owned keys, as seen by this process. A replica that has
+    /// applied all writes acknowledged before then contains all keys that it received, and has recorded those
+    /// that it gave away.
     pub fn changed_at(&self) -> Option<Instant> {
         self.history.load().changed_at
     }
 
-    /// Returns the filter for rows that an owner of `ownership` must not see; `None` if the view has no such rows.
+    /// Returns the filter for rows that an owner of `ownership` must not see; `None` if the view has no such
+    /// rows.
     pub fn ownership_filter(
         &self,
         view: &View,

@@ -1,10 +1,12 @@
 //! Patches by filter of any size.
 //!
-//! A delete by filter is one command, because it only marks rows. A patch writes each record again, and all rows of a command stay
-//! in memory until they are sealed. So the leader splits a large patch: it finds the matching keys once, and proposes them in
-//! steps. Each step tests the filter again, and waits for background work like any other write.
+//! A delete by filter is one command, because it only marks rows. A patch writes each record again, and all
+//! rows of a command stay in memory until they are sealed. So the leader splits a large patch: it finds the
+//! matching keys once, and proposes them in steps. Each step tests the filter again, and waits for background
+//! work like any other write.
 //!
-//! Only the last step stores a result for deduplication. A retry of an unfinished patch therefore starts again.
+//! Only the last step stores a result for deduplication. A retry of an unfinished patch therefore starts
+//! again.
 
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::limits::{BATCH_MAX, CONFLICTS_MAX};
@@ -72,7 +74,8 @@ impl Replica {
         Ok(reply)
     }
 
-    /// Returns the sorted keys of the matching records. The state includes all writes before the rejected command.
+    /// Returns the sorted keys of the matching records. The state includes all writes before the rejected
+    /// command.
     async fn keys_to_patch(&self, patch: &FilterPatch) -> Result<Vec<Key>, ApiError> {
         let PayloadRules { fields, lenient_fields, strict, .. } = patch.rules.clone();
         let spec = CollectionSpec { fields, lenient_fields, strict, ..(*self.store.spec()).clone() };
@@ -85,8 +88,8 @@ impl Replica {
         .await
     }
 
-    /// Checks the memory and disk limits of the node. Waits for background work until the timeout of the call, because a retry
-    /// would repeat the finished steps.
+    /// Checks the memory and disk limits of the node. Waits for background work until the timeout of the
+    /// call, because a retry would repeat the finished steps.
     async fn wait_for_next_step(&self) -> Result<(), ApiError> {
         while self.worker.wait_while_behind().await.is_err() {
             self.check_serving()?;

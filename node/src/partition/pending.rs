@@ -1,7 +1,8 @@
 //! Finds the records that wait for a derived vector: those with text and without the vector.
 //!
-//! The data is the only record of this work, so a new leader continues it. A lookup reads only the payloads of rows
-//! without the vector, and remembers the sealed rows without text. It uses the local state and wakes no Raft group.
+//! The data is the only record of this work, so a new leader continues it. A lookup reads only the payloads
+//! of rows without the vector, and remembers the sealed rows without text. It uses the local state and wakes
+//! no Raft group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -115,7 +116,8 @@ impl PendingLookup {
 }
 
 impl Replica {
-    /// Returns up to `texts_max` records that wait for the derived vector in this column, except the `skipped` ones.
+    /// Returns up to `texts_max` records that wait for the derived vector in this column, except the
+    /// `skipped` ones.
     ///
     /// # Errors
     /// If the collection has no such derived vector, or if the replica lacks keys that it owns.
@@ -165,8 +167,8 @@ impl Replica {
         self.fill_state(self.spec().column_name(vector)).lock().error = error;
     }
 
-    /// Returns the number of pending vectors at the latest lookups, and whether an error blocks some of them. Returns
-    /// `None` for followers, and for collections without derived vectors.
+    /// Returns the number of pending vectors at the latest lookups, and whether an error blocks some of them.
+    /// Returns `None` for followers, and for collections without derived vectors.
     pub fn fill_backlog(&self) -> Option<(u64, bool)> {
         let spec = self.spec();
         if spec.embeddings.is_empty() || !self.group.is_leader() {

@@ -1,17 +1,18 @@
 //! The query cache: stores search results, and reuses them for identical searches of the same state.
 //!
-//! **Never stale.** A search first selects its view (by read fence, lag bound or commit token) without the cache. The cache
-//! then compares the complete request, not only its hash, and the exact state: the serial number of the published state,
-//! which is unique in this process, the collection's specification, and the keys that are hidden from the reader. It returns
-//! a result only if all of them match. A write that the reader must see creates a new state, which has no entry yet. Entries
-//! therefore need no invalidation.
+//! **Never stale.** A search first selects its view (by read fence, lag bound or commit token) without the
+//! cache. The cache then compares the complete request, not only its hash, and the exact state: the serial
+//! number of the published state, which is unique in this process, the collection's specification, and the
+//! keys that are hidden from the reader. It returns a result only if all of them match. A write that the
+//! reader must see creates a new state, which has no entry yet. Entries therefore need no invalidation.
 //!
-//! **One entry per search.** The result for a newer state replaces the result for an older one. The cache stores a result
-//! only from the second identical search on, so that one-off searches do not evict frequent ones. It evicts the least
-//! recently used entry first.
+//! **One entry per search.** The result for a newer state replaces the result for an older one. The cache
+//! stores a result only from the second identical search on, so that one-off searches do not evict frequent
+//! ones. It evicts the least recently used entry first.
 //!
-//! **Single flight.** Identical concurrent searches share one computation; each caller keeps its own timeout. The computation
-//! continues as long as any caller waits, even if the first caller has canceled. If it fails, a waiting caller restarts it.
+//! **Single flight.** Identical concurrent searches share one computation; each caller keeps its own timeout.
+//! The computation continues as long as any caller waits, even if the first caller has canceled. If it fails,
+//! a waiting caller restarts it.
 
 mod stripe;
 #[cfg(test)]
@@ -45,7 +46,8 @@ const MEMORY_LIMIT_DIVISOR: u64 = 8;
 pub struct Options {
     /// Whether the cache is enabled (default true).
     pub is_enabled: bool,
-    /// Maximum size in bytes (default 512 MiB), and never more than 1/8 of the process's memory limit. 0 disables the cache.
+    /// Maximum size in bytes (default 512 MiB), and never more than 1/8 of the process's memory limit. 0
+    /// disables the cache.
     pub bytes_max: u64,
     /// Lifetime of an entry (default 300 s).
     pub ttl: Duration,
@@ -69,8 +71,8 @@ pub struct CacheKey {
 }
 
 impl CacheKey {
-    /// Creates the cache key of a search in a partition. The search was converted with the specification `spec` from a request
-    /// with `encoded_bytes` bytes.
+    /// Creates the cache key of a search in a partition. The search was converted with the specification
+    /// `spec` from a request with `encoded_bytes` bytes.
     pub fn new(
         partition: PartitionId,
         search: Arc<PartitionSearch>,
@@ -105,7 +107,8 @@ impl CacheKey {
 pub(super) struct CachedState {
     /// [`View::serial`](flotilla_storage::View::serial).
     pub serial: u64,
-    /// Filter for the keys hidden from the reader. Holding it keeps its address unique, which the comparison relies on.
+    /// Filter for the keys hidden from the reader. Holding it keeps its address unique, which the comparison
+    /// relies on.
     pub ownership_filter: Option<Arc<KeyMask>>,
 }
 
@@ -148,7 +151,8 @@ pub(super) struct InFlight {
 }
 
 impl InFlight {
-    /// Returns a handle that all waiting callers share. The computation is canceled once every copy has been dropped.
+    /// Returns a handle that all waiting callers share. The computation is canceled once every copy has been
+    /// dropped.
     pub fn waiter_handle(&self) -> Arc<()> {
         self.alive.clone()
     }
@@ -159,7 +163,8 @@ impl InFlight {
     }
 }
 
-/// The computing side of an [`InFlight`]. If it is dropped without a result, the waiting callers look the result up again.
+/// The computing side of an [`InFlight`]. If it is dropped without a result, the waiting callers look the
+/// result up again.
 pub(super) struct InFlightWriter {
     cache: Arc<QueryCache>,
     key: CacheKey,

@@ -1,12 +1,13 @@
 //! Limits the bytes that each tenant can write through this node.
 //!
-//! The leader of the meta group sums up the storage of each tenant every few seconds. To keep the writes between two sums
-//! within the limit, it grants each node a part of the remaining bytes (`server/tenant_quotas.rs`). Both sides use totals
-//! since the start of this process, so that late and repeated messages do no harm: `accepted` is the number of bytes accepted
-//! so far, and `accepted_max` is its upper bound.
+//! The leader of the meta group sums up the storage of each tenant every few seconds. To keep the writes
+//! between two sums within the limit, it grants each node a part of the remaining bytes
+//! (`server/tenant_quotas.rs`). Both sides use totals since the start of this process, so that late and
+//! repeated messages do no harm: `accepted` is the number of bytes accepted so far, and `accepted_max` is its
+//! upper bound.
 //!
-//! For a new tenant, which had no collection when the leader computed the sums, a node accepts its equal share of the
-//! tenant's whole limit. Until the first message from a leader arrives, writes of tenants wait.
+//! For a new tenant, which had no collection when the leader computed the sums, a node accepts its equal
+//! share of the tenant's whole limit. Until the first message from a leader arrives, writes of tenants wait.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -25,7 +26,8 @@ const LIMITS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Retry delay after a rejection. The leader sends new limits within this time.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 
-/// After this number of equal messages without a write, the leader has measured all writes, and the share stays as it is.
+/// After this number of equal messages without a write, the leader has measured all writes, and the share
+/// stays as it is.
 const SETTLED_MESSAGES: u32 = 2;
 
 /// Storage quotas of the tenants on this node.
@@ -79,8 +81,9 @@ impl StorageQuotas {
     /// Reserves bytes for a write of the tenant.
     ///
     /// # Errors
-    /// [`ApiError::TenantLimitReached`] if the node's remaining share is too small for now, [`ApiError::QuotaExceeded`] if
-    /// no later share will suffice. [`ApiError::Unavailable`] if no leader has sent a share in time.
+    /// [`ApiError::TenantLimitReached`] if the node's remaining share is too small for now,
+    /// [`ApiError::QuotaExceeded`] if no later share will suffice. [`ApiError::Unavailable`] if no leader has
+    /// sent a share in time.
     pub async fn reserve(
         self: &Arc<StorageQuotas>,
         tenancy: &Tenancy,
@@ -125,7 +128,8 @@ impl StorageQuotas {
         Ok(QuotaReservation { quotas: self.clone(), tenant: tenancy.tenant.clone(), bytes })
     }
 
-    /// Applies the limits sent by a leader. Ignores messages that were meant for an earlier process of this node.
+    /// Applies the limits sent by a leader. Ignores messages that were meant for an earlier process of this
+    /// node.
     pub fn apply_limits(&self, request: &peer::StatusRequest) {
         if request.boot != self.boot {
             return;
@@ -146,8 +150,8 @@ impl StorageQuotas {
         self.nodes.send_replace(u64::from(request.nodes.max(1)));
     }
 
-    /// Returns this process's number, and the bytes accepted for each tenant. Call this before measuring the stores: the
-    /// stores then contain all bytes that are not in flight.
+    /// Returns this process's number, and the bytes accepted for each tenant. Call this before measuring the
+    /// stores: the stores then contain all bytes that are not in flight.
     pub fn accepted_writes(&self) -> (u64, Vec<peer::TenantWrites>) {
         let tenants = self.tenants.lock();
         let writes = tenants.iter().map(|(tenant, quota)| peer::TenantWrites {

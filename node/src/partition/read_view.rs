@@ -1,7 +1,8 @@
 //! Selects the state that a read uses. Every read begins here.
 //!
-//! [`ReadTerms`] specify how fresh the state must be, which keys the partition owns according to the caller's map, and which
-//! state answered an earlier request, if any. The result is a frozen view without hidden rows ([`ReadView`]).
+//! [`ReadTerms`] specify how fresh the state must be, which keys the partition owns according to the caller's
+//! map, and which state answered an earlier request, if any. The result is a frozen view without hidden rows
+//! ([`ReadView`]).
 
 use std::sync::Arc;
 
@@ -16,8 +17,9 @@ use super::{Ownership, Replica};
 /// Requirements for the state that a read uses.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadTerms<'a> {
-    /// Log index of the view that answered an earlier request, such as the search that returned the requested hits, or the
-    /// first page of a scan; 0 for none. If this view is not stored any more, the read uses a newer one.
+    /// Log index of the view that answered an earlier request, such as the search that returned the requested
+    /// hits, or the first page of a scan; 0 for none. If this view is not stored any more, the read uses a
+    /// newer one.
     pub at: LogIndex,
     /// The required freshness.
     pub fresh: ReadFreshness,
@@ -55,9 +57,10 @@ impl Replica {
 
     /// Returns the view for a read: the requested one, or one of the caller's generation.
     ///
-    /// The requested view can belong to an earlier generation. The caller received it together with the views of all other
-    /// partitions, at one epoch, so all of them belong to the same generation. In these views, the pages of a scan show the
-    /// records from before a replacement. A newer view has another log index, which informs the caller.
+    /// The requested view can belong to an earlier generation. The caller received it together with the views
+    /// of all other partitions, at one epoch, so all of them belong to the same generation. In these views,
+    /// the pages of a scan show the records from before a replacement. A newer view has another log index,
+    /// which informs the caller.
     pub(super) async fn view_for(&self, read_terms: ReadTerms<'_>) -> Result<View, ApiError> {
         let ReadTerms { at: log_index, fresh, ownership } = read_terms;
         let mut view = self.view_at(log_index, fresh).await?;

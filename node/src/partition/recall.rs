@@ -1,8 +1,9 @@
 //! Measures the recall of live searches: the share of the nearest records that they return.
 //!
-//! At intervals, the node compares the result of one search with an exact scan of the same view. The search does not wait for
-//! the comparison. A node runs one comparison at a time and skips samples in the meantime. [`RecallMonitor`] stores the newest
-//! samples of each vector, whatever their limits were. Only searches that must reach the target recall of the vector count.
+//! At intervals, the node compares the result of one search with an exact scan of the same view. The search
+//! does not wait for the comparison. A node runs one comparison at a time and skips samples in the meantime.
+//! [`RecallMonitor`] stores the newest samples of each vector, whatever their limits were. Only searches that
+//! must reach the target recall of the vector count.
 
 mod window;
 
@@ -48,7 +49,8 @@ struct VectorRecall {
     window: SampleWindow,
 }
 
-/// The settings that determine the recall of a vector. Samples are only valid for the settings of their searches.
+/// The settings that determine the recall of a vector. Samples are only valid for the settings of their
+/// searches.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct RecallSettings {
     /// Distinguishes a vector from a dropped one of the same name.
@@ -58,7 +60,8 @@ struct RecallSettings {
 }
 
 impl RecallSettings {
-    /// Returns `None` unless the vector has an approximate index. `records` is the number of live records of the partition.
+    /// Returns `None` unless the vector has an approximate index. `records` is the number of live records of
+    /// the partition.
     fn new(spec: &CollectionSpec, vector: &str, records: u64) -> Option<RecallSettings> {
         let index =
             spec.vectors.get(vector).map(|spec| spec.index).filter(|index| *index != IndexKind::Flat)?;
@@ -88,7 +91,8 @@ impl RecallMonitor {
         Arc::new(RecallMonitor { sampling, vectors: Mutex::default() })
     }
 
-    /// Returns the recall of each vector with an approximate index. `records` is the number of live records of the partition.
+    /// Returns the recall of each vector with an approximate index. `records` is the number of live records
+    /// of the partition.
     pub(super) fn estimates(&self, spec: &CollectionSpec, records: u64) -> BTreeMap<String, RecallEstimate> {
         let vectors = self.vectors.lock();
         let empty = SampleWindow::default();
@@ -100,7 +104,8 @@ impl RecallMonitor {
         estimates.collect()
     }
 
-    /// Returns a sample if the search relies on the target, the interval of its vector has passed, and no other comparison is running.
+    /// Returns a sample if the search relies on the target, the interval of its vector has passed, and no
+    /// other comparison is running.
     pub(super) fn sample(
         self: &Arc<RecallMonitor>,
         search: &PartitionSearch,
@@ -134,9 +139,9 @@ impl RecallSample {
         self.recall.strong_count() == 0
     }
 
-    /// Compares the results and adds the recall to the samples. Hits at the distance of the last exact hit count as correct. If
-    /// several `partitions` share the hits of the collection, only this partition's share is compared: searches do not return
-    /// the others.
+    /// Compares the results and adds the recall to the samples. Hits at the distance of the last exact hit
+    /// count as correct. If several `partitions` share the hits of the collection, only this partition's
+    /// share is compared: searches do not return the others.
     pub(super) fn compare(&self, result: &SearchResult, exact: &SearchResult, partitions: u32) {
         let share = exact.hits.len().div_ceil(partitions.max(1) as usize);
         let Some(furthest) = exact.hits[..share].last() else { return };

@@ -19,7 +19,8 @@ pub struct RecordBatch {
     pub records: Vec<Record>,
     /// The encoded form of the last records, whose decoded payloads would take too much memory together.
     postponed: Vec<Bytes>,
-    /// Set if a router in this process has already validated the records. Contains the specification that it used.
+    /// Set if a router in this process has already validated the records. Contains the specification that it
+    /// used.
     checked: Option<CheckedRecords>,
 }
 
@@ -52,8 +53,8 @@ impl RecordBatch {
         Ok(batch)
     }
 
-    /// Returns the rows, in order. Validates the records, unless a router in this process has done it with `spec`. Rejects keys that
-    /// the partition does not own.
+    /// Returns the rows, in order. Validates the records, unless a router in this process has done it with
+    /// `spec`. Rejects keys that the partition does not own.
     pub(super) fn rows(
         &self,
         spec: &CollectionSpec,

@@ -1,4 +1,5 @@
-//! Encodes rows of segments as the requested records. Stored payloads are converted directly, without building a record.
+//! Encodes rows of segments as the requested records. Stored payloads are converted directly, without
+//! building a record.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,8 @@ use flotilla_storage::{Fault, PrefetchPart, SegmentView, View, cancellation, enc
 
 use super::RecordParts;
 
-/// Size in bytes at which the encoder starts a new buffer. The records of a page share few allocations this way.
+/// Size in bytes at which the encoder starts a new buffer. The records of a page share few allocations this
+/// way.
 const BUFFER_BYTES: usize = 64 << 10;
 /// Initial buffer capacity per record, in bytes.
 const RECORD_BYTES: usize = 256;
@@ -22,11 +24,12 @@ const RECORD_BYTES: usize = 256;
 /// A row of a view: the key of its record, the index of its segment, and its row number.
 pub(super) type RowPosition<'a> = (&'a Key, usize, u32);
 
-/// Encoded records, or the refusal of the memory budget. In contrast to a [`Fault`], a refusal concerns only one request.
+/// Encoded records, or the refusal of the memory budget. In contrast to a [`Fault`], a refusal concerns only
+/// one request.
 pub(super) type EncodedRecords = Result<Vec<Bytes>, ApiError>;
 
-/// Encodes the requested parts of these rows of `view`, in the same order. Omits the rest once the records have `bytes_max` bytes
-/// in total.
+/// Encodes the requested parts of these rows of `view`, in the same order. Omits the rest once the records
+/// have `bytes_max` bytes in total.
 pub(super) fn encode_rows<'a>(
     view: &View,
     spec: &CollectionSpec,

@@ -1,12 +1,13 @@
 //! The replicas of this node, kept consistent with the placement map.
 //!
-//! A task follows the map. It opens the replicas that the map assigns to this node. It stops and removes the others once
-//! their Raft groups do not contain this node any more ([`removal`]). [`folders`] selects the folder of each replica; tenants
-//! can have separate ones.
+//! A task follows the map. It opens the replicas that the map assigns to this node. It stops and removes the
+//! others once their Raft groups do not contain this node any more ([`removal`]). [`folders`] selects the
+//! folder of each replica; tenants can have separate ones.
 //!
 //! A node that runs alone opens its replicas on first use ([`opening`]).
 //!
-//! A replica that cannot be opened is **quarantined**: requests to it fail with the reason. The other replicas serve.
+//! A replica that cannot be opened is **quarantined**: requests to it fail with the reason. The other
+//! replicas serve.
 
 mod erasure;
 pub(super) mod folders;
@@ -72,7 +73,8 @@ pub struct Registry {
     shared: ReplicaContext,
     replicas: Arc<RwLock<BTreeMap<PartitionId, ReplicaEntry>>>,
     applied_epoch: watch::Sender<Epoch>,
-    /// Whether the placement map is at least as new as this process. Until then, the registry creates no replicas.
+    /// Whether the placement map is at least as new as this process. Until then, the registry creates no
+    /// replicas.
     is_map_current: watch::Sender<bool>,
     /// Serializes changes to the set of replicas.
     change_lock: tokio::sync::Mutex<()>,
@@ -83,8 +85,8 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// Creates an empty registry. A replica's folder is named after its partition, and is in `folder` or in the `tenants`
-    /// folder next to it.
+    /// Creates an empty registry. A replica's folder is named after its partition, and is in `folder` or in
+    /// the `tenants` folder next to it.
     pub fn new(folder: PathBuf, lanes: Arc<Lanes>, shared: ReplicaContext) -> Registry {
         let node = shared.home.peers.node();
         let (applied_epoch, _) = watch::channel(Epoch(0));
@@ -171,7 +173,8 @@ impl Registry {
         folder: &Path,
     ) -> Result<(), Fault> {
         let Some(staged) = self.staged_data(collection, id)? else { return Ok(()) };
-        // A damaged lane rejects all groups that it may have lost. This group is new, and has no other replica to rebuild from.
+        // A damaged lane rejects all groups that it may have lost. This group is new, and has no other
+        // replica to rebuild from.
         self.lanes
             .remove_group(id.0)
             .await
@@ -230,13 +233,15 @@ impl Registry {
         self.shared.home.peers.update_addresses(map);
     }
 
-    /// Marks the placement map as at least as new as this process. From now on, the registry creates and removes replicas.
+    /// Marks the placement map as at least as new as this process. From now on, the registry creates and
+    /// removes replicas.
     pub fn mark_map_current(&self) {
         self.is_map_current.send_replace(true);
     }
 
-    /// Opens and closes replicas according to `map`. If the map may be stale (`is_fresh` is false), it neither creates nor
-    /// removes replicas: the map may lack newer partitions that already contain acknowledged writes.
+    /// Opens and closes replicas according to `map`. If the map may be stale (`is_fresh` is false), it
+    /// neither creates nor removes replicas: the map may lack newer partitions that already contain
+    /// acknowledged writes.
     pub async fn reconcile(&self, map: &PlacementMap, is_fresh: bool) {
         let mut assigned: BTreeMap<PartitionId, &CollectionPlacement> = map
             .collections
@@ -248,7 +253,8 @@ impl Registry {
         let _guard = self.change_lock.lock().await;
         self.shared.home.peers.update_addresses(map);
         if is_fresh {
-            // Removes only partitions that no longer exist. For those on other nodes, `remove_departed` asks the leader first.
+            // Removes only partitions that no longer exist. For those on other nodes, `remove_departed` asks
+            // the leader first.
             self.remove_unknown(&map.partitions().map(|(_, partition)| partition.id).collect()).await;
         }
         if is_fresh && has_single_node(map) {
@@ -298,7 +304,8 @@ impl Registry {
         }
     }
 
-    /// The first replicas of a partition create its group together. Later replicas join it and receive its data.
+    /// The first replicas of a partition create its group together. Later replicas join it and receive its
+    /// data.
     fn start_mode(&self, collection: &CollectionPlacement, id: PartitionId) -> GroupStart {
         match collection.partition(id) {
             Some(p) if p.replicas.contains(&self.node) && p.change.is_none() => {
@@ -322,8 +329,8 @@ impl Registry {
         self.shared.home.peers.count_wakeup();
     }
 
-    /// Replaces the replica's state with a received Raft snapshot that ends with the entry `end`, unless the replica has applied
-    /// more by now. Reopens the replica.
+    /// Replaces the replica's state with a received Raft snapshot that ends with the entry `end`, unless the
+    /// replica has applied more by now. Reopens the replica.
     pub async fn install(
         &self,
         id: PartitionId,
@@ -387,8 +394,9 @@ impl Registry {
         }
     }
 
-    /// Removes a replica's files. It renames the folder permanently before it removes the log. At startup, even a stale map
-    /// opens a folder that still has its name, and without the log, the replica would have lost writes and votes.
+    /// Removes a replica's files. It renames the folder permanently before it removes the log. At startup,
+    /// even a stale map opens a folder that still has its name, and without the log, the replica would have
+    /// lost writes and votes.
     async fn remove_files(&self, id: PartitionId) {
         let folder = self.folder_of(id);
         match task::spawn_cpu(move || rename_for_removal(&folder)).await {
@@ -430,8 +438,8 @@ impl Registry {
         }
     }
 
-    /// Returns the replica of a partition, and opens it if necessary. Waits up to `timeout` until this node has applied the
-    /// placement map of `epoch`.
+    /// Returns the replica of a partition, and opens it if necessary. Waits up to `timeout` until this node
+    /// has applied the placement map of `epoch`.
     pub async fn replica(
         &self,
         id: PartitionId,
@@ -458,7 +466,8 @@ impl Registry {
         }
     }
 
-    /// Whether the replicas follow the map of `epoch` or a later one, and that map is at least as new as this process.
+    /// Whether the replicas follow the map of `epoch` or a later one, and that map is at least as new as this
+    /// process.
     pub fn has_applied(&self, epoch: Epoch) -> bool {
         self.is_map_current() && *self.applied_epoch.borrow() >= epoch
     }
@@ -475,7 +484,8 @@ impl Registry {
         }
     }
 
-    /// Takes a replica out of service until it is rebuilt; see [`Replica::quarantine`]. Returns false if it is not open.
+    /// Takes a replica out of service until it is rebuilt; see [`Replica::quarantine`]. Returns false if it
+    /// is not open.
     pub fn quarantine(&self, id: PartitionId, reason: &str) -> bool {
         let entry = self.replicas.read().get(&id).cloned();
         match entry {

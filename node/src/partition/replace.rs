@@ -1,5 +1,6 @@
-//! Proposes the steps of replacements. A replacement exchanges a set of records atomically and begins a new generation.
-//! [`generation`](super::generation) describes how a partition catches up with committed replacements.
+//! Proposes the steps of replacements. A replacement exchanges a set of records atomically and begins a new
+//! generation. [`generation`](super::generation) describes how a partition catches up with committed
+//! replacements.
 
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ use crate::machine::{Rejection, Reply};
 
 /// Retry delay while the partition has too many open replacements.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// Size of the staged records up to which replicas with older versions take part, in bytes. They reject more than twice as much.
+/// Size of the staged records up to which replicas with older versions take part, in bytes. They reject more
+/// than twice as much.
 const OLDER_REPLICA_BYTES_MAX: u64 = 32 << 20;
 
 impl Replica {
@@ -61,8 +63,8 @@ impl Replica {
         self.step_result(reply)
     }
 
-    /// Whether all staged records stay in memory with these rows. Older versions cannot open staged segments, and would reject the
-    /// later parts of a large set.
+    /// Whether all staged records stay in memory with these rows. Older versions cannot open staged segments,
+    /// and would reject the later parts of a large set.
     fn fits_older_replicas(&self, rows: &[StoredRow]) -> bool {
         let staged = self.published_state.replaces.borrow().clone();
         let bytes = staged.buffered_bytes + size(rows);
@@ -100,7 +102,8 @@ impl Replica {
         self.propose(None, Operation::Replace(ReplacementStep::Stage { id, sequence, rows })).await
     }
 
-    /// Returns the result of a replacement that the caller's map contains as committed, if it is still stored.
+    /// Returns the result of a replacement that the caller's map contains as committed, if it is still
+    /// stored.
     pub async fn replace_settle(
         &self,
         id: ReplacementId,
@@ -116,9 +119,9 @@ impl Replica {
         self.replace_step(ReplacementStep::Forget { ids }).await.map(drop)
     }
 
-    /// Rejects records of a tenant that exceeds its record or storage limit. Staged records count only as storage, and
-    /// only on disk, because they may replace as many others. One replacement can therefore exceed the limit, but the next write
-    /// is rejected.
+    /// Rejects records of a tenant that exceeds its record or storage limit. Staged records count only as
+    /// storage, and only on disk, because they may replace as many others. One replacement can therefore
+    /// exceed the limit, but the next write is rejected.
     fn check_tenant_limits(&self) -> Result<(), ApiError> {
         let ownership = self.ownership();
         match &ownership.tenancy {

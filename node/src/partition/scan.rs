@@ -24,8 +24,9 @@ pub(super) const INLINE_ROWS_MAX: usize = 16;
 /// A page ends with the record that exceeds this size in bytes. The router keeps one page of each partition.
 const PAGE_BYTES: usize = 8 << 20;
 
-/// A filter that examines at most this number of index values (about 0.1 ms) runs on the calling task. Measured on 2026-11-23
-/// with one core and an equality filter that matches one of 500,000 rows: see `benches/results/2026-11-23-records.txt`.
+/// A filter that examines at most this number of index values (about 0.1 ms) runs on the calling task.
+/// Measured on 2026-11-23 with one core and an equality filter that matches one of 500,000 rows: see
+/// `benches/results/2026-11-23-records.txt`.
 const INLINE_VALUES_MAX: u64 = 32_000;
 
 /// Whether indexes can evaluate the filter on this view, and at a low cost.

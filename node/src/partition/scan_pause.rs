@@ -7,7 +7,8 @@ use flotilla_env::clock::{self, Instant};
 /// Limits the delay of work that no wakeup announces.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The pause of one task. `T` contains everything that ends it when it changes, such as the number of wakeups.
+/// The pause of one task. `T` contains everything that ends it when it changes, such as the number of
+/// wakeups.
 #[derive(Debug, Default)]
 pub struct ScanPause<T> {
     began: Option<(T, Instant)>,

@@ -1,11 +1,12 @@
 //! Searches one partition.
 //!
-//! Short searches run on the thread that received the call, because passing them to another thread and back takes a considerable
-//! part of their time. The planner's cost model estimates the duration ([`ViewSearch::is_short`]). It assumes that the data is in
-//! memory. If a short search takes long nevertheless, the next ones run on CPU threads until one of them is fast again.
+//! Short searches run on the thread that received the call, because passing them to another thread and back
+//! takes a considerable part of their time. The planner's cost model estimates the duration
+//! ([`ViewSearch::is_short`]). It assumes that the data is in memory. If a short search takes long
+//! nevertheless, the next ones run on CPU threads until one of them is fast again.
 //!
-//! If the caller needs the records of the hits, [`Replica::hit_records`] reads them from the searched view. The hits contain the
-//! positions of their rows, so that no lookup by key is necessary.
+//! If the caller needs the records of the hits, [`Replica::hit_records`] reads them from the searched view.
+//! The hits contain the positions of their rows, so that no lookup by key is necessary.
 
 mod batch;
 
@@ -36,12 +37,13 @@ use super::{ReadTerms, RecordParts, Replica};
 const SHORT_SEARCH_MAX: Duration = Duration::from_millis(1);
 /// A short search that takes longer than this probably reads from the disk.
 const COLD_SEARCH_MICROS: u64 = 5_000;
-/// Once the records have this size in bytes, [`Replica::hit_records`] omits the others. The rest of the message is reserved for
-/// the last record, which can exceed this size, and for the hits.
+/// Once the records have this size in bytes, [`Replica::hit_records`] omits the others. The rest of the
+/// message is reserved for the last record, which can exceed this size, and for the hits.
 const HIT_RECORDS_BYTES: usize = MESSAGE_BYTES_MAX / 4;
 
 impl Replica {
-    /// Returns the nearest records of this partition. With a `cache_key`, the result may come from the query cache.
+    /// Returns the nearest records of this partition. With a `cache_key`, the result may come from the query
+    /// cache.
     pub async fn search(
         &self,
         search: Arc<PartitionSearch>,
@@ -130,8 +132,9 @@ impl Replica {
         PartitionSearchResult { answer, view, cache_duration: is_cached.then_some(duration) }
     }
 
-    /// Returns the encoded records of the hits from `offset` on, in the searched state and in the order of the hits. Omits the
-    /// last ones if all together are too large for one message. Returns no records if `parts` selects nothing.
+    /// Returns the encoded records of the hits from `offset` on, in the searched state and in the order of
+    /// the hits. Omits the last ones if all together are too large for one message. Returns no records if
+    /// `parts` selects nothing.
     pub async fn hit_records(
         &self,
         found: &PartitionSearchResult,
@@ -175,7 +178,8 @@ impl Replica {
         }
     }
 
-    /// Returns the term statistics for a text search, and the log index of the view, which is selected as for a search.
+    /// Returns the term statistics for a text search, and the log index of the view, which is selected as for
+    /// a search.
     pub async fn term_weights(
         &self,
         request: TextStatsRequest,
@@ -191,8 +195,8 @@ impl Replica {
         Ok((weights, log_index))
     }
 
-    /// Counts the records with the sparse vector `column` and with each of `indices`, which ascend. Also returns the log index of
-    /// the view.
+    /// Counts the records with the sparse vector `column` and with each of `indices`, which ascend. Also
+    /// returns the log index of the view.
     pub async fn sparse_stats(
         &self,
         column: String,
@@ -211,7 +215,8 @@ impl Replica {
         .await
     }
 
-    /// Compares the result with an exact scan if a recall sample is due. The caller does not wait for the comparison.
+    /// Compares the result with an exact scan if a recall sample is due. The caller does not wait for the
+    /// comparison.
     fn sample_recall(&self, view_search: Arc<ViewSearch>, result: &Arc<SearchResult>) {
         let PartitionSearch { exact, grouping, .. } = &*view_search.search;
         if *exact || grouping.is_some() || !view_search.search.is_by_vector() {
@@ -276,8 +281,8 @@ impl ViewSearch {
         CachedState { serial: self.read.view.serial(), ownership_filter: self.read.ownership_filter.clone() }
     }
 
-    /// Whether the search is short. A request may search all partitions of the collection one after the other on the same thread, so
-    /// the limit applies to all of them together.
+    /// Whether the search is short. A request may search all partitions of the collection one after the other
+    /// on the same thread, so the limit applies to all of them together.
     fn is_short(&self) -> bool {
         let ReadView { view, ownership_filter } = &self.read;
         let segments: Vec<&dyn SegmentView> = view.segments().collect();

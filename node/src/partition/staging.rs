@@ -5,8 +5,8 @@
 //! <data>/restores/<collection id>-<ordinal>.ready    finished: a replica's folder, with this node as the only voter
 //! ```
 //!
-//! When the placement map gets the collection, the registry renames the finished folder to that of the replica. So a restored
-//! collection appears whole or not at all.
+//! When the placement map gets the collection, the registry renames the finished folder to that of the
+//! replica. So a restored collection appears whole or not at all.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -203,14 +203,15 @@ impl Staging {
             }
             StagingStep::Finish => {
                 if let Some(folder) = staged.folder.take() {
-                    // No partition applies more than one command per microsecond. So new versions also differ from those that
-                    // clients have read between the backup and the restore.
+                    // No partition applies more than one command per microsecond. So new versions also differ
+                    // from those that clients have read between the backup and the restore.
                     let index_min = clock::unix_millis().saturating_mul(1_000);
                     folder.finish(index_min, |index, digest| restored_state(self.node, index, digest))?;
                     let renamed = fs::rename(&dir, &ready).and_then(|()| fs::sync_dir(&self.dir));
                     renamed.map_err(|error| Fault::io(&ready, &error))?;
                 }
-                // Another attempt can have committed the collection. Opening a store would create the folder again.
+                // Another attempt can have committed the collection. Opening a store would create the folder
+                // again.
                 let spec =
                     self.is_ready(id)?.then(|| staged.spec.clone()).flatten().ok_or(Fault::Cancelled)?;
                 // Reads the durable files, so that the digest covers exactly the data that the replica opens.

@@ -23,7 +23,8 @@ impl<'a> StoppedReplicas<'a> {
         StoppedReplicas { folders: ReplicaFolders::new(partitions), lanes }
     }
 
-    /// Returns the log of a replica, or `None` if the node has no replica of the partition. Reads no segments.
+    /// Returns the log of a replica, or `None` if the node has no replica of the partition. Reads no
+    /// segments.
     ///
     /// # Errors
     /// If the replica is quarantined, or if its manifest or log is damaged.
@@ -34,7 +35,8 @@ impl<'a> StoppedReplicas<'a> {
         self.log_or_empty(id).await.map(Some)
     }
 
-    /// Like [`StoppedReplicas::log`], but returns an empty log if the node has never written to it. Changes nothing on disk.
+    /// Like [`StoppedReplicas::log`], but returns an empty log if the node has never written to it. Changes
+    /// nothing on disk.
     pub async fn log_or_empty(&self, id: PartitionId) -> Result<StoppedLog, Fault> {
         let folder = self.folders.of(id);
         let log = self.lanes.group(id.0).map_err(|error| Fault::damaged(&folder, 0, error.to_string()))?;

@@ -29,7 +29,8 @@ pub const BACKLOG_MAX: usize = 150;
 /// Number of reads that can compute at the same time.
 pub const READ_PERMITS: u32 = 4;
 
-/// Returns the ownership of all keys. Every partition uses it, because these tests choose the partition of each record.
+/// Returns the ownership of all keys. Every partition uses it, because these tests choose the partition of
+/// each record.
 pub fn all_keys() -> Ownership {
     Ownership {
         epoch: Epoch(1),

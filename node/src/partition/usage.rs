@@ -119,7 +119,8 @@ impl Replica {
         self.worker.wake_reclaiming();
     }
 
-    /// Cancels running graph builds and merges. The worker repeats them when memory and disk space are available.
+    /// Cancels running graph builds and merges. The worker repeats them when memory and disk space are
+    /// available.
     pub fn cancel_builds(&self) {
         self.worker.cancel_builds();
     }
@@ -129,7 +130,8 @@ impl Replica {
         self.store.drop_caches();
     }
 
-    /// Drops stored views older than `age_max`. With `all`, also drops those of scans; their next pages use a newer state.
+    /// Drops stored views older than `age_max`. With `all`, also drops those of scans; their next pages use a
+    /// newer state.
     pub fn drop_views(&self, age_max: Duration, all: bool) {
         self.views.evict(age_max, all);
     }

@@ -1,12 +1,14 @@
-//! Stores recently used views by log index. Their number and age are limited, because a view keeps its segments alive.
+//! Stores recently used views by log index. Their number and age are limited, because a view keeps its
+//! segments alive.
 //!
-//! The newest views are stored for the second phase of a search. The views of **scans** are stored separately, for as long as
-//! their pages are requested: otherwise writes between two pages would soon evict them. A page can contain the last records of
-//! the partition although the scan has more pages, because the router may return some of these records only on the next page.
-//! So the view is stored then, too, but it is evicted before the views of scans that continue, and never replaces one of them.
+//! The newest views are stored for the second phase of a search. The views of **scans** are stored
+//! separately, for as long as their pages are requested: otherwise writes between two pages would soon evict
+//! them. A page can contain the last records of the partition although the scan has more pages, because the
+//! router may return some of these records only on the next page. So the view is stored then, too, but it is
+//! evicted before the views of scans that continue, and never replaces one of them.
 //!
-//! Expired views are dropped even without further reads. Otherwise they would keep the files of merged segments in
-//! idle partitions.
+//! Expired views are dropped even without further reads. Otherwise they would keep the files of merged
+//! segments in idle partitions.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,8 +21,8 @@ use tokio::sync::Notify;
 
 const VIEWS_MAX: usize = 64;
 const AGE_MAX: Duration = Duration::from_secs(30);
-/// Maximum number of stored views of scans. The least recently used one without further records is evicted first. A view without
-/// further records evicts no others.
+/// Maximum number of stored views of scans. The least recently used one without further records is evicted
+/// first. A view without further records evicts no others.
 const SCANS_MAX: usize = 32;
 /// Time that the view of a scan is stored after its last use.
 const SCAN_IDLE_MAX: Duration = Duration::from_secs(60);
@@ -51,7 +53,8 @@ pub struct ViewCache {
 }
 
 impl ViewCache {
-    /// Stores the view and returns it. A stored view with the same log index stays, because both have the same content.
+    /// Stores the view and returns it. A stored view with the same log index stays, because both have the
+    /// same content.
     pub fn insert(&self, view: View) -> View {
         let mut views = self.recent.lock();
         drop_expired(&mut views, AGE_MAX);
@@ -67,7 +70,8 @@ impl ViewCache {
         view
     }
 
-    /// Stores the view for the next pages of a scan. `has_more` specifies whether the partition has more records for them.
+    /// Stores the view for the next pages of a scan. `has_more` specifies whether the partition has more
+    /// records for them.
     pub fn insert_for_scan(&self, view: &View, has_more: bool) {
         let mut scans = self.scans.lock();
         drop_expired(&mut scans, SCAN_IDLE_MAX);

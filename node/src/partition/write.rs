@@ -69,7 +69,8 @@ pub struct WriteResult {
 }
 
 impl WriteOperation {
-    /// Whether the write can add rows. Deletes free space, so they are accepted even when memory or disk space is short.
+    /// Whether the write can add rows. Deletes free space, so they are accepted even when memory or disk
+    /// space is short.
     fn adds_rows(&self) -> bool {
         !matches!(self, WriteOperation::Delete(_) | WriteOperation::DeleteFilter(_))
     }
@@ -79,7 +80,8 @@ impl Replica {
     /// Checks the node's memory and disk limits, and waits while background work is too far behind.
     ///
     /// # Errors
-    /// [`ApiError::Exhausted`] if memory or disk space is short, or the background work does not catch up in time.
+    /// [`ApiError::Exhausted`] if memory or disk space is short, or the background work does not catch up in
+    /// time.
     pub(super) async fn wait_for_capacity(&self) -> Result<(), ApiError> {
         self.resources.check_write_capacity()?;
         self.worker.wait_while_behind().await.map_err(|error| self.check_serving().err().unwrap_or(error))
@@ -93,7 +95,8 @@ impl Replica {
         }
     }
 
-    /// Returns when the write is durable, applied and visible on this replica. Rejects keys outside `ownership`.
+    /// Returns when the write is durable, applied and visible on this replica. Rejects keys outside
+    /// `ownership`.
     pub async fn write(
         &self,
         request: Option<RequestId>,
@@ -141,7 +144,8 @@ impl Replica {
         }
     }
 
-    /// Reserves the bytes in the tenant's quota, if the collection has a tenant and this node leads the partition.
+    /// Reserves the bytes in the tenant's quota, if the collection has a tenant and this node leads the
+    /// partition.
     pub(super) async fn reserve_quota(
         &self,
         bytes: impl FnOnce() -> u64,
@@ -175,7 +179,8 @@ impl Replica {
             Operation::Upsert(rows) => rows.len() as u64,
             _ => 1,
         };
-        // These operations ignore the id. It makes their command unique, which `flotilla_raft::History` requires.
+        // These operations ignore the id. It makes their command unique, which `flotilla_raft::History`
+        // requires.
         let is_internal = matches!(
             body,
             Operation::Digest { .. } | Operation::Move(_) | Operation::Expire { .. } | Operation::Replace(_)

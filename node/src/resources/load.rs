@@ -1,8 +1,8 @@
 //! The load of the node: the duration of its searches, and the number of reads that wait to run.
 //!
-//! Durations are counted in buckets, each 25 % wider than the one before. Two sets of buckets cover 30 s each. When the newer
-//! set is complete, it replaces the older one, so that the figures cover the last 30 to 60 s. The sets use a few hundred
-//! bytes at any load, and the figures are accurate to 25 %.
+//! Durations are counted in buckets, each 25 % wider than the one before. Two sets of buckets cover 30 s
+//! each. When the newer set is complete, it replaces the older one, so that the figures cover the last 30 to
+//! 60 s. The sets use a few hundred bytes at any load, and the figures are accurate to 25 %.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,7 +12,8 @@ use parking_lot::Mutex;
 
 /// Time that each set of buckets covers.
 const BUCKET_SET_DURATION: Duration = Duration::from_secs(30);
-/// Number of buckets. The first ends at [`FIRST_MICROS`], the last at about one minute; it also contains longer durations.
+/// Number of buckets. The first ends at [`FIRST_MICROS`], the last at about one minute; it also contains
+/// longer durations.
 const BUCKETS: usize = 60;
 const FIRST_MICROS: f64 = 100.0;
 const BUCKET_GROWTH: f64 = 1.25;

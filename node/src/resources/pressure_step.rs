@@ -57,8 +57,8 @@ impl PressureStep {
         }
     }
 
-    /// Returns the next step for this pressure. Higher steps begin immediately. A step only ends when the pressure is 0.1
-    /// below its threshold, to prevent frequent changes.
+    /// Returns the next step for this pressure. Higher steps begin immediately. A step only ends when the
+    /// pressure is 0.1 below its threshold, to prevent frequent changes.
     #[must_use]
     pub fn next(self, pressure: f64) -> PressureStep {
         let rising = Self::reached(pressure, 0.0).unwrap_or_default();

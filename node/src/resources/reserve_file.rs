@@ -1,8 +1,8 @@
 //! The file `RESERVE` in the data folder: allocated disk space without content.
 //!
-//! Deleting records needs space before it frees any: for the log, for a manifest, and for the live rows of a segment. Rejecting
-//! writes does not keep that space free if another program fills the disk. So a node with little free space allocates it, and
-//! releases it when such work is blocked.
+//! Deleting records needs space before it frees any: for the log, for a manifest, and for the live rows of a
+//! segment. Rejecting writes does not keep that space free if another program fills the disk. So a node with
+//! little free space allocates it, and releases it when such work is blocked.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! Calls all other nodes regularly. The answers show which nodes are silent, and whether this node has started from an old copy of its
-//! data folder.
+//! Calls all other nodes regularly. The answers show which nodes are silent, and whether this node has
+//! started from an old copy of its data folder.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +19,8 @@ use tonic::{Code, Status};
 
 use crate::partition::registry::Registry;
 
-/// A node that answers is called every second heartbeat interval, per this number of nodes. That limits the calls in large clusters.
+/// A node that answers is called every second heartbeat interval, per this number of nodes. That limits the
+/// calls in large clusters.
 const NODES_PER_INTERVAL: usize = 16;
 /// Each router polls a node within this time after its start.
 const WITNESS_TIMEOUT: Duration = Duration::from_millis(2_500);
@@ -57,7 +58,8 @@ impl ContactCaller {
         }
     }
 
-    /// Calls all nodes until they have answered. If one does not, a router may have seen a later state of this node in its place.
+    /// Calls all nodes until they have answered. If one does not, a router may have seen a later state of
+    /// this node in its place.
     async fn wait_for_witnesses(&self) {
         let deadline = clock::now() + WITNESS_TIMEOUT;
         let waits = self.peers.nodes().into_iter().map(async |node| {

@@ -38,7 +38,8 @@ impl Node {
     /// Drains this node and all nodes with higher ordinals.
     ///
     /// # Errors
-    /// If the node has no ordinal, if too few nodes would remain, or if the meta group does not answer within `timeout`.
+    /// If the node has no ordinal, if too few nodes would remain, or if the meta group does not answer within
+    /// `timeout`.
     pub fn leave(&self, timeout: Duration) -> BoxFuture<'_, Result<DecommissionStatus, ApiError>> {
         Box::pin(self.change_and_report(Change::Leave(self.id()), timeout))
     }
@@ -62,8 +63,9 @@ impl Node {
         })
     }
 
-    /// If the cluster has removed this node and its folder contains no data of value, lets the next start join as a new node. Returns
-    /// whether it has. That is the case for a read replica, and for a drained shard node. Call it after [`Node::stop`].
+    /// If the cluster has removed this node and its folder contains no data of value, lets the next start
+    /// join as a new node. Returns whether it has. That is the case for a read replica, and for a drained
+    /// shard node. Call it after [`Node::stop`].
     ///
     /// # Errors
     /// If the folder is not writable.

@@ -15,8 +15,8 @@ use crate::resources::{DiskSample, ResourceLimits};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Replaces [`CHECK_INTERVAL`] while little space is free.
 const TIGHT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Time after a request for space during which the reserve file stays released and no merge starts. Longer than the pause before a
-/// retry of the blocked work.
+/// Time after a request for space during which the reserve file stays released and no merge starts. Longer
+/// than the pause before a retry of the blocked work.
 const RELEASE_MIN: Duration = Duration::from_secs(10);
 /// Maximum age of views that keep merged segments while writes are rejected.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(2);
@@ -117,8 +117,8 @@ impl DiskController {
         Ok(sample)
     }
 
-    /// Returns whether blocked work needs the space of the reserve file. If so, cancels the running builds and merges, because
-    /// their incomplete files can fill the disk for a long time.
+    /// Returns whether blocked work needs the space of the reserve file. If so, cancels the running builds
+    /// and merges, because their incomplete files can fill the disk for a long time.
     fn answer_space_requests(&mut self) -> bool {
         if self.lanes.stats().lanes_full > 0 {
             self.resources.request_space(0);

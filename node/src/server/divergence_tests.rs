@@ -1,4 +1,5 @@
-//! One of three nodes skips a delete that it acknowledged. The leader detects the difference, and the replica is rebuilt.
+//! One of three nodes skips a delete that it acknowledged. The leader detects the difference, and the replica
+//! is rebuilt.
 
 use std::net::SocketAddr;
 

@@ -1,9 +1,9 @@
 //! The data folder: its identity, its format and its lock.
 //!
-//! The file `NODE` contains the format, the version of the pinned hash and the node's identity. Once the node is a member,
-//! it also contains the cluster id and the node id. A process holds `LOCK` while it uses the folder. The folder is portable:
-//! stop the process, copy the folder, start it elsewhere. It belongs to one cluster for good; its data is invalid in any
-//! other. A member that has lost its log does not start.
+//! The file `NODE` contains the format, the version of the pinned hash and the node's identity. Once the node
+//! is a member, it also contains the cluster id and the node id. A process holds `LOCK` while it uses the
+//! folder. The folder is portable: stop the process, copy the folder, start it elsewhere. It belongs to one
+//! cluster for good; its data is invalid in any other. A member that has lost its log does not start.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,11 +16,12 @@ use flotilla_model::ring::HASH_VERSION;
 use flotilla_storage::Fault;
 use uuid::Uuid;
 
-/// Format of the data folder; no other format is read. It covers all files, log entries and machine states in the folder.
-/// Raise it with each incompatible change of any of them.
+/// Format of the data folder; no other format is read. It covers all files, log entries and machine states in
+/// the folder. Raise it with each incompatible change of any of them.
 pub const FORMAT: u32 = 8;
 
-/// If this file exists, the cluster has removed the node, and the next start deletes the contents of the folder.
+/// If this file exists, the cluster has removed the node, and the next start deletes the contents of the
+/// folder.
 const RESET_FILE: &str = "RESET";
 
 /// The cluster that a data folder belongs to.
@@ -39,7 +40,8 @@ impl Membership {
     }
 }
 
-/// Whether the data folder belongs to a cluster. Also true if its identity is damaged: opening the folder returns the reason.
+/// Whether the data folder belongs to a cluster. Also true if its identity is damaged: opening the folder
+/// returns the reason.
 pub fn belongs_to_cluster(path: &Path) -> bool {
     let file = path.join("NODE");
     if !fs::exists(&file).unwrap_or(true) || fs::exists(&path.join(RESET_FILE)).unwrap_or(false) {
@@ -112,8 +114,8 @@ impl DataFolder {
         })
     }
 
-    /// Opens the log of the folder, and logs what its recovery dropped. Call it before [`DataFolder::bind`], so that the folder of
-    /// every member contains a log.
+    /// Opens the log of the folder, and logs what its recovery dropped. Call it before [`DataFolder::bind`],
+    /// so that the folder of every member contains a log.
     ///
     /// # Errors
     /// Also if a member has lost its log: it could vote twice in a term, or create a second meta group.
@@ -139,7 +141,8 @@ impl DataFolder {
     }
 }
 
-/// Deletes the data of a removed node. The mark is deleted last, so the next start repeats an interrupted reset.
+/// Deletes the data of a removed node. The mark is deleted last, so the next start repeats an interrupted
+/// reset.
 fn reset_if_marked(path: &Path) -> io::Result<()> {
     if !fs::exists(&path.join(RESET_FILE))? {
         return Ok(());

@@ -1,4 +1,5 @@
-//! Joining a cluster: a new node receives its id from a member, and a known node announces its present address.
+//! Joining a cluster: a new node receives its id from a member, and a known node announces its present
+//! address.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -58,12 +59,13 @@ pub enum Bootstrap {
     /// It only joins.
     #[default]
     Never,
-    /// It creates a cluster once all seeds have answered that they belong to none. There is no timeout, because a silent seed
-    /// may store the cluster of which this node has lost its part.
+    /// It creates a cluster once all seeds have answered that they belong to none. There is no timeout,
+    /// because a silent seed may store the cluster of which this node has lost its part.
     AllSeedsNew,
 }
 
-/// The cluster of the seeds, as far as they have answered. The answers of several seeds together give the greatest value.
+/// The cluster of the seeds, as far as they have answered. The answers of several seeds together give the
+/// greatest value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum SeedCluster {
     /// All seeds answered that they belong to none.
@@ -81,7 +83,8 @@ pub(super) enum JoinError {
     NoAnswer(NoAnswer),
     /// A member rejected the node for good.
     Rejected(String),
-    /// The node cannot join again: the cluster has removed it, or another process runs with a copy of its data folder.
+    /// The node cannot join again: the cluster has removed it, or another process runs with a copy of its
+    /// data folder.
     Removed(Violation),
 }
 
@@ -92,8 +95,8 @@ pub(super) struct NoAnswer {
     cluster: SeedCluster,
     /// Whether calls fail until an operator corrects the address of a seed, or the credentials of one side.
     is_permanent: bool,
-    /// The reason of the last seed that belongs to a cluster, or else of the last one that did not answer. A permanent reason has
-    /// priority.
+    /// The reason of the last seed that belongs to a cluster, or else of the last one that did not answer. A
+    /// permanent reason has priority.
     reason: String,
 }
 
@@ -105,7 +108,8 @@ pub(super) struct JoinRejection {
 }
 
 impl JoinRejection {
-    /// Records that the cluster has removed this node, or that another process runs as this node. This process can only stop.
+    /// Records that the cluster has removed this node, or that another process runs as this node. This
+    /// process can only stop.
     pub fn report_removal(&self, reason: Violation) {
         self.removal.send_replace(Some(reason));
     }
@@ -145,8 +149,8 @@ fn request(node: &Node, membership: Option<Membership>, boot: u64) -> peer::Join
     }
 }
 
-/// Calls these members (`host:port`) one after the other until one of the own cluster answers. Resolves each address again.
-/// `boot` identifies this process, if the node is a member.
+/// Calls these members (`host:port`) one after the other until one of the own cluster answers. Resolves each
+/// address again. `boot` identifies this process, if the node is a member.
 pub(super) async fn call_members(
     addresses: &[String],
     node: &Node,
@@ -210,7 +214,8 @@ impl NoAnswer {
     }
 }
 
-/// Returns the reason if the cluster does not contain this node any more, or if another process runs as this node.
+/// Returns the reason if the cluster does not contain this node any more, or if another process runs as this
+/// node.
 fn removal_reason(status: &Status) -> Option<Violation> {
     let violation = api_error::violation(status)?;
     let is_final = matches!(violation.field.as_str(), "node.uuid" | "node.id" | FORMER_PROCESS_FIELD);
@@ -272,7 +277,8 @@ fn waiting_for(bootstrap: Bootstrap, cluster: SeedCluster) -> &'static str {
     }
 }
 
-/// Announces this node's address until its own map contains it. From then on the map is not older than the process.
+/// Announces this node's address until its own map contains it. From then on the map is not older than the
+/// process.
 pub(super) async fn announce(
     meta: Arc<MetaGroup>,
     registry: Arc<Registry>,
@@ -356,8 +362,9 @@ pub(super) async fn announce(
     }
 }
 
-/// Calls the seeds as long as this node is the only member of its cluster, and never returns. If a seed belongs to another cluster,
-/// this node has probably created a second one after it lost its data folder. It is then not ready.
+/// Calls the seeds as long as this node is the only member of its cluster, and never returns. If a seed
+/// belongs to another cluster, this node has probably created a second one after it lost its data folder. It
+/// is then not ready.
 async fn check_seeds(
     meta: &MetaGroup,
     seeds: &[String],
@@ -387,9 +394,9 @@ async fn check_seeds(
     std::future::pending().await
 }
 
-/// Waits until the map contains another address for this node. Then a second process with a copy of the data folder has joined while
-/// this one was paused or cut off. Returns the reason to stop this process, because both have the same votes and log. Call it only
-/// after the map contains the address of this process.
+/// Waits until the map contains another address for this node. Then a second process with a copy of the data
+/// folder has joined while this one was paused or cut off. Returns the reason to stop this process, because
+/// both have the same votes and log. Call it only after the map contains the address of this process.
 async fn wait_for_successor(mut maps: watch::Receiver<Arc<PlacementMap>>, member: &Node) -> String {
     let replaced =
         maps.wait_for(|map| map.node(member.id).is_some_and(|node| node.peer_address != member.peer_address));
@@ -404,7 +411,8 @@ async fn wait_for_successor(mut maps: watch::Receiver<Arc<PlacementMap>>, member
     format!("another process runs as node {} at {address}, with a copy of this data folder", member.id)
 }
 
-/// Waits until this process has been paused for so long that another one with a copy of its data folder can have joined.
+/// Waits until this process has been paused for so long that another one with a copy of its data folder can
+/// have joined.
 async fn wait_for_pause() {
     loop {
         let begun = clock::now();
@@ -440,7 +448,8 @@ async fn announce_to_leader(
     meta.submit(Change::AddNode(member.clone()), PAUSE * 5).await.map(drop)
 }
 
-/// Services for other nodes until this node is open, with access control. They answer that this node belongs to no cluster.
+/// Services for other nodes until this node is open, with access control. They answer that this node belongs
+/// to no cluster.
 pub fn joining_peer_routes(trust: &ClusterTrust) -> Routes {
     let routes = Routes::new(PeerServer::new(JoiningPeerService));
     guarded(routes, Rights::PEER, trust.node_authenticator())

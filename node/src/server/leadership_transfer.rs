@@ -1,7 +1,9 @@
-//! Transfers the leaderships of a node to other nodes before it stops, so that clients need not wait for elections.
+//! Transfers the leaderships of a node to other nodes before it stops, so that clients need not wait for
+//! elections.
 //!
-//! A node can lead thousands of groups. It starts a limited number of transfers at the same time, and ends after a common timeout. If
-//! the other voters of a group do not respond, for example because all nodes stop, the node does not wait for a new leader.
+//! A node can lead thousands of groups. It starts a limited number of transfers at the same time, and ends
+//! after a common timeout. If the other voters of a group do not respond, for example because all nodes stop,
+//! the node does not wait for a new leader.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
-//! Reconciles the membership of each Raft group that this node leads with the placement map, one step at a time
-//! ([`membership_step`](super::membership_step)). When a group has its target members, this node ends the move in the meta group,
-//! which updates the map.
+//! Reconciles the membership of each Raft group that this node leads with the placement map, one step at a
+//! time ([`membership_step`](super::membership_step)). When a group has its target members, this node ends
+//! the move in the meta group, which updates the map.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -26,8 +26,8 @@ use crate::partition::scan_pause::ScanPause;
 use crate::worker::slot_moves::MoveLimits;
 
 const TICK: Duration = Duration::from_millis(200);
-/// Groups that match the map are checked on every 5th tick, because the leadership may have to move. Hibernating groups are not
-/// checked until the map changes.
+/// Groups that match the map are checked on every 5th tick, because the leadership may have to move.
+/// Hibernating groups are not checked until the map changes.
 const SETTLED_TICKS: u64 = 5;
 /// Number of groups that are reconciled at the same time.
 const CONCURRENT_GROUPS_MAX: usize = 16;
@@ -140,7 +140,8 @@ impl MembershipReconciler {
 
     /// Whether another node should lead the group, because this one cannot write.
     fn lacks_disk_space(&self, replica: &Replica) -> bool {
-        // The other nodes may lack disk space too. The delay keeps the leadership from circulating between them.
+        // The other nodes may lack disk space too. The delay keeps the leadership from circulating between
+        // them.
         replica.group().check_disk_space().is_err()
             || self.registry.resources().check_disk_space().is_err()
                 && self.leader_since(replica.id()).elapsed() > LEADERSHIP_TIME_MIN
@@ -157,7 +158,8 @@ impl MembershipReconciler {
         }
         if self.lacks_disk_space(replica) && !members.is_only_voter(group.node()) {
             group.wake();
-            // Another node may have disk space. When this one has space again, `return_leadership` returns the leadership to it.
+            // Another node may have disk space. When this one has space again, `return_leadership` returns
+            // the leadership to it.
             tracing::debug!(
                 partition = replica.id().0,
                 "transferring the leadership: this node lacks disk space"

@@ -5,11 +5,12 @@
 //! remove a voter:  transfer the leadership, if it leads -> change the voters
 //! ```
 //!
-//! Each step is computed from the target and the present membership. So a new leader continues where the former one stopped,
-//! and the same steps undo an aborted move.
+//! Each step is computed from the target and the present membership. So a new leader continues where the
+//! former one stopped, and the same steps undo an aborted move.
 //!
-//! All voters change in one step, by joint consensus. This step requires that a majority of the present voters and a majority of
-//! the new ones respond. Without both, the group could not commit the change, and would accept no other change either.
+//! All voters change in one step, by joint consensus. This step requires that a majority of the present
+//! voters and a majority of the new ones respond. Without both, the group could not commit the change, and
+//! would accept no other change either.
 
 use std::collections::BTreeSet;
 
@@ -35,7 +36,8 @@ pub(super) enum MembershipStep {
 }
 
 impl MembershipStep {
-    /// Returns the next step of a group that this node leads. `target` contains the replicas that the group should have.
+    /// Returns the next step of a group that this node leads. `target` contains the replicas that the group
+    /// should have.
     pub fn decide(target: &Partition, group: &Group, members: &Members) -> MembershipStep {
         let observation = GroupObservation {
             node: group.node(),
@@ -45,7 +47,8 @@ impl MembershipStep {
         next_step(target, members, &observation)
     }
 
-    /// Performs the step, if it changes the group. With `keeps_removed`, removed voters stay in the group as learners.
+    /// Performs the step, if it changes the group. With `keeps_removed`, removed voters stay in the group as
+    /// learners.
     pub async fn perform(&self, group: &Group, keeps_removed: bool) -> Result<(), ApiError> {
         match self {
             MembershipStep::UpToDate | MembershipStep::Wait(_) => Ok(()),
@@ -96,8 +99,8 @@ impl GroupObservation<'_> {
         }
     }
 
-    /// Returns how to end a joint membership: with one of its two configurations, preferably the target. The next steps then lead to
-    /// the target.
+    /// Returns how to end a joint membership: with one of its two configurations, preferably the target. The
+    /// next steps then lead to the target.
     fn end_joint_membership(&self, members: &Members, target: &BTreeSet<NodeId>) -> MembershipStep {
         let newest_first = members.configurations.iter().rev();
         let remaining = newest_first.filter(|v| v.contains(&self.node) && self.has_majority(v));
@@ -119,13 +122,15 @@ fn next_step(target: &Partition, members: &Members, observation: &GroupObservati
     let successor = replicas.iter().find(|node| {
         **node != observation.node && voters.contains(node) && observation.obstacle(**node).is_none()
     });
-    // Never remove the leader from its group: openraft would elect another leader while this node's lease is still valid.
+    // Never remove the leader from its group: openraft would elect another leader while this node's lease is
+    // still valid.
     let transfer = match successor {
         Some(successor) => MembershipStep::TransferLeadership(*successor),
         None => MembershipStep::Wait("no replica can lead".into()),
     };
     if successor.is_some() && !target.replica_nodes().any(|node| node == observation.node) {
-        // The map does not contain this node, because a move was aborted, so no caller would find this leader.
+        // The map does not contain this node, because a move was aborted, so no caller would find this
+        // leader.
         return transfer;
     }
     // Learners first, because they need not wait for other nodes.

@@ -1,4 +1,5 @@
-//! Tasks of the leader of the meta group: the membership of that group, moves, rebuilds, healing, balancing, quotas and scaling.
+//! Tasks of the leader of the meta group: the membership of that group, moves, rebuilds, healing, balancing,
+//! quotas and scaling.
 
 mod upkeep;
 
@@ -137,7 +138,8 @@ impl MetaController {
         }
     }
 
-    /// Adds every node to the meta group and adjusts its voters, one step at a time. Records the voters in the map.
+    /// Adds every node to the meta group and adjusts its voters, one step at a time. Records the voters in
+    /// the map.
     async fn reconcile_meta_group(&self, state: &mut LeaderState) -> Result<(), ApiError> {
         let group = self.meta.group();
         let map = self.meta.map();
@@ -345,7 +347,8 @@ impl MetaController {
         report.recommendation = Some(decision);
     }
 
-    /// Collects the status of all nodes, periodically and when their number changes. Rebuilds failed replicas.
+    /// Collects the status of all nodes, periodically and when their number changes. Rebuilds failed
+    /// replicas.
     async fn survey(&self, state: &mut LeaderState) -> Result<(), ApiError> {
         let members = scaling::active_shard_nodes(&self.meta.map());
         if members == state.members && state.last_survey.is_some_and(|at| at.elapsed() < SURVEY_INTERVAL) {

@@ -24,7 +24,8 @@ use self::scaling::ScalingMetrics;
 pub(super) use self::scaling::policy_failures;
 use crate::partition::registry::Registry;
 
-/// Prometheus collector for the replicas and the log of this node. Replica metrics have the partition id as label.
+/// Prometheus collector for the replicas and the log of this node. Replica metrics have the partition id as
+/// label.
 pub struct NodeMetrics {
     registry: Arc<Registry>,
     lanes: Arc<Lanes>,
@@ -131,8 +132,8 @@ fn set_time(gauge: &GaugeVec, partition: &str, time: Option<Duration>) {
 }
 
 impl NodeMetrics {
-    /// Creates the collector. `timings` is exported separately; this collector only removes series of partitions that left
-    /// the node.
+    /// Creates the collector. `timings` is exported separately; this collector only removes series of
+    /// partitions that left the node.
     pub fn new(
         registry: Arc<Registry>,
         meta: Arc<MetaGroup>,

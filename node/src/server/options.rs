@@ -41,7 +41,8 @@ pub struct Options {
     pub lag: lag::Options,
     /// Background work of the partitions.
     pub worker: worker::Options,
-    /// Interval at which each replica compares one search of each vector with an exact search, to measure recall. Zero disables it.
+    /// Interval at which each replica compares one search of each vector with an exact search, to measure
+    /// recall. Zero disables it.
     pub recall_interval: Duration,
     /// Interval at which a node that runs alone closes the replicas without records that no request has used.
     pub idle_interval: Duration,
@@ -61,9 +62,11 @@ pub struct Options {
     pub resources: resources::Options,
     /// Size and lifetime of cached search results.
     pub query_cache: query_cache::Options,
-    /// Cache for vectors that stay on disk, at most 1/8 of the memory limit. The first node of a process configures it.
+    /// Cache for vectors that stay on disk, at most 1/8 of the memory limit. The first node of a process
+    /// configures it.
     pub vector_cache: vector_cache::Options,
-    /// Whether to memory-map sealed files instead of reading them into memory (default true). Applies to the whole process.
+    /// Whether to memory-map sealed files instead of reading them into memory (default true). Applies to the
+    /// whole process.
     pub is_mmap_enabled: bool,
     /// Limits per tenant class for the whole cluster. `None` keeps the present limits.
     pub tenant_classes: Option<ClassLimits>,
@@ -74,7 +77,8 @@ pub struct Options {
 pub struct ClusterOptions {
     /// Address for other nodes, as `host:port`.
     pub peer_address: String,
-    /// Peer addresses (`host:port`) of existing members. With an empty list, a new folder bootstraps a cluster.
+    /// Peer addresses (`host:port`) of existing members. With an empty list, a new folder bootstraps a
+    /// cluster.
     pub seeds: Vec<String>,
     /// Availability zone; may be empty.
     pub zone: String,

@@ -3,13 +3,14 @@
 //! Each [`PressureStep`] adds an action:
 //!
 //! - `seal_early`: seals the largest growing segment, one after the other.
-//! - `refuse_writes`: rejects writes ([`ResourceLimits::check_write_capacity`]) and drops views older than 2 seconds.
+//! - `refuse_writes`: rejects writes ([`ResourceLimits::check_write_capacity`]) and drops views older than 2
+//!   seconds.
 //! - `stop_builds`: workers start no index builds and merges ([`ResourceLimits::wait_until_builds_allowed`]).
 //! - `drop_caches`: aborts running builds and clears all caches.
 //! - `from_disk`: drops all views and halves the number of concurrent reads.
 //!
-//! Sealed segments are memory-mapped, and the kernel drops their pages by itself. So in the last step all reads come from
-//! disk.
+//! Sealed segments are memory-mapped, and the kernel drops their pages by itself. So in the last step all
+//! reads come from disk.
 
 use std::sync::Arc;
 use std::time::Duration;

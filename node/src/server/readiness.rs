@@ -1,5 +1,5 @@
-//! Whether a member is ready: the leaders of all its groups reach it, and its replicas are within the lag bound. Only then can another
-//! node stop without the loss of a quorum.
+//! Whether a member is ready: the leaders of all its groups reach it, and its replicas are within the lag
+//! bound. Only then can another node stop without the loss of a quorum.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use crate::partition::Replica;
 const LAG_MAX: Duration = Duration::from_secs(5);
 
 impl Node {
-    /// Returns why this member is not ready, or `None` if it is. Ignores quarantined replicas, which a restart does not repair, and
-    /// those that a move is adding.
+    /// Returns why this member is not ready, or `None` if it is. Ignores quarantined replicas, which a
+    /// restart does not repair, and those that a move is adding.
     pub fn unready_reason(&self) -> Option<String> {
         if let reason @ Some(_) = self.old_copy_reason() {
             return reason;

@@ -5,8 +5,9 @@
 //! at each start:             reject the lost nodes -> remove them from the catalogue
 //! ```
 //!
-//! Only the operator's command forces memberships. A start never does: a replica that is catching up can have an old membership
-//! without a quorum, although its group has one. [`forced_membership`](flotilla_raft::forced_membership) describes the Raft side.
+//! Only the operator's command forces memberships. A start never does: a replica that is catching up can have
+//! an old membership without a quorum, although its group has one.
+//! [`forced_membership`](flotilla_raft::forced_membership) describes the Raft side.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -109,7 +110,8 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    /// Reads the data folder of a stopped node, and plans how it continues without the nodes in `lost`. Changes no membership.
+    /// Reads the data folder of a stopped node, and plans how it continues without the nodes in `lost`.
+    /// Changes no membership.
     pub async fn prepare(data_dir: &Path, lost: &BTreeSet<NodeId>) -> Result<Recovery, RecoveryError> {
         // Opening the folder would create it.
         if !belongs_to_cluster(data_dir) {
@@ -142,8 +144,8 @@ impl Recovery {
         let replicas = StoppedReplicas::new(self.folder.path().join("partitions"), &self.lanes);
         for (collection, partition) in map.partitions() {
             let survivors: BTreeSet<NodeId> = partition.replica_nodes().filter(is_survivor).collect();
-            // Survivors may have no log yet, for example replicas that were being added. If none of them had a membership, they
-            // would wait for a leader forever.
+            // Survivors may have no log yet, for example replicas that were being added. If none of them had
+            // a membership, they would wait for a leader forever.
             let log = if survivors.contains(node) && !keeps_quorum(partition, lost) {
                 replicas.log_or_empty(partition.id).await.map(Some)
             } else {
@@ -179,7 +181,8 @@ impl Recovery {
                 damage: None,
             });
         }
-        // A node that has started from an old copy waits for all other nodes, until they are recorded as lost.
+        // A node that has started from an old copy waits for all other nodes, until they are recorded as
+        // lost.
         let is_old_copy = StoredMarks::read(self.folder.path())?.is_recovering;
         if groups.is_empty() && !is_old_copy { Err(RecoveryError::QuorumExists) } else { Ok(()) }
     }
@@ -189,7 +192,8 @@ impl Recovery {
         &self.plan
     }
 
-    /// Carries out the plan, and unlocks the folder. Durable on return, and irreversible. After an error or a crash, repeat the recovery.
+    /// Carries out the plan, and unlocks the folder. Durable on return, and irreversible. After an error or a
+    /// crash, repeat the recovery.
     pub async fn apply(mut self) -> Result<(), Fault> {
         let result = self.write().await;
         self.lanes.close().await;
@@ -228,8 +232,8 @@ fn needs_forced_membership(log: &StoppedLog, partition: &Partition, lost: &BTree
     !log.has_quorum(lost) && !is_outdated(&log.nodes(), partition, lost)
 }
 
-/// Whether a replica with these `members` has missed changes that gave its group a quorum. A forced entry would then replace the
-/// newer entries of the other replicas.
+/// Whether a replica with these `members` has missed changes that gave its group a quorum. A forced entry
+/// would then replace the newer entries of the other replicas.
 fn is_outdated(members: &BTreeSet<NodeId>, partition: &Partition, lost: &BTreeSet<NodeId>) -> bool {
     keeps_quorum(partition, lost) && partition.replicas.iter().any(|node| !members.contains(node))
 }
@@ -248,7 +252,8 @@ pub(super) fn read_lost_nodes(data_dir: &Path) -> Result<BTreeSet<NodeId>, Fault
     ids.collect()
 }
 
-/// Removes the lost nodes from the catalogue as soon as the meta group has a leader. Has no effect if they are already removed.
+/// Removes the lost nodes from the catalogue as soon as the meta group has a leader. Has no effect if they
+/// are already removed.
 pub(super) async fn remove_lost_nodes(meta: Arc<MetaGroup>, lost: BTreeSet<NodeId>) {
     if lost.is_empty() {
         return;

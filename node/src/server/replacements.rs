@@ -1,8 +1,8 @@
 //! Finishes replacements that their router has abandoned.
 //!
-//! Normally the router that opened a replacement also finishes it. Otherwise the leader of each partition does so, based on
-//! the map and the partition's state: it applies committed replacements, drops cancelled ones, and closes those without
-//! progress.
+//! Normally the router that opened a replacement also finishes it. Otherwise the leader of each partition
+//! does so, based on the map and the partition's state: it applies committed replacements, drops cancelled
+//! ones, and closes those without progress.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,8 +20,8 @@ use parking_lot::Mutex;
 use crate::machine::replacements::ReplacementSummary;
 use crate::partition::{Ownership, Replica};
 
-/// A replacement is closed if a partition receives no part for this time. Routers send a part more often than that, if necessary
-/// an empty one.
+/// A replacement is closed if a partition receives no part for this time. Routers send a part more often than
+/// that, if necessary an empty one.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 const SUBMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -36,8 +36,9 @@ enum ReplacementAction {
     Wait(Vec<(ReplacementId, u64)>),
 }
 
-/// Returns the next action. A map that is older than a staged replacement cannot cancel it. `has_slots` is whether the partition
-/// owns slots: partitions that were added during a replacement own none and do not take part in it.
+/// Returns the next action. A map that is older than a staged replacement cannot cancel it. `has_slots` is
+/// whether the partition owns slots: partitions that were added during a replacement own none and do not take
+/// part in it.
 fn next_action(
     epoch: Epoch,
     map: &Replacements,
@@ -54,7 +55,8 @@ fn next_action(
         return ReplacementAction::Discard(cancelled);
     }
     let staged = summary.staged.iter().map(|(id, _, sequence)| (*id, *sequence));
-    // If the router failed before this partition received the first step, the replacement must be closed as well.
+    // If the router failed before this partition received the first step, the replacement must be closed as
+    // well.
     let not_begun = map.open.iter().filter(|open| has_slots && staged.clone().all(|(id, _)| id != open.id));
     let not_begun = not_begun.map(|open| (open.id, 0));
     ReplacementAction::Wait(staged.clone().chain(not_begun).collect())

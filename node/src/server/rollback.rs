@@ -1,8 +1,9 @@
-//! Recovers a node that has started from an old copy of its data folder, and stores the marks that detect this on other nodes.
-//! [`flotilla_raft::rollback`] describes the protocol.
+//! Recovers a node that has started from an old copy of its data folder, and stores the marks that detect
+//! this on other nodes. [`flotilla_raft::rollback`] describes the protocol.
 //!
-//! The file with the marks contains its own [`FileIdentity`]. So a node detects without any witness that its folder was copied or
-//! restored file by file. It cannot determine the age of such a copy, and recovers as from an old one.
+//! The file with the marks contains its own [`FileIdentity`]. So a node detects without any witness that its
+//! folder was copied or restored file by file. It cannot determine the age of such a copy, and recovers as
+//! from an old one.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,8 +23,8 @@ use serde::{Deserialize, Serialize};
 
 use super::contacts::ContactCaller;
 
-/// File in the data folder: a CRC-32, [`StoredMarks`], then the inode and the creation time of this file. Older versions
-/// neither write nor read the last part.
+/// File in the data folder: a CRC-32, [`StoredMarks`], then the inode and the creation time of this file.
+/// Older versions neither write nor read the last part.
 const MARKS_FILE: &str = "MARKS";
 /// Minimum time between two writes of new marks. A crash loses the marks of this time.
 const STORE_INTERVAL: Duration = Duration::from_secs(2);
@@ -42,8 +43,8 @@ pub(super) struct StoredMarks {
 }
 
 impl StoredMarks {
-    /// Reads the file of a data folder. A damaged file requires a recovery, because it may have recorded an incomplete one.
-    /// So does a copied file.
+    /// Reads the file of a data folder. A damaged file requires a recovery, because it may have recorded an
+    /// incomplete one. So does a copied file.
     pub fn read(folder: &Path) -> Result<StoredMarks, Fault> {
         let file = folder.join(MARKS_FILE);
         if !fs::exists(&file).map_err(|error| Fault::io(&file, &error))? {

@@ -1,9 +1,10 @@
-//! Storage quotas of tenants, on the leader's side: how many bytes each node may accept until the next survey. The nodes'
-//! side is [`StorageQuotas`](crate::partition::quota::StorageQuotas).
+//! Storage quotas of tenants, on the leader's side: how many bytes each node may accept until the next
+//! survey. The nodes' side is [`StorageQuotas`](crate::partition::quota::StorageQuotas).
 //!
-//! A survey adds up the stored bytes and the writes in flight. The rest of each limit is shared among the nodes that
-//! answered. Messages may be late or lost: until a node confirms a smaller quota, it may still use the former one. Those
-//! bytes stay reserved, and other nodes only get bytes that no node may use. So all nodes together never exceed the limit.
+//! A survey adds up the stored bytes and the writes in flight. The rest of each limit is shared among the
+//! nodes that answered. Messages may be late or lost: until a node confirms a smaller quota, it may still use
+//! the former one. Those bytes stay reserved, and other nodes only get bytes that no node may use. So all
+//! nodes together never exceed the limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,8 +36,8 @@ impl NodeQuotas {
         self.accepted.get(tenant).copied().unwrap_or(0)
     }
 
-    /// Maximum number of bytes that the node may still accept for a tenant. `share` applies to tenants without a quota;
-    /// `answered` is whether the node answered this survey.
+    /// Maximum number of bytes that the node may still accept for a tenant. `share` applies to tenants
+    /// without a quota; `answered` is whether the node answered this survey.
     fn usable_bytes_max(&self, tenant: &str, share: u64, answered: bool) -> u64 {
         // Without a quota, the node may use its equal share of the limit.
         let confirmed = self.confirmed.as_ref().map(|quotas| *quotas.get(tenant).unwrap_or(&share));
@@ -59,8 +60,8 @@ impl TenantQuotas {
         messages.collect()
     }
 
-    /// Processes a survey: reachable nodes (`reachable`), answers of nodes (`reports`) and the stored bytes of each
-    /// partition. Returns true if a restarted node waits for its first quotas.
+    /// Processes a survey: reachable nodes (`reachable`), answers of nodes (`reports`) and the stored bytes
+    /// of each partition. Returns true if a restarted node waits for its first quotas.
     pub fn apply_survey(
         &mut self,
         map: &PlacementMap,

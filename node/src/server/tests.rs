@@ -380,8 +380,8 @@ async fn call_with_newer_epoch_waits_for_the_map() {
     cluster.end().await;
 }
 
-/// Otherwise the other partitions could answer the same request with the older placement, and records could be missing or appear
-/// twice.
+/// Otherwise the other partitions could answer the same request with the older placement, and records could
+/// be missing or appear twice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_with_newer_placement_rejects_the_call() {
     let folder = tempfile::tempdir().unwrap();

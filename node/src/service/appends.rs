@@ -1,8 +1,8 @@
 //! Receives appends for many Raft groups over one stream, and returns their results. The sender is
 //! [`AppendQueue`](flotilla_raft::peers::append_queue::AppendQueue).
 //!
-//! The appends of a message run concurrently. Each result is sent as soon as it is ready, together with all others that are
-//! ready. While [`UNANSWERED_MAX`] appends are unanswered, the stream is not read.
+//! The appends of a message run concurrently. Each result is sent as soon as it is ready, together with all
+//! others that are ready. While [`UNANSWERED_MAX`] appends are unanswered, the stream is not read.
 
 use std::pin::Pin;
 use std::sync::Arc;

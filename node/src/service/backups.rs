@@ -72,7 +72,8 @@ impl BackupService {
         }
     }
 
-    /// Returns the vector columns of the collection if the partition has never had a record, so that a cut need not open it.
+    /// Returns the vector columns of the collection if the partition has never had a record, so that a cut
+    /// need not open it.
     fn columns_of_unused(&self, target: Option<&shard::Target>) -> Option<Vec<v1::VectorColumn>> {
         let target = target.filter(|target| self.registry.is_unused(PartitionId(target.partition)))?;
         let map = self.meta.map();
@@ -103,7 +104,8 @@ impl BackupService {
             .await
     }
 
-    /// Runs a read of a cut. If it meets a damaged file, repairs or quarantines the replica, so that the next cut succeeds.
+    /// Runs a read of a cut. If it meets a damaged file, repairs or quarantines the replica, so that the next
+    /// cut succeeds.
     async fn read_or_repair<T>(
         &self,
         partition: u64,

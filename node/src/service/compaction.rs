@@ -1,4 +1,5 @@
-//! Answers the calls of `flotilla collections compact`: each call advances the erasure on this node, and returns its state.
+//! Answers the calls of `flotilla collections compact`: each call advances the erasure on this node, and
+//! returns its state.
 
 use std::time::Duration;
 

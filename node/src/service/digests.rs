@@ -41,7 +41,8 @@ pub async fn collect(
     Ok(digests.collect())
 }
 
-/// Returns the digest of this node's replica. The caller has already checked the cluster and the node id of the request.
+/// Returns the digest of this node's replica. The caller has already checked the cluster and the node id of
+/// the request.
 pub async fn answer(
     registry: &Registry,
     request: peer::DigestRequest,

@@ -1,9 +1,11 @@
 //! Detects running processes that conflict with a node that joins.
 //!
-//! A member can restart with another address. If a process still answers as this member at the former address, both have the same
-//! votes and the same log. They could then elect two leaders, so the second process must not join.
+//! A member can restart with another address. If a process still answers as this member at the former
+//! address, both have the same votes and the same log. They could then elect two leaders, so the second
+//! process must not join.
 //!
-//! A new node can have the ordinal of a member. If that member runs, the ordinal is wrong. Otherwise its data folder may be lost.
+//! A new node can have the ordinal of a member. If that member runs, the ordinal is wrong. Otherwise its data
+//! folder may be lost.
 
 use std::time::Duration;
 
@@ -20,7 +22,8 @@ pub const FORMER_PROCESS_FIELD: &str = "node.process";
 /// A process that does not answer within this time counts as stopped.
 pub const FORMER_PROCESS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Checks that no other process runs as `node` at its former address. `boot` identifies the process that announces `node`.
+/// Checks that no other process runs as `node` at its former address. `boot` identifies the process that
+/// announces `node`.
 ///
 /// # Errors
 /// A [`Violation`] of the field [`FORMER_PROCESS_FIELD`].

@@ -1,7 +1,7 @@
 //! gRPC service for other nodes while this node joins a cluster.
 //!
-//! A new cluster begins on one node, and only after all others have answered that they belong to none. So a node answers this
-//! before it is a member.
+//! A new cluster begins on one node, and only after all others have answered that they belong to none. So a
+//! node answers this before it is a member.
 
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::peer::{self, peer_server};

@@ -29,7 +29,8 @@ use super::report::NodeReporter;
 use super::{compaction, node_status, scaling, time_left, with_timeout};
 use crate::partition::registry::Registry;
 
-/// How long a watch waits for the first current map of this node. A router waits twice as long for the response.
+/// How long a watch waits for the first current map of this node. A router waits twice as long for the
+/// response.
 const CURRENT_MAP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The service: see the module.
@@ -55,7 +56,8 @@ pub struct CollectionDefaults {
     pub index: IndexKind,
     /// Quantization for HNSW indexes that do not specify it; `None`: full vectors only.
     pub quantization: Option<Quantization>,
-    /// Target recall of approximate indexes that do not specify it; `None`: the target follows the size of the collection.
+    /// Target recall of approximate indexes that do not specify it; `None`: the target follows the size of
+    /// the collection.
     pub target_recall: Option<TargetRecall>,
 }
 
@@ -131,8 +133,9 @@ fn is_list(vector: &v1::VectorParams) -> bool {
     matches!(vector.kind(), v1::VectorKind::Sparse | v1::VectorKind::Multi)
 }
 
-/// Returns the configured number of partitions, or else one per shard node: each search asks every partition, so more than that would
-/// only cost CPU time. With strategy `range`, there cannot be more partitions than ranges.
+/// Returns the configured number of partitions, or else one per shard node: each search asks every partition,
+/// so more than that would only cost CPU time. With strategy `range`, there cannot be more partitions than
+/// ranges.
 fn partitions_for(spec: &v1::CollectionSpec, configured: u32, shard_nodes: usize) -> u32 {
     let wanted = if configured == 0 { shard_nodes } else { configured as usize };
     let ranges = spec.split_points.len() + 1;
@@ -390,7 +393,8 @@ impl meta_server::Meta for MetaService {
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let after = request.into_inner().after_epoch;
-        // After a restart, the map can lack its last changes. A router would report that new collections do not exist.
+        // After a restart, the map can lack its last changes. A router would report that new collections do
+        // not exist.
         self.registry.wait_for_current_map(CURRENT_MAP_TIMEOUT).await.map_err(|_| {
             ApiError::Unavailable(
                 "this node has restarted and waits for a quorum of the meta group".to_owned(),

@@ -1,8 +1,8 @@
 //! Converts an operator's goal into moves, and queues them.
 //!
-//! A plan is computed from the map, the open moves and the status of the nodes. Applying a plan computes it again. If the request
-//! contains the epoch of a map, it fails if the map has changed since. Growing a collection adds the partitions first and then queues
-//! slot moves.
+//! A plan is computed from the map, the open moves and the status of the nodes. Applying a plan computes it
+//! again. If the request contains the epoch of a map, it fails if the map has changed since. Growing a
+//! collection adds the partitions first and then queues slot moves.
 
 mod automatic;
 
@@ -161,7 +161,8 @@ impl MovePlanner {
         Ok(v1::ApplyResponse { moves, epoch: self.meta.map().epoch.0 })
     }
 
-    /// Makes the changes of a plan. Returns the ids of its moves, including earlier ones that serve the same goal and have not ended.
+    /// Makes the changes of a plan. Returns the ids of its moves, including earlier ones that serve the same
+    /// goal and have not ended.
     async fn execute_plan(&self, request: v1::ApplyRequest) -> Result<Vec<u64>, ApiError> {
         let goal = goal_from_wire(&request.plan.unwrap_or_default());
         let plan_input = self.plan_input().await?;
@@ -212,7 +213,8 @@ impl MovePlanner {
         Ok((map.epoch, plan::plan_behind(&open, map, goal, plan_input)?))
     }
 
-    /// Queues the moves that a goal still requires. Returns their ids, and those of the open moves that serve the same goal.
+    /// Queues the moves that a goal still requires. Returns their ids, and those of the open moves that serve
+    /// the same goal.
     async fn queue_replica_moves(
         &self,
         goal: &Goal,
@@ -237,7 +239,8 @@ impl MovePlanner {
             let is_complete = planned.is_complete();
             let Plan { moves, open_moves, .. } = planned;
             let change = match *goal {
-                // One command for both changes: if its outcome is unknown, the state of the node still matches its moves.
+                // One command for both changes: if its outcome is unknown, the state of the node still
+                // matches its moves.
                 Goal::Drain(node) | Goal::Replace(node, _) if is_complete => {
                     Some(Change::Drain { node, epoch, moves })
                 }
@@ -250,8 +253,8 @@ impl MovePlanner {
         .await
     }
 
-    /// Makes the change that `plan` returns. Returns the ids of its moves, after those that `plan` returns. Plans again if the map
-    /// changes meanwhile.
+    /// Makes the change that `plan` returns. Returns the ids of its moves, after those that `plan` returns.
+    /// Plans again if the map changes meanwhile.
     async fn queue(
         &self,
         plan: impl Fn() -> Result<(Vec<u64>, Option<Change>), ApiError>,
@@ -362,8 +365,8 @@ impl MovePlanner {
             if !is_adding || open_move.state != MoveState::Running {
                 return Ok(());
             }
-            // The replica failed while it was being added. End this move as failed, then remove the replica and add it
-            // again.
+            // The replica failed while it was being added. End this move as failed, then remove the replica
+            // and add it again.
             let failure = Some("the new replica failed during the copy".to_owned());
             self.meta.change(Change::EndMove { id: open_move.id, failure }).await?;
         }
@@ -395,8 +398,8 @@ fn check_epoch(requested: u64, current: Epoch) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Returns the epoch that a plan requires after it has aborted a move. The abort of a running move raises the epoch by one. After a
-/// larger increase, the map also contains another change, so the plan remains outdated.
+/// Returns the epoch that a plan requires after it has aborted a move. The abort of a running move raises the
+/// epoch by one. After a larger increase, the map also contains another change, so the plan remains outdated.
 fn epoch_after_abort(requested: u64, outcome: &Outcome) -> u64 {
     let next = requested.saturating_add(1);
     if requested != 0 && *outcome == Outcome::Epoch(Epoch(next)) { next } else { requested }
@@ -447,7 +450,8 @@ fn slot_moves(placement: &CollectionPlacement, plan_input: &PlanInput) -> Vec<Pl
     moves.collect()
 }
 
-/// Returns the names of all collections. There can be thousands of them and of moves, so a search for each move would take long.
+/// Returns the names of all collections. There can be thousands of them and of moves, so a search for each
+/// move would take long.
 fn collection_names(map: &PlacementMap) -> BTreeMap<CollectionId, &str> {
     map.collections.iter().map(|collection| (collection.id, collection.spec.name.as_str())).collect()
 }

@@ -1,4 +1,5 @@
-//! Collects the status of all nodes, for plans, for the start of moves, and for the recommended number of nodes.
+//! Collects the status of all nodes, for plans, for the start of moves, and for the recommended number of
+//! nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -186,8 +187,8 @@ fn replica_status(replica: &Arc<Replica>) -> peer::ReplicaStatus {
     }
 }
 
-/// Returns the identity of this node, the groups that it leads, and the number of replicas on each other node that lack entries of
-/// these groups.
+/// Returns the identity of this node, the groups that it leads, and the number of replicas on each other node
+/// that lack entries of these groups.
 pub fn leaderships(registry: &Registry, meta: &MetaGroup, peers: &Peers) -> shard::NodeResponse {
     let mut leads: Vec<u64> =
         meta.group().is_confirmed_leader().then_some(META_GROUP.0).into_iter().collect();

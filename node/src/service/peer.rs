@@ -1,4 +1,5 @@
-//! gRPC service for other nodes, besides Raft: joining, changes of the catalogue, read indexes, hibernation, digests and status.
+//! gRPC service for other nodes, besides Raft: joining, changes of the catalogue, read indexes, hibernation,
+//! digests and status.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,8 +71,8 @@ impl PeerService {
         // The change may run twice. This has no effect, as the node's identity is then known.
         match self.meta.submit(Change::AddNode(node), JOIN_TIMEOUT).await? {
             Outcome::Node(id) => {
-                // Return a current map, not this node's possibly outdated one. The joining node deletes replicas that the
-                // map does not assign to it.
+                // Return a current map, not this node's possibly outdated one. The joining node deletes
+                // replicas that the map does not assign to it.
                 let placement = Some(map_to_wire(&*self.meta.read_map(JOIN_TIMEOUT).await?));
                 Ok(peer::JoinResponse { id: id.0, cluster, placement })
             }

@@ -57,7 +57,8 @@ impl RaftService {
         if group == META_GROUP { meta.folder().to_owned() } else { registry.folder_of(group) }
     }
 
-    /// Receives the pieces of an offered snapshot, and replaces the state of the replica with it, unless the replica is newer.
+    /// Receives the pieces of an offered snapshot, and replaces the state of the replica with it, unless the
+    /// replica is newer.
     async fn receive(&self, mut pieces: Streaming<peer::SnapshotPiece>) -> Result<Bytes, Status> {
         let _permit = self.permits.try_acquire().map_err(|_| {
             ApiError::Unavailable(format!("already receiving {INCOMING_SNAPSHOTS_MAX} snapshots: retry"))

@@ -11,7 +11,8 @@ use flotilla_raft::peers::Peers;
 
 use crate::partition::registry::Registry;
 
-/// Returns the group of a call. Returns an error if the call is for another node or cluster, or from a lost node.
+/// Returns the group of a call. Returns an error if the call is for another node or cluster, or from a lost
+/// node.
 pub(super) fn check_target(peers: &Peers, to: Option<&peer::To>) -> Result<PartitionId, ApiError> {
     let to = to.ok_or_else(|| flotilla_model::Violation::new("to", "is missing"))?;
     let is_foreign = to.cluster != peers.cluster().to_string();

@@ -1,4 +1,5 @@
-//! Converts and checks the parts of read requests: keys, filters, searches, and the requested parts of records.
+//! Converts and checks the parts of read requests: keys, filters, searches, and the requested parts of
+//! records.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -141,7 +142,8 @@ fn search_from_wire(
     })
 }
 
-/// Converts the grouping of a search. `only` contains the requested groups; if it is empty, the nearest groups are returned.
+/// Converts the grouping of a search. `only` contains the requested groups; if it is empty, the nearest
+/// groups are returned.
 fn grouping_from_wire(
     field: &str,
     size: u32,

@@ -50,7 +50,8 @@ pub fn sending(routes: Routes, peers: Arc<Peers>) -> Routes {
     Routes::from(routes.into_axum_router().layer(layer))
 }
 
-/// Adds the second hop to the services of the peer port of `node`. `relayed` serves the calls, and must check the caller.
+/// Adds the second hop to the services of the peer port of `node`. `relayed` serves the calls, and must check
+/// the caller.
 pub fn receiving(routes: Routes, node: NodeId, relayed: Routes) -> Routes {
     let relayed = relayed.into_axum_router();
     let layer = from_fn(move |request: Request, next: Next| {

@@ -50,7 +50,8 @@ pub(super) async fn step(
                     generation,
                     ..Default::default()
                 }),
-                // The partition is newer than the replacement. It got its records from others, which report them.
+                // The partition is newer than the replacement. It got its records from others, which report
+                // them.
                 None if is_retry && ownership.replaces.committed_by_id(id).is_some() => {
                     let (_, log_index) = replica.log_positions();
                     Ok(shard::WriteResponse { log_index, generation, ..Default::default() })

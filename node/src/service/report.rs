@@ -22,7 +22,8 @@ use crate::partition::usage::shared_memory;
 use crate::resources::usage::PURPOSES;
 use crate::resources::{MemoryPurpose, MemoryUsage, PressureStep};
 
-/// The memory usage is cached this long for each replica, so that its CPU share does not grow with their number.
+/// The memory usage is cached this long for each replica, so that its CPU share does not grow with their
+/// number.
 const CACHE_TIME_PER_REPLICA: Duration = Duration::from_millis(1);
 
 /// Creates the reports, and caches their expensive parts.

@@ -10,8 +10,8 @@ use flotilla_query::{Group, PartialHit, PlanReport};
 
 use crate::partition::PartitionSearchResult;
 
-/// Returns the response to a search of `partition`. `records` contains the encoded records of its hits. With `explain`, the response
-/// contains the execution plan.
+/// Returns the response to a search of `partition`. `records` contains the encoded records of its hits. With
+/// `explain`, the response contains the execution plan.
 pub(super) fn search_result_to_wire(
     partition: PartitionId,
     found: &PartitionSearchResult,

@@ -1,5 +1,5 @@
-//! gRPC service for reads and writes of partitions. It is one file, because every method first resolves its target:
-//! partition, epoch and freshness.
+//! gRPC service for reads and writes of partitions. It is one file, because every method first resolves its
+//! target: partition, epoch and freshness.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -96,8 +96,8 @@ impl ShardService {
         RequestTimer { timings: self.timings.as_ref(), class, partition, started_at: clock::now() }
     }
 
-    /// Waits until this node has the collection's placement of `epoch`, so that all partitions use the same placement for a
-    /// request.
+    /// Waits until this node has the collection's placement of `epoch`, so that all partitions use the same
+    /// placement for a request.
     async fn wait_for_epoch(
         &self,
         collection: CollectionId,
@@ -125,8 +125,8 @@ impl ShardService {
 
     /// Returns the replica that a request addresses, if the caller's map is new enough.
     ///
-    /// Also returns the keys that the partition owns at the caller's epoch. All partitions use the same placement for a
-    /// request.
+    /// Also returns the keys that the partition owns at the caller's epoch. All partitions use the same
+    /// placement for a request.
     pub(super) async fn target(
         &self,
         target: Option<shard::Target>,
@@ -160,8 +160,8 @@ impl ShardService {
                     replica.apply_placement(placement);
                     ownership = replica.ownership();
                 }
-                // The replica can have applied a newer placement than `map` contains. Other partitions may still answer this
-                // request with the caller's placement.
+                // The replica can have applied a newer placement than `map` contains. Other partitions may
+                // still answer this request with the caller's placement.
                 if ownership.epoch.0 > target.epoch {
                     return Err(self.stale_epoch(collection, target.epoch));
                 }

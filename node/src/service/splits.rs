@@ -1,8 +1,8 @@
 //! Chooses the keys at which ranges are split when a collection with strategy `range` grows.
 //!
-//! All keys of a partition are read once, in order, and a sample of them is kept: small enough for memory, large enough for
-//! an even split. The partitions with the most bytes are split first. A split moves no data: both halves stay in the same
-//! partition.
+//! All keys of a partition are read once, in order, and a sample of them is kept: small enough for memory,
+//! large enough for an even split. The partitions with the most bytes are split first. A split moves no data:
+//! both halves stay in the same partition.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -58,8 +58,8 @@ impl KeySample {
     }
 }
 
-/// Returns the number of ranges for each partition, `ranges` in total. The partitions with the most bytes per range are
-/// split first.
+/// Returns the number of ranges for each partition, `ranges` in total. The partitions with the most bytes per
+/// range are split first.
 fn ranges_per_partition(
     placement: &CollectionPlacement,
     ranges: usize,
@@ -80,7 +80,8 @@ fn ranges_per_partition(
     range_counts
 }
 
-/// Returns the keys at which ranges must be split for this number of partitions. Empty for other strategies than `range`.
+/// Returns the keys at which ranges must be split for this number of partitions. Empty for other strategies
+/// than `range`.
 pub(super) async fn choose_split_keys(
     registry: &Registry,
     peers: &Peers,

@@ -1,7 +1,8 @@
-//! Lets a node with an empty data folder replace its former self: the member with the same ordinal or the same address.
+//! Lets a node with an empty data folder replace its former self: the member with the same ordinal or the
+//! same address.
 //!
-//! The former node is drained, so [`healing`](flotilla_meta::healing) rebuilds its replicas and removes it. Each step can be repeated,
-//! and nodes of all versions can apply them.
+//! The former node is drained, so [`healing`](flotilla_meta::healing) rebuilds its replicas and removes it.
+//! Each step can be repeated, and nodes of all versions can apply them.
 
 use flotilla_meta::MetaGroup;
 use flotilla_meta::catalogue::Change;

@@ -1,8 +1,10 @@
-//! gRPC service for the small writes of routers: receives them over one stream per router, and returns their results.
+//! gRPC service for the small writes of routers: receives them over one stream per router, and returns their
+//! results.
 //!
-//! The writes of a message run concurrently, and none waits for another one. Each result is sent as soon as it is ready,
-//! together with all others that are ready. The writes of a partition start one after the other, so that the proposal queue of
-//! its Raft group contains all of them: they then share one log append and one replication round.
+//! The writes of a message run concurrently, and none waits for another one. Each result is sent as soon as
+//! it is ready, together with all others that are ready. The writes of a partition start one after the other,
+//! so that the proposal queue of its Raft group contains all of them: they then share one log append and one
+//! replication round.
 
 use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
@@ -93,7 +95,8 @@ async fn serve(
             return if has_ended { Ok(()) } else { Err(shutting_down().into()) };
         }
         tokio::select! {
-            // Also during the shutdown: otherwise cancelled writes would delay it, and new ones would wait for its end.
+            // Also during the shutdown: otherwise cancelled writes would delay it, and new ones would wait
+            // for its end.
             message = incoming.message(), if !has_ended && finished.len() < FINISHED_MAX => {
                 let Some(shard::WriteBatch { mut writes, cancelled }) = message? else {
                     has_ended = true;
@@ -123,7 +126,8 @@ async fn serve(
                     next = running.next().now_or_never().flatten();
                 }
             }
-            // The running writes continue while the router does not read. They can hold resources that other clients need.
+            // The running writes continue while the router does not read. They can hold resources that other
+            // clients need.
             permit = results.reserve(), if !finished.is_empty() => match permit {
                 Ok(permit) => permit.send(Ok(next_message(&mut finished))),
                 Err(_) => return Ok(()),

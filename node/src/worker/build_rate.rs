@@ -53,8 +53,9 @@ impl BuildRate {
         BuildTimer { build_rate: self, progress }
     }
 
-    /// Returns the rate in vectors per second, and the estimated time to index `waiting` vectors. `done` is the current value
-    /// of the progress counter. Before the first build, both are `None`; without waiting vectors, the time is zero.
+    /// Returns the rate in vectors per second, and the estimated time to index `waiting` vectors. `done` is
+    /// the current value of the progress counter. Before the first build, both are `None`; without waiting
+    /// vectors, the time is zero.
     pub fn estimate(&self, waiting: u64, done: u64, now: Instant) -> (Option<f64>, Option<Duration>) {
         let BuildRateState { rate, running } = *self.state.lock();
         let (built, current_rate) = running.map_or((0, 0.0), |build| build.progress(done, now));

@@ -1,9 +1,10 @@
 //! Deletion of expired records by the leader.
 //!
-//! The leader's worker checks its clock every [`CHECK_INTERVAL`]. While there are expired records, it proposes commands that contain a
-//! limited number of their keys. All replicas therefore delete the same records at the same log index. A record can stay
-//! visible for a short time after its expiry: until the next check and its command, or longer if the leader changes. Only the
-//! leader's clock counts. If it is fast, records are deleted early by the same amount; if it is slow, late.
+//! The leader's worker checks its clock every [`CHECK_INTERVAL`]. While there are expired records, it
+//! proposes commands that contain a limited number of their keys. All replicas therefore delete the same
+//! records at the same log index. A record can stay visible for a short time after its expiry: until the next
+//! check and its command, or longer if the leader changes. Only the leader's clock counts. If it is fast,
+//! records are deleted early by the same amount; if it is slow, late.
 //!
 //! Followers do not check. While no record has an expiry time, the worker waits for the next write instead.
 

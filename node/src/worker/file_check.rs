@@ -1,6 +1,8 @@
-//! Checks the files of a replica, and repairs those that can be derived from its rows. Damaged rows quarantine the replica.
+//! Checks the files of a replica, and repairs those that can be derived from its rows. Damaged rows
+//! quarantine the replica.
 //!
-//! The merging track checks one segment per interval, or a piece of a large one. A deep verification, and a backup that has met damage, check all files.
+//! The merging track checks one segment per interval, or a piece of a large one. A deep verification, and a
+//! backup that has met damage, check all files.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,8 +18,8 @@ use super::{Worker, WorkerState};
 
 /// Maximum number of repairs that a replica remembers for the next deep verification.
 const REPAIRS_MAX: usize = 32;
-/// A periodic check reads at most this much of a segment's indexes, and as much of its data, in bytes. Reading all of a large
-/// segment would evict the page cache.
+/// A periodic check reads at most this much of a segment's indexes, and as much of its data, in bytes.
+/// Reading all of a large segment would evict the page cache.
 pub(super) const PERIODIC_CHECK_BYTES: u64 = 64 << 20;
 const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -28,12 +30,14 @@ pub(super) struct FileChecks {
     running: Arc<tokio::sync::Mutex<()>>,
     /// Descriptions of the repaired files.
     repairs: Mutex<Vec<String>>,
-    /// Set from the report of a damaged index until its removal, so that further searches do not wake the worker.
+    /// Set from the report of a damaged index until its removal, so that further searches do not wake the
+    /// worker.
     is_index_reported: AtomicBool,
 }
 
 impl FileChecks {
-    /// A Raft snapshot replaces the folder after the worker has stopped. A running check would report the new files as damage.
+    /// A Raft snapshot replaces the folder after the worker has stopped. A running check would report the new
+    /// files as damage.
     pub(super) async fn wait_for_end(&self) {
         drop(self.running.lock().await);
     }
@@ -49,10 +53,12 @@ impl FileChecks {
 }
 
 impl Worker {
-    /// Reads all files of the replica, and returns when it uses no damaged file any more. Removed graphs are built later.
+    /// Reads all files of the replica, and returns when it uses no damaged file any more. Removed graphs are
+    /// built later.
     ///
     /// # Errors
-    /// If the damage cannot be repaired. The replica is then quarantined, unless its disk is full or only a read has failed.
+    /// If the damage cannot be repaired. The replica is then quarantined, unless its disk is full or only a
+    /// read has failed.
     pub async fn check_files(&self) -> Result<(), Fault> {
         let running = self.state.file_checks.running.clone().lock_owned().await;
         let state = self.state.clone();
@@ -139,7 +145,8 @@ impl WorkerState {
         Ok(())
     }
 
-    /// Runs `work` on a CPU thread, unless the worker has stopped. Needs no permit, so a check does not wait for long merges.
+    /// Runs `work` on a CPU thread, unless the worker has stopped. Needs no permit, so a check does not wait
+    /// for long merges.
     async fn run_check<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&WorkerState) -> Result<T, Fault> + Send + 'static,

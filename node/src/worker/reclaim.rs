@@ -1,13 +1,16 @@
-//! Frees the disk space of dead data: deleted, replaced and expired records, dropped vectors, and applied log entries.
+//! Frees the disk space of dead data: deleted, replaced and expired records, dropped vectors, and applied log
+//! entries.
 //!
-//! Each replica decides for itself. A *pass* measures the dead data ([`ReclaimPlan`]) and takes the steps that are possible now:
+//! Each replica decides for itself. A *pass* measures the dead data ([`ReclaimPlan`]) and takes the steps
+//! that are possible now:
 //!
 //! 1. A checkpoint makes the deletions durable: the state machine freezes its state, and the worker seals it.
 //! 2. A purge removes the log entries up to that state. The node then shrinks the files of the log.
 //! 3. Rewrites replace the segments with much dead data.
 //!
-//! Passes repeat until no step remains. They keep no state between them, so they also finish the work of an earlier process.
-//! The [`Urgency`] selects the limits. While writes arrive, the regular seals and merges remove most dead data at a lower cost.
+//! Passes repeat until no step remains. They keep no state between them, so they also finish the work of an
+//! earlier process. The [`Urgency`] selects the limits. While writes arrive, the regular seals and merges
+//! remove most dead data at a lower cost.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,12 +34,13 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const REST_DEAD_DIVISOR: u64 = 6;
 /// On a nearly full disk, 1/32 of the segments may be dead.
 const LOW_DISK_DEAD_DIVISOR: u64 = 32;
-/// At rest, dead log entries may have 1/16 of the size of the live data. Within this limit, a large partition keeps the entries for
-/// lagging replicas, and gets no tiny segments.
+/// At rest, dead log entries may have 1/16 of the size of the live data. Within this limit, a large partition
+/// keeps the entries for lagging replicas, and gets no tiny segments.
 const REST_LOG_DIVISOR: u64 = 16;
 /// Size of dead log entries that is always allowed, in bytes. The files of a new segment need about as much.
 const DEAD_LOG_BYTES_MIN: u64 = 16 << 10;
-/// While writes arrive, deletions of this size cause a checkpoint, because deletes alone never fill the growing segment.
+/// While writes arrive, deletions of this size cause a checkpoint, because deletes alone never fill the
+/// growing segment.
 const BUSY_DELETED_BYTES_MAX: u64 = 64 << 20;
 
 /// The situation of a replica.
@@ -61,7 +65,8 @@ struct ReclaimPlan {
 }
 
 impl ReclaimPlan {
-    /// `log_bytes` is the size of the replica's log entries, and `durable` the log index of its durable state.
+    /// `log_bytes` is the size of the replica's log entries, and `durable` the log index of its durable
+    /// state.
     fn new(urgency: Urgency, usage: SpaceUsage, log_bytes: u64, durable: LogIndex) -> ReclaimPlan {
         let new_dead_bytes = usage.dead_bytes.saturating_sub(usage.durable_dead_bytes);
         let live_bytes = usage.sealed_bytes.saturating_sub(usage.dead_bytes) + usage.unsealed_bytes;
@@ -135,7 +140,8 @@ impl Worker {
         self.state.reclaim.wake.notify_one();
     }
 
-    /// Requests the removal of all data that is dead at `index`, an applied log index, from the segments and the group's log.
+    /// Requests the removal of all data that is dead at `index`, an applied log index, from the segments and
+    /// the group's log.
     pub fn request_erasure(&self, index: LogIndex) {
         self.state.reclaim.erasure.fetch_max(index, Ordering::SeqCst);
         self.wake_reclaiming();
@@ -193,8 +199,8 @@ impl WorkerState {
         let durable = self.store.durable_index();
         let plan = ReclaimPlan::new(urgency, self.measure().await?, self.group.log_bytes(), durable);
         let is_log_settled = self.trim_log(plan, applied, durable).await;
-        // A rewrite before the checkpoint would keep the newest dead rows, and so need a second one. But on a full disk, it can
-        // make room for the checkpoint.
+        // A rewrite before the checkpoint would keep the newest dead rows, and so need a second one. But on a
+        // full disk, it can make room for the checkpoint.
         let can_rewrite = !plan.needs_checkpoint || durable >= applied || urgency == Urgency::LowDisk;
         let outcome = match plan.rewrite {
             Some(goal) if can_rewrite => self.rewrite(goal).await?,
@@ -277,7 +283,8 @@ impl WorkerState {
         Ok(outcome)
     }
 
-    /// Proposes a command without an effect on records, if this replica leads. Replicas drop a vector only with a command.
+    /// Proposes a command without an effect on records, if this replica leads. Replicas drop a vector only
+    /// with a command.
     async fn declare_vectors(&self) {
         if !self.group.is_leader() {
             return;

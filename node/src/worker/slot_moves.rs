@@ -1,8 +1,10 @@
-//! Drives slot moves on the leader of a partition: gives slots away, ends moves, and deletes rows that are left over.
+//! Drives slot moves on the leader of a partition: gives slots away, ends moves, and deletes rows that are
+//! left over.
 //!
-//! Each replica has a [`SlotMover`], which follows the placement map and the state of the replica's moves. [`next_task`]
-//! returns the next task. A slot mover only acts through commands in the log. If its replica does not lead, the commands are
-//! rejected and the slot mover waits. After a crash, the next one continues from the stored state.
+//! Each replica has a [`SlotMover`], which follows the placement map and the state of the replica's moves.
+//! [`next_task`] returns the next task. A slot mover only acts through commands in the log. If its replica
+//! does not lead, the commands are rejected and the slot mover waits. After a crash, the next one continues
+//! from the stored state.
 //!
 //! ```text
 //! Begin (fence) -> BeginImport (returns the cursor) -> copy -> tail, in rounds -> Freeze -> last round, replies
@@ -12,10 +14,11 @@
 //! An error ends the attempt. The next attempt begins with a new fence and requests the target's cursor.
 //! [`crate::machine::moves`] describes the rules that make this safe.
 //!
-//! **Effects on clients.** Writes to the moving slots wait from `Freeze` until the new placement map: for one round over
-//! fewer than [`MoveLimits::tail_min`] keys, four log entries, and one entry of the meta group. Reads wait from `HandOver`
-//! on, for one entry of the meta group. A moved record gets the log index of its import as its version. A commit token of the
-//! source partition does not apply to the target, but linearizable reads of the target return all writes.
+//! **Effects on clients.** Writes to the moving slots wait from `Freeze` until the new placement map: for one
+//! round over fewer than [`MoveLimits::tail_min`] keys, four log entries, and one entry of the meta group.
+//! Reads wait from `HandOver` on, for one entry of the meta group. A moved record gets the log index of its
+//! import as its version. A commit token of the source partition does not apply to the target, but
+//! linearizable reads of the target return all writes.
 
 mod attempt;
 mod rows;
@@ -92,7 +95,8 @@ pub trait MoveContext: Send + Sync + 'static {
         collection: &CollectionPlacement,
         id: u64,
     ) -> impl Future<Output = Result<(), ApiError>> + Send;
-    /// Waits until the rate limit permits this number of bytes. Only the initial copy uses it: writes wait for later phases.
+    /// Waits until the rate limit permits this number of bytes. Only the initial copy uses it: writes wait
+    /// for later phases.
     fn wait_for_rate_limit(&self, _bytes: usize) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
@@ -126,7 +130,8 @@ pub enum MoveTask {
     },
 }
 
-/// Returns the next task, based on the placement map and the state of the moves. Maps older than a move cannot end it.
+/// Returns the next task, based on the placement map and the state of the moves. Maps older than a move
+/// cannot end it.
 pub fn next_task(map: &PlacementMap, id: PartitionId, moves: &SlotMoves) -> Option<MoveTask> {
     let (placement, _) = map.partition(id)?;
     let current = placement.slot_move.as_ref();

@@ -21,7 +21,8 @@ impl WritePause {
         WritePause(Mutex::new(LastWrite { index: 0, noticed_at: clock::now() }))
     }
 
-    /// Returns the time since a call first passed `applied`, the log index of the last write. The pause lasts at least this long.
+    /// Returns the time since a call first passed `applied`, the log index of the last write. The pause lasts
+    /// at least this long.
     pub fn elapsed(&self, applied: LogIndex) -> Duration {
         let mut last = self.0.lock();
         if last.index != applied {

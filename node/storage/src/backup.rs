@@ -5,8 +5,9 @@
 //!                  pages of changes: rows in memory, or all since a base ───────┴─> Store
 //! ```
 //!
-//! The files of an export form a valid partition's folder, so the formats of that folder also version them. A [`ContentDigest`]
-//! proves that the restored records equal the exported ones, in whichever partitions they end.
+//! The files of an export form a valid partition's folder, so the formats of that folder also version them. A
+//! [`ContentDigest`] proves that the restored records equal the exported ones, in whichever partitions they
+//! end.
 
 mod content_digest;
 mod export;

@@ -51,12 +51,15 @@ impl ByteStrings {
     }
 }
 
-/// When two lists are joined, neighbouring parts with fewer bytes than this in total are merged; larger ones are shared.
+/// When two lists are joined, neighbouring parts with fewer bytes than this in total are merged; larger ones
+/// are shared.
 const SHARED_BYTES_MIN: usize = 64 << 10;
 
-/// A list of byte strings that is cheap to join with another, because large parts are shared instead of copied.
+/// A list of byte strings that is cheap to join with another, because large parts are shared instead of
+/// copied.
 ///
-/// 2026-11-21: copying payloads of 1.6 KB whenever chunks were merged took 14 % of a node's CPU time under writes.
+/// 2026-11-21: copying payloads of 1.6 KB whenever chunks were merged took 14 % of a node's CPU time under
+/// writes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SharedByteStrings {
     /// Each part, with the position of its first string.
@@ -72,8 +75,8 @@ impl From<ByteStrings> for SharedByteStrings {
 }
 
 impl SharedByteStrings {
-    /// Returns the strings of `left` followed by those of `right`. Any two neighbouring parts contain at least
-    /// [`SHARED_BYTES_MIN`] bytes.
+    /// Returns the strings of `left` followed by those of `right`. Any two neighbouring parts contain at
+    /// least [`SHARED_BYTES_MIN`] bytes.
     pub fn join(left: &SharedByteStrings, right: &SharedByteStrings) -> SharedByteStrings {
         let mut parts = left.parts.clone();
         for (first, part) in &right.parts {

@@ -1,8 +1,9 @@
 //! The values of one vector for a block of rows, in a memory chunk or in a mapped file.
 //!
-//! Values are stored in consecutive **slots**. If every row of the block has the vector, the slot number equals the row number;
-//! otherwise an ascending table contains the row of each slot. A slot of a sparse vector or a multi-vector contains a list: the
-//! values are then the rows of all lists, and a table contains the end of each list.
+//! Values are stored in consecutive **slots**. If every row of the block has the vector, the slot number
+//! equals the row number; otherwise an ascending table contains the row of each slot. A slot of a sparse
+//! vector or a multi-vector contains a list: the values are then the rows of all lists, and a table contains
+//! the end of each list.
 
 use std::ops::Range;
 use std::sync::atomic::AtomicU64;
@@ -53,7 +54,8 @@ pub(super) struct RowVisibility<'a> {
     pub deleted_at: &'a [AtomicU64],
     /// The view's log index.
     pub at: u64,
-    /// If set, only these rows of the segment may be returned. The block starts at the row `base` of the segment.
+    /// If set, only these rows of the segment may be returned. The block starts at the row `base` of the
+    /// segment.
     pub rows: Option<&'a Bitset>,
     /// Position of the block's first row in the segment.
     pub base: u32,
@@ -75,8 +77,8 @@ impl RowVisibility<'_> {
     }
 }
 
-/// Returns a row's vectors, bit-identical to the written ones. The norm of a vector that was not normalized is 1, even if its
-/// block has no norms.
+/// Returns a row's vectors, bit-identical to the written ones. The norm of a vector that was not normalized
+/// is 1, even if its block has no norms.
 pub(super) fn stored_vectors<'a>(
     columns: impl Iterator<Item = Option<VectorColumn<'a>>>,
     row: u32,
@@ -151,7 +153,8 @@ impl<'a> VectorColumn<'a> {
         Some(vectors::unpack(&self.shape.spec, self.words(slot), self.norm(slot)))
     }
 
-    /// Whether the row's vector matches its checksum. Checked before a vector is returned or copied, but not in searches.
+    /// Whether the row's vector matches its checksum. Checked before a vector is returned or copied, but not
+    /// in searches.
     pub fn is_intact(&self, row: u32) -> bool {
         let (Some(checksums), Some(slot)) = (self.checksums, self.slot(row)) else { return true };
         checksums
@@ -301,7 +304,8 @@ impl<'a> VectorColumn<'a> {
         }
     }
 
-    /// Converts a neighbour from a slot to a row of the segment. Slots and rows have the same order, so ties keep their order.
+    /// Converts a neighbour from a slot to a row of the segment. Slots and rows have the same order, so ties
+    /// keep their order.
     pub fn in_segment(&self, neighbor: Neighbor, base: u32) -> Neighbor {
         Neighbor { row: base.saturating_add(self.row_of(neighbor.row)), distance: neighbor.distance }
     }

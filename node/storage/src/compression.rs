@@ -1,6 +1,8 @@
-//! Compression of stored payloads. Each sealed segment records its own method, so a changed setting only affects new segments.
+//! Compression of stored payloads. Each sealed segment records its own method, so a changed setting only
+//! affects new segments.
 
-/// Compression method for payloads. With LZ4 and zstd, short texts use shared symbol tables instead if these save more space.
+/// Compression method for payloads. With LZ4 and zstd, short texts use shared symbol tables instead if these
+/// save more space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Compression {
     /// No compression.

@@ -1,17 +1,19 @@
 //! Digests, with which replicas check that they contain the same records at a log index.
 //!
-//! A digest is the wrapping 128-bit sum of one *mark* per live row. It depends neither on the order of the rows nor on their
-//! segments, and a row is added or removed in one step. There are two kinds:
+//! A digest is the wrapping 128-bit sum of one *mark* per live row. It depends neither on the order of the
+//! rows nor on their segments, and a row is added or removed in one step. There are two kinds:
 //!
-//! * **rolling**: the mark covers key and write index. The store updates this digest with every write, without reading rows. If it
-//!   differs between replicas, they did not apply the same commands with the same effect.
-//! * **deep** ([`DeepDigestScan`]): the mark covers all stored data: key, write index, payload, and the bits of each vector with its original
-//!   length. Computing this digest reads every live row of a view, in steps.
+//! * **rolling**: the mark covers key and write index. The store updates this digest with every write,
+//!   without reading rows. If it differs between replicas, they did not apply the same commands with the same
+//!   effect.
+//! * **deep** ([`DeepDigestScan`]): the mark covers all stored data: key, write index, payload, and the bits
+//!   of each vector with its original length. Computing this digest reads every live row of a view, in steps.
 //!
-//! **Invariant.** The rolling digest of a view equals the digest computed from its rows ([`recount`]). The definition of marks
-//! never changes, because different program versions compare their digests.
+//! **Invariant.** The rolling digest of a view equals the digest computed from its rows ([`recount`]). The
+//! definition of marks never changes, because different program versions compare their digests.
 //!
-//! A digest is not a signature: an attacker could choose keys that collide. It detects faults, not manipulation.
+//! A digest is not a signature: an attacker could choose keys that collide. It detects faults, not
+//! manipulation.
 
 use flotilla_model::ids::LogIndex;
 use serde::{Deserialize, Serialize};
@@ -51,8 +53,8 @@ pub(super) fn row_mark(key: &[u8], write_index: LogIndex) -> u128 {
     xxh3_128_with_seed(&input, 1)
 }
 
-/// Returns the mark of a row for the deep digest. Each part is preceded by its length, so that different rows have different
-/// input.
+/// Returns the mark of a row for the deep digest. Each part is preceded by its length, so that different rows
+/// have different input.
 pub(super) fn deep_row_mark(row: &StoredRow, write_index: LogIndex) -> u128 {
     let mut hasher = Xxh3::with_seed(2);
     hash_part(&mut hasher, &write_index.to_le_bytes());
@@ -115,8 +117,8 @@ impl DeepDigestScan {
     /// Reads about `bytes` more bytes. Returns the digest after the last row, else `None`.
     ///
     /// # Errors
-    /// Damage, if a row cannot be read or the rows do not match the rolling digest. [`Fault::Cancelled`] soon after
-    /// `is_cancelled` returns true.
+    /// Damage, if a row cannot be read or the rows do not match the rolling digest. [`Fault::Cancelled`] soon
+    /// after `is_cancelled` returns true.
     pub fn step(&mut self, bytes: usize, is_cancelled: &dyn Fn() -> bool) -> Result<Option<Digest>, Fault> {
         let mut bytes_read = 0;
         while let Some(segment) = self.view.segment(self.segment) {

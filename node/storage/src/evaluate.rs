@@ -1,4 +1,5 @@
-//! Evaluates a filter on a segment or a chunk: combines the results of the indexes, then tests the undecided rows one by one.
+//! Evaluates a filter on a segment or a chunk: combines the results of the indexes, then tests the undecided
+//! rows one by one.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -19,14 +20,16 @@ pub(super) trait FilterIndex {
     fn rows(&self) -> usize;
     /// Evaluates the condition as far as the indexes can.
     fn evaluate(&self, leaf: &FieldCondition) -> Result<PartialMatch, Self::Error>;
-    /// Estimates the number of rows in which the condition may hold, which is the cost of finding all of them.
+    /// Estimates the number of rows in which the condition may hold, which is the cost of finding all of
+    /// them.
     fn cost(&self, leaf: &FieldCondition) -> Result<u64, Self::Error>;
-    /// Same as [`FilterIndex::evaluate`], but looks up only these rows, which is faster if they are few. Returns `None` if the
-    /// indexes cannot look up single rows.
+    /// Same as [`FilterIndex::evaluate`], but looks up only these rows, which is faster if they are few.
+    /// Returns `None` if the indexes cannot look up single rows.
     fn evaluate_among(&self, _: &FieldCondition, _: &Bitset) -> Result<Option<PartialMatch>, Self::Error> {
         Ok(None)
     }
-    /// Returns the rows in which the selector selects all values of the leaf's field, if an index contains them.
+    /// Returns the rows in which the selector selects all values of the leaf's field, if an index contains
+    /// them.
     fn fully_selected(&self, _: &CompiledSelector, _: &FieldCondition) -> Option<Bitset> {
         None
     }
@@ -45,7 +48,8 @@ impl PartialMatch {
         PartialMatch { sure, maybe: None }
     }
 
-    /// Returns a result in which the rows of `maybe`, a superset of `sure`, are undecided if they are not in `sure`.
+    /// Returns a result in which the rows of `maybe`, a superset of `sure`, are undecided if they are not in
+    /// `sure`.
     pub(super) fn with_undecided(sure: Bitset, maybe: Bitset) -> PartialMatch {
         let maybe = (maybe != sure).then_some(maybe);
         PartialMatch { sure, maybe }
@@ -88,8 +92,8 @@ impl PartialMatch {
         self.sure.count() == self.sure.len()
     }
 
-    /// Returns the rows that satisfy the condition. Calls `decide` for each undecided row, in ascending order. Returns
-    /// [`Fault::Cancelled`] after a cancellation, even if `decide` has returned.
+    /// Returns the rows that satisfy the condition. Calls `decide` for each undecided row, in ascending
+    /// order. Returns [`Fault::Cancelled`] after a cancellation, even if `decide` has returned.
     pub(super) fn resolve_undecided(
         self,
         mut decide: impl FnMut(u32) -> Result<bool, Fault>,
@@ -170,7 +174,8 @@ pub(super) struct RowLookup<'a> {
     pub rows_with_vector: &'a dyn Fn(&str) -> Option<Bitset>,
 }
 
-/// Shares the results of lookups between conditions, so that their memory does not grow with the size of the filter.
+/// Shares the results of lookups between conditions, so that their memory does not grow with the size of the
+/// filter.
 struct SharedLookups<'a> {
     lookup: RowLookup<'a>,
     rows_by_vector: BTreeMap<String, Option<Rc<Bitset>>>,
@@ -295,7 +300,8 @@ impl<'a> FilterNode<'a> {
                 PartialMatch::with_undecided(sure, maybe)
             }
             FilterNode::Structure(condition) => match condition.selected_leaf() {
-                // The leaf holds for the row if it holds for a selected value. The reverse requires that all are selected.
+                // The leaf holds for the row if it holds for a selected value. The reverse requires that all
+                // are selected.
                 Some((selector, leaf)) => {
                     let rows = indexes.rows();
                     let selected =

@@ -1,9 +1,10 @@
 //! The rows of a segment that pass a filter, and a cache of these sets for sealed segments.
 //!
-//! The rows of a sealed segment never change, so neither does the set that passes a filter. Each sealed segment caches this set
-//! for the [`FILTERS_MAX`] most recently used filters; each view removes its deleted rows from the set. If an evaluation finds damage,
-//! its result is not cached, so a cached set always equals a newly evaluated one. When a filter is repeated, the quantized codes
-//! of its rows are also copied to contiguous memory ([`PackedCodes`]), up to [`CODE_BYTES_PER_ROW`] bytes per row of the segment.
+//! The rows of a sealed segment never change, so neither does the set that passes a filter. Each sealed
+//! segment caches this set for the [`FILTERS_MAX`] most recently used filters; each view removes its deleted
+//! rows from the set. If an evaluation finds damage, its result is not cached, so a cached set always equals
+//! a newly evaluated one. When a filter is repeated, the quantized codes of its rows are also copied to
+//! contiguous memory ([`PackedCodes`]), up to [`CODE_BYTES_PER_ROW`] bytes per row of the segment.
 
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -70,8 +71,8 @@ impl FilterMatches {
         self.cached.as_ref().is_some_and(|cached| cached.uses.load(Ordering::Relaxed) >= USES_TO_PACK)
     }
 
-    /// Returns the packed codes of one vector, for at least these rows. Returns `None` if the filter is not repeated or the codes
-    /// do not fit. `pack` packs the codes of a set of rows.
+    /// Returns the packed codes of one vector, for at least these rows. Returns `None` if the filter is not
+    /// repeated or the codes do not fit. `pack` packs the codes of a set of rows.
     pub(super) fn packed(
         &self,
         ordinal: usize,
@@ -165,7 +166,8 @@ impl FilterCache {
         Ok(cached)
     }
 
-    /// Whether the result of the filter is cached and the filter was repeated, so that its codes are already packed.
+    /// Whether the result of the filter is cached and the filter was repeated, so that its codes are already
+    /// packed.
     pub fn contains(&self, filter: &CompiledFilter) -> bool {
         let fingerprint = filter.fingerprint();
         self.entries.lock().iter().any(|(other_fingerprint, other, cached)| {

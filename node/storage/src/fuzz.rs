@@ -27,11 +27,11 @@ use super::test_data::{self, TestRandom};
 /// Dimensions of the larger sample vector.
 const DIMS: usize = 8;
 
-/// If the first byte is even, the rest is the manifest file. If it is odd, the rest is the manifest's body, and gets a valid
-/// header.
+/// If the first byte is even, the rest is the manifest file. If it is odd, the rest is the manifest's body,
+/// and gets a valid header.
 ///
-/// **Property.** The manifest is read or reported as damaged, without a panic. If it is read and written again, it reads the
-/// same. A store with this manifest opens only if every segment in it exists.
+/// **Property.** The manifest is read or reported as damaged, without a panic. If it is read and written
+/// again, it reads the same. A store with this manifest opens only if every segment in it exists.
 pub fn manifest(bytes: &[u8]) {
     let mut input = Input::new(bytes);
     let is_body = input.read_u8() % 2 == 1;
@@ -79,8 +79,9 @@ fn open(dir: &Path) -> Result<Store, super::Fault> {
 
 /// The input is the seed of a filter, followed by bytes to read as a stored payload.
 ///
-/// **Property.** The payload is decoded or rejected without a panic, at any nesting depth. A decoded payload stays the same
-/// after it is encoded again, and a filter gives the same result on its bytes as on the decoded payload.
+/// **Property.** The payload is decoded or rejected without a panic, at any nesting depth. A decoded payload
+/// stays the same after it is encoded again, and a filter gives the same result on its bytes as on the
+/// decoded payload.
 pub fn payload(bytes: &[u8]) {
     let mut input = Input::new(bytes);
     let spec = spec();

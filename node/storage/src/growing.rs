@@ -1,13 +1,16 @@
 //! The growing segment: rows in memory, made durable by the Raft log.
 //!
-//! **Idea.** Each command appends one immutable [`Chunk`]. Neighbouring chunks of similar size are merged like the digits of a
-//! binary counter, so that there are O(log rows) chunks and each row is copied O(log rows) times. A view contains its own list of
-//! chunks: nothing in it moves, and readers never wait. Chunks with megabytes of vectors stay separate while there are few of them.
+//! **Idea.** Each command appends one immutable [`Chunk`]. Neighbouring chunks of similar size are merged
+//! like the digits of a binary counter, so that there are O(log rows) chunks and each row is copied O(log
+//! rows) times. A view contains its own list of chunks: nothing in it moves, and readers never wait. Chunks
+//! with megabytes of vectors stay separate while there are few of them.
 //!
-//! **Deletions.** A deletion atomically stores its log index in the row's mark. A chunk that was merged into another no longer
-//! receives deletions. Views that still use it are older than these deletions, so the row is live for them in any case.
+//! **Deletions.** A deletion atomically stores its log index in the row's mark. A chunk that was merged into
+//! another no longer receives deletions. Views that still use it are older than these deletions, so the row
+//! is live for them in any case.
 //!
-//! A **frozen** segment contains the same chunks, but no writer appends to them. Its rows can still be marked as deleted.
+//! A **frozen** segment contains the same chunks, but no writer appends to them. Its rows can still be marked
+//! as deleted.
 
 mod chunk;
 mod lazy_index;
@@ -204,7 +207,8 @@ pub(super) struct GrowingView {
 /// Number of payload bytes that a condition reads in the time of one index value.
 const PAYLOAD_BYTES_PER_COST: u64 = 32;
 
-/// Returns the error for invalid data in memory. This should be impossible, but is reported as damage instead of a panic.
+/// Returns the error for invalid data in memory. This should be impossible, but is reported as damage instead
+/// of a panic.
 fn invalid_row(row: u32) -> Fault {
     Fault::damaged("growing segment", u64::from(row), "the row in memory is invalid")
 }

@@ -1,19 +1,21 @@
-//! Storage of one partition: a growing segment in memory, sealed segments on disk, and immutable views for readers.
+//! Storage of one partition: a growing segment in memory, sealed segments on disk, and immutable views for
+//! readers.
 //!
 //! ```text
 //! upsert ──> growing ──freeze──> frozen ──seal──> sealed segment ──compact──> fewer sealed segments
 //!                (its WAL is the Raft log)          (immutable folder; MANIFEST by rename)
 //! ```
 //!
-//! **Rows and versions.** A row is one version of a record; its *version* is the log index of the command that wrote it. An
-//! upsert of an existing key appends a new row and marks the old one deleted **at** that log index; a delete only marks. A view
-//! at log index `at` sees a row if `version <= at` and it is not deleted at or before `at`
-//! (`deleted_at == 0 || deleted_at > at`). Readers therefore see all of a command or nothing of it, and readers and the writer
-//! never block each other.
+//! **Rows and versions.** A row is one version of a record; its *version* is the log index of the command
+//! that wrote it. An upsert of an existing key appends a new row and marks the old one deleted **at** that
+//! log index; a delete only marks. A view at log index `at` sees a row if `version <= at` and it is not
+//! deleted at or before `at` (`deleted_at == 0 || deleted_at > at`). Readers therefore see all of a command
+//! or nothing of it, and readers and the writer never block each other.
 //!
-//! **Invariants.** Only one task applies commands (the state machine). Each key has at most one live row at each log index. A
-//! sealed folder never changes; it is removed only after a manifest without it is durable. The manifest at log index `A`
-//! describes exactly the state after the command at `A`: replay starts at `A + 1`.
+//! **Invariants.** Only one task applies commands (the state machine). Each key has at most one live row at
+//! each log index. A sealed folder never changes; it is removed only after a manifest without it is durable.
+//! The manifest at log index `A` describes exactly the state after the command at `A`: replay starts at
+//! `A + 1`.
 //!
 //! This layer neither interprets commands (the state machine does) nor plans searches (the query layer does).
 
@@ -92,8 +94,8 @@ pub enum PrefetchPart {
 pub enum Method {
     /// Scan every accepted row.
     Exact,
-    /// Compare the quantized codes of every accepted row, then re-rank the best with their full vectors. Exact if the segment has
-    /// no codes.
+    /// Compare the quantized codes of every accepted row, then re-rank the best with their full vectors.
+    /// Exact if the segment has no codes.
     Codes,
     /// Search the graph. Exact if the segment has no index.
     Graph {
@@ -124,7 +126,8 @@ pub struct NearestQuery<'a> {
     pub rerank_count: Option<usize>,
     /// Search only these rows (a subset of the live rows); `None`: every live row.
     pub rows: Option<&'a FilterMatches>,
-    /// Only for Euclidean multi-vectors: the distance is the root of the sum of the squared distances of the query's vectors.
+    /// Only for Euclidean multi-vectors: the distance is the root of the sum of the squared distances of the
+    /// query's vectors.
     pub sums_squares: bool,
 }
 
@@ -152,8 +155,8 @@ fn nearest_each(
     results.collect()
 }
 
-/// One segment as a view sees it: rows `0..rows()`, some of them live. Growing, frozen and sealed segments implement it with the
-/// same semantics.
+/// One segment as a view sees it: rows `0..rows()`, some of them live. Growing, frozen and sealed segments
+/// implement it with the same semantics.
 pub trait SegmentView: Send + Sync {
     /// Number of rows, including deleted ones.
     fn rows(&self) -> u32;
@@ -165,8 +168,8 @@ pub trait SegmentView: Send + Sync {
     fn key(&self, row: u32) -> Result<Key, Fault>;
     /// Returns the version of the row's record, which only the writes of users change.
     fn version(&self, row: u32) -> u64;
-    /// Returns the log index of the command that added the row, also for the server's own writes. Together with the key, it
-    /// identifies the content of the row.
+    /// Returns the log index of the command that added the row, also for the server's own writes. Together
+    /// with the key, it identifies the content of the row.
     fn write_index(&self, row: u32) -> LogIndex;
     /// Returns when the row's record expires, in milliseconds since 1970; `None` if it never does.
     fn expires_at_ms(&self, row: u32) -> Result<Option<u64>, Fault>;
@@ -174,8 +177,8 @@ pub trait SegmentView: Send + Sync {
     fn find(&self, key: &Key) -> Result<Option<u32>, Fault>;
     /// Returns the row's payload.
     fn payload(&self, row: u32) -> Result<Payload, Fault>;
-    /// Passes the wanted top-level fields of the row's payload to `each`. A field is passed whole even if only a part of it is
-    /// wanted.
+    /// Passes the wanted top-level fields of the row's payload to `each`. A field is passed whole even if
+    /// only a part of it is wanted.
     fn fields(
         &self,
         row: u32,
@@ -192,15 +195,16 @@ pub trait SegmentView: Send + Sync {
     }
     /// Returns the row in its stored form, without its version. It is bit-identical in every kind of segment.
     fn stored(&self, row: u32) -> Result<StoredRow, Fault>;
-    /// Returns the row's vector of this name as the user wrote it (up to rounding if it was normalized); `None` if the row has
-    /// none.
+    /// Returns the row's vector of this name as the user wrote it (up to rounding if it was normalized);
+    /// `None` if the row has none.
     fn vector(&self, name: &str, row: u32) -> Result<Option<Vector>, Fault>;
-    /// Returns the values of a declared field by row; `None` if the segment has no column for it and callers must read payloads.
+    /// Returns the values of a declared field by row; `None` if the segment has no column for it and callers
+    /// must read payloads.
     fn column(&self, _field: &str) -> Result<Option<FieldColumn>, Fault> {
         Ok(None)
     }
-    /// Returns the number of live rows for each term of a keyword field. Returns `None` if the index cannot count them without
-    /// reading rows, or if the field has more than `terms_max` terms.
+    /// Returns the number of live rows for each term of a keyword field. Returns `None` if the index cannot
+    /// count them without reading rows, or if the field has more than `terms_max` terms.
     fn term_counts(&self, _field: &str, _terms_max: usize) -> Result<Option<TermCounts>, Fault> {
         Ok(None)
     }
@@ -208,7 +212,8 @@ pub trait SegmentView: Send + Sync {
     fn live_rows(&self) -> Box<dyn Iterator<Item = u32> + Send + '_> {
         Box::new((0..self.rows()).filter(|row| self.is_live(*row)))
     }
-    /// Whether the segment evaluates the filter without reading many rows: with indexes, or because it has few rows.
+    /// Whether the segment evaluates the filter without reading many rows: with indexes, or because it has
+    /// few rows.
     fn evaluates_cheaply(&self, _filter: &CompiledFilter) -> bool {
         false
     }
@@ -222,14 +227,15 @@ pub trait SegmentView: Send + Sync {
     }
     /// Returns the live rows that pass the filter.
     fn matching(&self, filter: &CompiledFilter) -> Result<FilterMatches, Fault>;
-    /// Returns the same rows as an ascending list if an index contains one of at most `max` rows, else `None`.
+    /// Returns the same rows as an ascending list if an index contains one of at most `max` rows, else
+    /// `None`.
     fn few_matching(&self, _filter: &CompiledFilter, _max: usize) -> Result<Option<Vec<u32>>, Fault> {
         Ok(None)
     }
     /// Returns the nearest live rows, ordered by distance, then row.
     fn nearest(&self, request: &NearestQuery<'_>, stats: &mut Stats) -> Result<Vec<Neighbor>, Fault>;
-    /// Returns the result and the statistics of [`SegmentView::nearest`] for each request. A sealed segment overlaps the memory
-    /// accesses of graph searches.
+    /// Returns the result and the statistics of [`SegmentView::nearest`] for each request. A sealed segment
+    /// overlaps the memory accesses of graph searches.
     fn nearest_batch(&self, requests: &[NearestQuery<'_>]) -> Result<Vec<(Vec<Neighbor>, Stats)>, Fault> {
         nearest_each(self, requests)
     }
@@ -253,7 +259,8 @@ pub trait SegmentView: Send + Sync {
         rows: Option<&FilterMatches>,
         stats: &mut SparseStats,
     ) -> Result<(), Fault>;
-    /// Returns a number that identifies these rows uniquely in the partition; `None` while the segment still grows.
+    /// Returns a number that identifies these rows uniquely in the partition; `None` while the segment still
+    /// grows.
     fn identity(&self) -> Option<u64>;
     /// Returns the files for a backup; `None` while the rows are only in memory.
     fn sealed_files(&self) -> Option<backup::SealedFiles> {
@@ -269,8 +276,8 @@ pub trait SegmentView: Send + Sync {
     fn clusters(&self, _vector: &str) -> Option<&Clusters> {
         None
     }
-    /// Whether a search by quantized codes ([`Method::Codes`]) is faster than a scan of all accepted rows. A segment without a graph
-    /// creates the codes when they are needed.
+    /// Whether a search by quantized codes ([`Method::Codes`]) is faster than a scan of all accepted rows. A
+    /// segment without a graph creates the codes when they are needed.
     fn has_codes(&self, _vector: &str) -> bool {
         false
     }
@@ -278,15 +285,16 @@ pub trait SegmentView: Send + Sync {
     fn creates_codes(&self, _vector: &str) -> bool {
         false
     }
-    /// Returns the indexes of a text field, which cover all rows in ascending order. All fields have the same parts. The first call
-    /// builds the indexes that the segment does not store.
+    /// Returns the indexes of a text field, which cover all rows in ascending order. All fields have the same
+    /// parts. The first call builds the indexes that the segment does not store.
     fn words(&self, field: &TextField) -> Result<Vec<WordIndexPart>, Fault>;
     /// Whether the segment stores an index of the words of `field`.
     fn has_words(&self, _field: &TextField) -> bool {
         false
     }
-    /// Returns the sum of a number over the rows that are not live. `sum_of` returns it for some ascending rows. A sealed segment
-    /// caches the sum by its key, and later passes only the rows that were deleted since.
+    /// Returns the sum of a number over the rows that are not live. `sum_of` returns it for some ascending
+    /// rows. A sealed segment caches the sum by its key, and later passes only the rows that were deleted
+    /// since.
     fn deleted_sum(&self, _key: SumKey, sum_of: &dyn Fn(&[u32]) -> u64) -> u64 {
         sum_of(&(0..self.rows()).filter(|row| !self.is_live(*row)).collect::<Vec<u32>>())
     }

@@ -1,8 +1,9 @@
 //! `MANIFEST`: the sealed segments of a partition, and the log index of the state that they contain.
 //!
-//! The file is replaced atomically (written under another name, synced, renamed, folder synced), so after a crash either the old
-//! or the new one exists. It describes exactly the state after the command at `applied`: replay starts after it. So it contains
-//! only deletions at or before `applied`; the replay repeats the later ones.
+//! The file is replaced atomically (written under another name, synced, renamed, folder synced), so after a
+//! crash either the old or the new one exists. It describes exactly the state after the command at `applied`:
+//! replay starts after it. So it contains only deletions at or before `applied`; the replay repeats the later
+//! ones.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -19,7 +20,8 @@ pub(super) const MANIFEST: &str = "MANIFEST";
 
 /// The format version also applies to the state machine's state in the file.
 pub(super) const FORMAT: FileFormat = FileFormat { magic: *b"FLOTMANI", version: 3 };
-/// The format of a manifest with staged or committed segments. The body ends with the [`SegmentOrigin`] of each segment.
+/// The format of a manifest with staged or committed segments. The body ends with the [`SegmentOrigin`] of
+/// each segment.
 const FORMAT_WITH_ORIGINS: FileFormat = FileFormat { version: 4, ..FORMAT };
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -164,7 +166,8 @@ fn damaged(dir: &Path, reason: String) -> Fault {
     Fault::damaged(dir.join(MANIFEST), 0, reason)
 }
 
-/// Returns the state of the state machine in the manifest of a store that is not open. Empty if `dir` has no manifest.
+/// Returns the state of the state machine in the manifest of a store that is not open. Empty if `dir` has no
+/// manifest.
 pub fn read_machine_state(dir: &Path) -> Result<Vec<u8>, Fault> {
     if !flotilla_env::fs::exists(&dir.join(MANIFEST)).map_err(|error| Fault::io(dir, &error))? {
         return Ok(Vec::new());

@@ -1,8 +1,9 @@
 //! Differences between the keys that a partition owns and the keys that its store contains.
 //!
-//! Normally both are equal. While slots move between partitions, rows arrive before the placement map assigns them to this
-//! partition, and remain for a while after it assigned them elsewhere. The state machine publishes the differences with every
-//! state; each read compares them with the ownership in its caller's placement map.
+//! Normally both are equal. While slots move between partitions, rows arrive before the placement map assigns
+//! them to this partition, and remain for a while after it assigned them elsewhere. The state machine
+//! publishes the differences with every state; each read compares them with the ownership in its caller's
+//! placement map.
 
 use flotilla_model::key_set::KeySet;
 
@@ -23,7 +24,8 @@ pub struct OwnershipDiff {
     pub generation: u64,
 }
 
-/// The state lacks keys that the caller's placement map assigns to this partition: either the map or the state is outdated.
+/// The state lacks keys that the caller's placement map assigns to this partition: either the map or the
+/// state is outdated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OwnedKeysMissing;
 

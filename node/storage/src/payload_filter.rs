@@ -1,7 +1,8 @@
 //! Decodes only the fields of a stored payload that a filter uses.
 //!
-//! Each condition uses few top-level fields, so the others are skipped without allocation or copies. Only [`CompiledFilter::matches`]
-//! defines the meaning of a filter; this module gives it a payload that contains only the necessary fields.
+//! Each condition uses few top-level fields, so the others are skipped without allocation or copies. Only
+//! [`CompiledFilter::matches`] defines the meaning of a filter; this module gives it a payload that contains
+//! only the necessary fields.
 
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::projection::Projection;

@@ -1,21 +1,24 @@
 //! The payloads of a sealed segment, and indexes that find the rows passing a filter.
 //!
-//! Each segment has one folder. It contains the payload of each row ([`payload_file`]), a [`word_index`] for each text field, and a
-//! tantivy index with a single segment in which document numbers equal row numbers. Each declared field has the index structures that
-//! answer its conditions fastest ([`fields`]).
+//! Each segment has one folder. It contains the payload of each row ([`payload_file`]), a [`word_index`] for
+//! each text field, and a tantivy index with a single segment in which document numbers equal row numbers.
+//! Each declared field has the index structures that answer its conditions fastest ([`fields`]).
 //!
-//! **Evaluating a filter.** The index answers a condition on a declared field. Everything else is *residual* and requires
-//! decoding the payload: undeclared fields, fields declared after the segment was sealed, equality on `text`, several words in
-//! one value of a `text`, and values that the index cannot represent. So each node of the filter returns two sets: rows that
-//! surely pass and rows that may pass ([`evaluate`]). `all`, `any` and `not` combine these sets. Only the rows that are still
-//! undecided at the root are decoded, each once. The result equals [`CompiledFilter::matches`] for every row.
+//! **Evaluating a filter.** The index answers a condition on a declared field. Everything else is *residual*
+//! and requires decoding the payload: undeclared fields, fields declared after the segment was sealed,
+//! equality on `text`, several words in one value of a `text`, and values that the index cannot represent. So
+//! each node of the filter returns two sets: rows that surely pass and rows that may pass ([`evaluate`]).
+//! `all`, `any` and `not` combine these sets. Only the rows that are still undecided at the root are decoded,
+//! each once. The result equals [`CompiledFilter::matches`] for every row.
 //!
-//! **Values that do not fit.** Some values have no exact representation in the field's index: an oversized keyword, an integer
-//! beyond 2^53 in a float field, or a value of another type that was written before the field was declared. A row with such a
-//! value is marked as *unindexed* for that field; unindexed rows are residual for each condition on the field.
+//! **Values that do not fit.** Some values have no exact representation in the field's index: an oversized
+//! keyword, an integer beyond 2^53 in a float field, or a value of another type that was written before the
+//! field was declared. A row with such a value is marked as *unindexed* for that field; unindexed rows are
+//! residual for each condition on the field.
 //!
-//! **Invariants.** The folder is written once and synced before [`write`] returns. tantivy only reads blocks with a verified
-//! checksum ([`block_checksums`]), so damage causes a [`Fault`] and not a panic. This module starts no threads and uses no lock files.
+//! **Invariants.** The folder is written once and synced before [`write`] returns. tantivy only reads blocks
+//! with a verified checksum ([`block_checksums`]), so damage causes a [`Fault`] and not a panic. This module
+//! starts no threads and uses no lock files.
 //!
 //! The index contains neither keys nor deletions; the segment does.
 
@@ -72,8 +75,8 @@ use super::{Fault, TermCounts};
 /// When the files of a folder are verified against their checksums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VerifyMode {
-    /// On opening, by reading all files. For a folder that was just written and is still in the page cache, so that the first
-    /// queries need not verify its blocks.
+    /// On opening, by reading all files. For a folder that was just written and is still in the page cache,
+    /// so that the first queries need not verify its blocks.
     OnOpen,
     /// Each block when it is first read.
     OnFirstRead,
@@ -182,7 +185,8 @@ impl PayloadIndex {
         self.payloads.prefetch(row, is_offset_cached);
     }
 
-    /// Returns the values of a declared field by row; `None` if the segment has no column for it and callers must read payloads.
+    /// Returns the values of a declared field by row; `None` if the segment has no column for it and callers
+    /// must read payloads.
     pub fn column(&self, field: &str) -> Result<Option<FieldColumn>, Fault> {
         let column = self.columns.open(field, &self.dir, &|| self.leaves.unindexed_rows(field));
         column.map_err(|error| self.fault(error))
@@ -191,7 +195,8 @@ impl PayloadIndex {
     /// Whether indexes can decide every row, except unindexed ones.
     pub fn evaluates_cheaply(&self, filter: &CompiledFilter) -> bool {
         match filter {
-            // One part without an index would require reading all rows that pass the other parts, even to return a small page.
+            // One part without an index would require reading all rows that pass the other parts, even to
+            // return a small page.
             CompiledFilter::All(parts) | CompiledFilter::Any(parts) | CompiledFilter::AtLeast(_, parts) => {
                 parts.iter().all(|part| self.evaluates_cheaply(part))
             }
@@ -204,7 +209,8 @@ impl PayloadIndex {
     /// Estimates the cost of evaluating the filter, in index values read; an upper bound.
     pub fn cost(&self, filter: &CompiledFilter) -> u64 {
         match filter {
-            // The cost of finding the rows of the cheapest part, and of looking up each of them in the others.
+            // The cost of finding the rows of the cheapest part, and of looking up each of them in the
+            // others.
             CompiledFilter::All(parts) => {
                 let mut costs: Vec<u64> = parts.iter().map(|part| self.cost(part)).collect();
                 costs.sort_unstable();
@@ -257,7 +263,8 @@ impl PayloadIndex {
         self.interim_words.release_memory();
     }
 
-    /// Whether a word index evaluates the condition. Patterns do not build one, because they read payloads anyway.
+    /// Whether a word index evaluates the condition. Patterns do not build one, because they read payloads
+    /// anyway.
     fn uses_words(&self, leaf: &FieldCondition) -> bool {
         leaf.kind.as_ref().is_some_and(FieldType::is_text)
             && (matches!(leaf.test, Predicate::Match { .. } | Predicate::Phrase(_))
@@ -269,8 +276,9 @@ impl PayloadIndex {
         fault(&self.dir, error)
     }
 
-    /// Returns the rows that pass, including deleted ones, if no row has a vector. `row_of` returns the live row of a key, so
-    /// conditions on keys never match a deleted row. Slices use the number of a row as its key.
+    /// Returns the rows that pass, including deleted ones, if no row has a vector. `row_of` returns the live
+    /// row of a key, so conditions on keys never match a deleted row. Slices use the number of a row as its
+    /// key.
     pub fn matching(
         &self,
         filter: &CompiledFilter,
@@ -299,7 +307,8 @@ impl PayloadIndex {
         })
     }
 
-    /// Returns the same rows as an ascending list if an index contains one of at most `max` rows, else `None`.
+    /// Returns the same rows as an ascending list if an index contains one of at most `max` rows, else
+    /// `None`.
     pub fn few_matching(&self, filter: &CompiledFilter, max: usize) -> Result<Option<Vec<u32>>, Fault> {
         let CompiledFilter::Leaf(leaf) = filter else { return Ok(None) };
         self.leaves.matching_list(leaf, max).map_err(|error| fault(&self.dir, error))
@@ -369,7 +378,8 @@ fn damaged(file: &Path, reason: String) -> Fault {
     Fault::Damaged { file: file.to_owned(), offset: 0, reason }
 }
 
-/// Converts a tantivy error to a [`Fault`]. Flotilla wrote all files in `dir`, so unexpected content is damage.
+/// Converts a tantivy error to a [`Fault`]. Flotilla wrote all files in `dir`, so unexpected content is
+/// damage.
 fn fault(dir: &Path, error: TantivyError) -> Fault {
     match error {
         TantivyError::IoError(error) => io_fault(dir, &error),

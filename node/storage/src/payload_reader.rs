@@ -1,8 +1,9 @@
-//! Reads stored payloads in place: skips, copies or passes on values without decoding them. The format is postcard, as serde
-//! derives it for [`Value`](flotilla_model::record::Value).
+//! Reads stored payloads in place: skips, copies or passes on values without decoding them. The format is
+//! postcard, as serde derives it for [`Value`](flotilla_model::record::Value).
 //!
-//! A payload contains its number of fields, then the name and value of each field. A value contains its type number, then its
-//! content: integers in zigzag encoding, text after its length, lists and maps after their number of elements.
+//! A payload contains its number of fields, then the name and value of each field. A value contains its type
+//! number, then its content: integers in zigzag encoding, text after its length, lists and maps after their
+//! number of elements.
 
 use flotilla_model::limits::NESTING_MAX;
 
@@ -59,7 +60,8 @@ pub fn read_head<'a>(input: &mut &'a [u8]) -> Result<ValueHead<'a>, InvalidPaylo
     })
 }
 
-/// Callback for a field. Receives the name, and the bytes that start with its value; must advance them past the value.
+/// Callback for a field. Receives the name, and the bytes that start with its value; must advance them past
+/// the value.
 pub type FieldCallback<'a> = dyn FnMut(&str, &mut &[u8]) -> Result<(), InvalidPayload> + 'a;
 
 /// Passes the wanted fields of a payload to `each`.
@@ -92,8 +94,8 @@ pub fn skip_value(input: &mut &[u8]) -> Result<(), InvalidPayload> {
     skip_nested(input, DEPTH_MAX)
 }
 
-/// Returns the text and the bytes after it, if `input` starts with a text shorter than 128 bytes. This is a fast path, because
-/// most values are short texts. Does not check for valid UTF-8.
+/// Returns the text and the bytes after it, if `input` starts with a text shorter than 128 bytes. This is a
+/// fast path, because most values are short texts. Does not check for valid UTF-8.
 pub fn short_text(input: &[u8]) -> Option<(&[u8], &[u8])> {
     match input {
         [4, len @ ..0x80, rest @ ..] => rest.split_at_checked(usize::from(*len)),

@@ -1,33 +1,38 @@
 //! Decides what the background does next: a pure function of the states of the segments.
 //!
-//! There are three kinds of steps. [`index`] builds missing graphs, so that searches scan fewer rows. [`merge`] merges many small
-//! segments into few large ones while writes arrive, which takes long and is not urgent. [`merge_at_rest`] merges all segments
-//! into one after the writes have paused, because each further graph costs every search about as much as the first.
+//! There are three kinds of steps. [`index`] builds missing graphs, so that searches scan fewer rows.
+//! [`merge`] merges many small segments into few large ones while writes arrive, which takes long and is not
+//! urgent. [`merge_at_rest`] merges all segments into one after the writes have paused, because each further
+//! graph costs every search about as much as the first.
 //!
-//! **The main cost is the index.** A merge links the vector files of its sources, but builds its index anew. So segments without an
-//! index are merged into one with an index, instead of each getting a small one that a later merge would discard.
+//! **The main cost is the index.** A merge links the vector files of its sources, but builds its index anew.
+//! So segments without an index are merged into one with an index, instead of each getting a small one that a
+//! later merge would discard.
 //!
-//! **Few indexes during writes.** New rows are merged with all segments up to [`INCLUDED_ROWS_FACTOR`] times as large, smallest
-//! first, as long as the build is short ([`PlanLimits::index_rows`]). Larger segments are merged when there are
-//! [`PlanLimits::fan_in`] (4) of similar size, as in an LSM tree. If writes arrive faster than indexes are built, each build includes
-//! the rows that arrived during the previous build.
+//! **Few indexes during writes.** New rows are merged with all segments up to [`INCLUDED_ROWS_FACTOR`] times
+//! as large, smallest first, as long as the build is short ([`PlanLimits::index_rows`]). Larger segments are
+//! merged when there are [`PlanLimits::fan_in`] (4) of similar size, as in an LSM tree. If writes arrive
+//! faster than indexes are built, each build includes the rows that arrived during the previous build.
 //!
-//! **A bulk load builds few indexes.** While writes arrive and searches do not ([`PlanLimits::bulk_rows`]), rows wait for their
-//! index until there are many. Without searches, large indexes are not merged by tiers. So a small load builds one index, after its last write. A large load
-//! indexes each row twice, whatever its size: in its batch, and in the merge at rest.
+//! **A bulk load builds few indexes.** While writes arrive and searches do not ([`PlanLimits::bulk_rows`]),
+//! rows wait for their index until there are many. Without searches, large indexes are not merged by tiers.
+//! So a small load builds one index, after its last write. A large load indexes each row twice, whatever its
+//! size: in its batch, and in the merge at rest.
 //!
-//! **A merge at rest waits about as long as it will take** ([`RestMerge::pause`]). So it does not run between the batches of an
-//! import, and takes at most half of the time if writes resume again and again. To add few rows to a large segment, it waits
-//! longer, because it builds the whole index again.
+//! **A merge at rest waits about as long as it will take** ([`RestMerge::pause`]). So it does not run between
+//! the batches of an import, and takes at most half of the time if writes resume again and again. To add few
+//! rows to a large segment, it waits longer, because it builds the whole index again.
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
 /// A build includes indexed segments with up to this multiple of its other rows.
 const INCLUDED_ROWS_FACTOR: u32 = 2;
-/// During a bulk load, indexes are built and merged as usual once there are this many segments that wait for it.
+/// During a bulk load, indexes are built and merged as usual once there are this many segments that wait for
+/// it.
 const BULK_SEGMENTS_MAX: usize = 64;
-/// A merge at rest waits longer if the largest segment has more than this multiple of the other rows, in proportion to the excess.
+/// A merge at rest waits longer if the largest segment has more than this multiple of the other rows, in
+/// proportion to the excess.
 const LONG_PAUSE_ROWS_FACTOR: u64 = 16;
 /// Maximum factor by which it waits longer.
 const PAUSE_FACTOR_MAX: u32 = 64;
@@ -46,8 +51,8 @@ pub(super) struct SegmentState {
     pub bytes: u64,
     /// Whether the segment needs a graph and has none.
     pub is_unindexed: bool,
-    /// Whether the indexed fields differ from the currently declared ones, or it contains values of dropped vectors or a
-    /// damaged index.
+    /// Whether the indexed fields differ from the currently declared ones, or it contains values of dropped
+    /// vectors or a damaged index.
     pub is_stale: bool,
 }
 
@@ -65,18 +70,20 @@ pub(super) struct PlanLimits {
     pub index_rows: u32,
     /// Set during a bulk load: the number of unindexed rows from which an index is built.
     pub bulk_rows: Option<u32>,
-    /// Set while no searches arrive: the size from which segments wait for the merge at rest instead of a merge of their tier.
+    /// Set while no searches arrive: the size from which segments wait for the merge at rest instead of a
+    /// merge of their tier.
     pub unsearched_rows_max: Option<u32>,
     /// Rows that a merge adds to an index per second.
     pub rows_per_second: u64,
-    /// Whether the rewrite of a stale segment precedes other merges. Set for every second merge, so that neither kind starves.
+    /// Whether the rewrite of a stale segment precedes other merges. Set for every second merge, so that
+    /// neither kind starves.
     pub prefers_stale: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Merge these segments into one and build its graphs. A single segment is rewritten without its deleted rows, and with the
-    /// currently declared fields.
+    /// Merge these segments into one and build its graphs. A single segment is rewritten without its deleted
+    /// rows, and with the currently declared fields.
     Merge(Vec<u64>),
     /// Build the graphs of this segment in place.
     Index(u64),
@@ -119,8 +126,8 @@ pub(super) fn merge(segments: &[SegmentState], limits: &PlanLimits) -> Option<St
     step.or_else(|| deleted_rows_step(&all)).or_else(|| stale_step(&all))
 }
 
-/// Returns the merge of all segments into one, or of the smallest ones if all together exceed the limits. Returns `None` if fewer
-/// than two segments fit into one, or if a graph is missing.
+/// Returns the merge of all segments into one, or of the smallest ones if all together exceed the limits.
+/// Returns `None` if fewer than two segments fit into one, or if a graph is missing.
 pub(super) fn merge_at_rest(segments: &[SegmentState], limits: &PlanLimits) -> Option<RestMerge> {
     let all = sorted_by_size(segments);
     let selected = take_fitting(all.iter(), limits);

@@ -1,9 +1,10 @@
 //! Quarantine of damaged replicas.
 //!
-//! A replica that is damaged, or differs from the others, is *quarantined*: it stops answering, and the other replicas serve the
-//! reads. The reason is also written to the file [`QUARANTINE_FILE`] in the replica's folder, so that the quarantine survives a
-//! restart. The file is removed with the folder when the replica is rebuilt. An operator can also delete it after repairing the
-//! damaged data files. If they are still damaged, the replica is quarantined again.
+//! A replica that is damaged, or differs from the others, is *quarantined*: it stops answering, and the other
+//! replicas serve the reads. The reason is also written to the file [`QUARANTINE_FILE`] in the replica's
+//! folder, so that the quarantine survives a restart. The file is removed with the folder when the replica is
+//! rebuilt. An operator can also delete it after repairing the damaged data files. If they are still damaged,
+//! the replica is quarantined again.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -44,8 +45,8 @@ impl Quarantine {
         Ok(Quarantine { folder: Some(folder.to_owned()), ..Quarantine::default() })
     }
 
-    /// Quarantines the replica. Only the first reason is stored. Blocks while the file is written; if that fails, the replica may
-    /// answer after a restart until the damage is found again.
+    /// Quarantines the replica. Only the first reason is stored. Blocks while the file is written; if that
+    /// fails, the replica may answer after a restart until the damage is found again.
     pub fn enter(&self, reason: &str) {
         if self.reason.set(reason.to_owned()).is_err() {
             return;
@@ -58,7 +59,8 @@ impl Quarantine {
         }
     }
 
-    /// Quarantines the replica because of `fault`. Ignores cancelled work and a full disk, which are not damage.
+    /// Quarantines the replica because of `fault`. Ignores cancelled work and a full disk, which are not
+    /// damage.
     pub fn enter_for_fault(&self, fault: &Fault) {
         match fault {
             Fault::Cancelled | Fault::Io { is_full: true, .. } => {}

@@ -1,11 +1,12 @@
 //! The stored form of a record, and its conversion from and to a record.
 //!
-//! Log entries already contain rows in this form. So replicas apply them without a schema, encoding or vector arithmetic, and all
-//! store the same bits. A vector is identified by its ordinal ([`CollectionSpec::vector_ordinal`]), which never changes, and
-//! packed by [`super::vectors`]. Keys are encoded by [`Key::to_bytes`], payloads by postcard.
+//! Log entries already contain rows in this form. So replicas apply them without a schema, encoding or vector
+//! arithmetic, and all store the same bits. A vector is identified by its ordinal
+//! ([`CollectionSpec::vector_ordinal`]), which never changes, and packed by [`super::vectors`]. Keys are
+//! encoded by [`Key::to_bytes`], payloads by postcard.
 //!
-//! This module does not check a record against its limits; [`CollectionSpec::check_record`] does so before the command is
-//! proposed.
+//! This module does not check a record against its limits; [`CollectionSpec::check_record`] does so before
+//! the command is proposed.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -97,8 +98,8 @@ impl StoredRow {
         StoredRow { key, vectors: Vec::new(), payload: Bytes::from_static(&[0]), version }
     }
 
-    /// Whether writing this row would store the same record as `stored`. A vector that was read from `stored` counts as equal,
-    /// although a second normalization can change its last bits.
+    /// Whether writing this row would store the same record as `stored`. A vector that was read from `stored`
+    /// counts as equal, although a second normalization can change its last bits.
     pub fn has_content_of(&self, stored: &StoredRow, slots: &[VectorSlot]) -> bool {
         self.payload == stored.payload
             && self.vectors.len() == stored.vectors.len()
@@ -156,7 +157,8 @@ impl StoredRow {
     }
 }
 
-/// Converts named vectors to their stored form, by ascending ordinal. Fails if the collection lacks one of them.
+/// Converts named vectors to their stored form, by ascending ordinal. Fails if the collection lacks one of
+/// them.
 pub fn stored_vectors(
     vectors: &BTreeMap<String, Vector>,
     spec: &CollectionSpec,
@@ -187,8 +189,8 @@ impl PartialEq for StoredVector {
     }
 }
 
-/// Marks a stored payload that contains an expiry time; the time follows, then the payload. No other payload starts like this:
-/// payloads start with their number of fields, and zero is never encoded in two bytes.
+/// Marks a stored payload that contains an expiry time; the time follows, then the payload. No other payload
+/// starts like this: payloads start with their number of fields, and zero is never encoded in two bytes.
 const EXPIRY_PREFIX: [u8; 2] = [0x80, 0x00];
 
 /// Splits a stored payload into its expiry time and the rest.

@@ -17,13 +17,14 @@
 //!   graph.<o>             graph over the slots, with codes if the vector is quantized; added after the segment is sealed
 //! ```
 //!
-//! **Graphs are built later.** A segment is durable and searchable (by scanning) before it has graphs. A graph is an additional
-//! file; the manifest then records its name and checksum. Graph files that are not in the manifest are ignored. A graph contains
-//! no data of its own, so a damaged one is ignored and rebuilt.
+//! **Graphs are built later.** A segment is durable and searchable (by scanning) before it has graphs. A
+//! graph is an additional file; the manifest then records its name and checksum. Graph files that are not in
+//! the manifest are ignored. A graph contains no data of its own, so a damaged one is ignored and rebuilt.
 //!
-//! **Checks on opening.** Opening verifies the header's checksum, every file's length, and every byte of all files except the
-//! vectors and the payload index, which [`SealedSegment::verify`] checks. Offsets are checked when they are used. Vectors and payloads
-//! have their own checksums, which are verified each time they are returned or copied.
+//! **Checks on opening.** Opening verifies the header's checksum, every file's length, and every byte of all
+//! files except the vectors and the payload index, which [`SealedSegment::verify`] checks. Offsets are
+//! checked when they are used. Vectors and payloads have their own checksums, which are verified each time
+//! they are returned or copied.
 //!
 //! Only the deletion marks change, and they are stored in memory.
 
@@ -149,7 +150,8 @@ pub(super) struct SealedSegment {
 }
 
 impl SealedSegment {
-    /// Opens the folder. Ignores graphs that cannot be opened. `verify_mode` selects when the payload index is verified.
+    /// Opens the folder. Ignores graphs that cannot be opened. `verify_mode` selects when the payload index
+    /// is verified.
     pub fn open(
         dir: &Path,
         shapes: &Shapes,
@@ -452,7 +454,8 @@ impl SealedSegment {
         self.files.columns.get(ordinal)?.inverted.as_ref()
     }
 
-    /// Returns the average number of members per row, of the vector with the most; 1 if no vector contains lists.
+    /// Returns the average number of members per row, of the vector with the most; 1 if no vector contains
+    /// lists.
     pub fn members_per_row(&self) -> usize {
         let columns = (0..self.files.columns.len()).filter_map(|ordinal| self.column(ordinal));
         let members_max = columns.map(|column| column.rows.len()).max().unwrap_or(0);
@@ -517,7 +520,8 @@ impl SealedSegment {
         each.sum()
     }
 
-    /// Size of the cached filter results and sums, and of the codes and words for searches without a stored index, in bytes.
+    /// Size of the cached filter results and sums, and of the codes and words for searches without a stored
+    /// index, in bytes.
     pub fn cached_bytes(&self) -> u64 {
         let codes: usize = self.codes.iter().map(LazyCodes::bytes).sum();
         (self.filters.bytes() + self.dead.log.cached_bytes() + self.files.payloads.cached_bytes() + codes)

@@ -1,8 +1,9 @@
 //! The collection's vectors as segments use them: by ordinal, with the types of the index layer.
 //!
-//! Only log entries add and drop vectors ([`Store::declare_vectors`](crate::Store::declare_vectors)), because replicas receive a new
-//! spec at different times. A segment may have fewer vectors than the store. A merge omits the values of a vector only after its drop
-//! is durable, so that a replay of the log reads the same rows.
+//! Only log entries add and drop vectors ([`Store::declare_vectors`](crate::Store::declare_vectors)), because
+//! replicas receive a new spec at different times. A segment may have fewer vectors than the store. A merge
+//! omits the values of a vector only after its drop is durable, so that a replay of the log reads the same
+//! rows.
 
 use std::sync::Arc;
 
@@ -13,8 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{StoredRow, vectors};
 
-/// Minimum number of dimensions for quantization. Shorter vectors are read as quickly as their codes, and one bit per value
-/// carries too little information.
+/// Minimum number of dimensions for quantization. Shorter vectors are read as quickly as their codes, and one
+/// bit per value carries too little information.
 const QUANTIZED_DIMS_MIN: u32 = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +40,8 @@ pub(super) enum IndexScale {
 /// All vectors of a collection, by ordinal.
 pub(super) type Shapes = Arc<[VectorShape]>;
 
-/// Returns the shapes with the additions and drops of `slots`, or `None` if they already contain them. `slots` may be outdated.
+/// Returns the shapes with the additions and drops of `slots`, or `None` if they already contain them.
+/// `slots` may be outdated.
 pub(super) fn extended(shapes: &[VectorShape], slots: &[VectorSlot]) -> Option<Shapes> {
     if slots.len() <= shapes.len() && !lacks_drop(shapes, slots) {
         return None;
@@ -81,8 +83,9 @@ impl VectorShape {
         (&self.name, self.spec.dims, self.spec.form) == (&other.name, other.spec.dims, other.spec.form)
     }
 
-    /// Whether the vectors may exceed the memory: searches then read small codes and only a few scattered vectors. Read-ahead
-    /// would evict useful pages (2026-11: 100,000 vectors of 384 dimensions in 138 MiB answered no search within minutes).
+    /// Whether the vectors may exceed the memory: searches then read small codes and only a few scattered
+    /// vectors. Read-ahead would evict useful pages (2026-11: 100,000 vectors of 384 dimensions in 138 MiB
+    /// answered no search within minutes).
     pub fn stays_on_disk(&self) -> bool {
         let compact = [Some(schema::Quantization::Binary), Some(schema::Quantization::Product)];
         self.spec.has_codes() && compact.contains(&self.spec.index.quantization())
@@ -95,8 +98,8 @@ impl VectorShape {
         is_supported && self.spec.dims >= QUANTIZED_DIMS_MIN && self.has_index()
     }
 
-    /// Memory per row during the index build, in bytes. For a graph: the graph, working memory, the codes, and a serialized copy of
-    /// everything.
+    /// Memory per row during the index build, in bytes. For a graph: the graph, working memory, the codes,
+    /// and a serialized copy of everything.
     pub fn build_bytes(&self, scale: IndexScale) -> u64 {
         let dims = u64::from(self.spec.dims);
         match self.index_params(scale) {
@@ -142,8 +145,8 @@ impl VectorShape {
         !self.is_dropped && self.spec.index != IndexKind::Flat
     }
 
-    /// Whether new indexes of the vector are clusters. A user who disables quantization, or selects product quantization, keeps
-    /// graphs at every size.
+    /// Whether new indexes of the vector are clusters. A user who disables quantization, or selects product
+    /// quantization, keeps graphs at every size.
     pub fn has_clusters(&self, scale: IndexScale) -> bool {
         let is_automatic = match self.spec.index {
             _ if self.is_dropped => false,

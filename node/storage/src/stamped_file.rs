@@ -1,4 +1,5 @@
-//! A small file with a header (magic, format version, length, checksum) and a body. It is always read and replaced as a whole.
+//! A small file with a header (magic, format version, length, checksum) and a body. It is always read and
+//! replaced as a whole.
 
 use std::path::Path;
 

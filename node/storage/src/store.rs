@@ -2,20 +2,22 @@
 //!
 //! Three kinds of callers share a [`Store`]:
 //!
-//! * the **writer** (one task; [`Store::upsert`], [`Store::delete`], [`Store::publish`], [`Store::freeze`]) works in memory and
-//!   marks rows of sealed segments as deleted. It writes files only for [`Store::stage`];
+//! * the **writer** (one task; [`Store::upsert`], [`Store::delete`], [`Store::publish`], [`Store::freeze`])
+//!   works in memory and marks rows of sealed segments as deleted. It writes files only for [`Store::stage`];
 //! * **readers** take a [`View`], which costs one atomic load;
-//! * the **background** ([`Store::seal`], [`Store::build_graph`], [`Store::compact`], [`Store::merge_at_rest`],
-//!   [`Store::reclaim`]; each may run on its own thread) writes folders, then commits a manifest, then swaps segments.
+//! * the **background** ([`Store::seal`], [`Store::build_graph`], [`Store::compact`],
+//!   [`Store::merge_at_rest`], [`Store::reclaim`]; each may run on its own thread) writes folders, then
+//!   commits a manifest, then swaps segments.
 //!
-//! **Lock order.** `sealing` (one seal at a time), then `commit` (one manifest at a time; held while it is written), then `state`
-//! (held briefly, never while a file is written). The segments of the manifest change only under `commit`.
+//! **Lock order.** `sealing` (one seal at a time), then `commit` (one manifest at a time; held while it is
+//! written), then `state` (held briefly, never while a file is written). The segments of the manifest change
+//! only under `commit`.
 //!
-//! **Swaps keep deletions.** Rows may be deleted while a new segment copies them. After the manifest is committed, the swap
-//! copies the deletion marks again, under `state`, which prevents new marks.
+//! **Swaps keep deletions.** Rows may be deleted while a new segment copies them. After the manifest is
+//! committed, the swap copies the deletion marks again, under `state`, which prevents new marks.
 //!
-//! **Folders are removed last.** A folder that is no longer in the manifest is removed when no view uses it any more, or at the
-//! next start.
+//! **Folders are removed last.** A folder that is no longer in the manifest is removed when no view uses it
+//! any more, or at the next start.
 
 mod apply;
 mod background;
@@ -65,13 +67,15 @@ const IDLE_SEAL_ROWS_MIN: u32 = 128;
 pub struct Options {
     /// Number of rows at which the growing segment is sealed.
     pub seal_rows: usize,
-    /// Number of rows of a staged segment. It is high, because they are not merged, and each lookup of a key visits all of them.
+    /// Number of rows of a staged segment. It is high, because they are not merged, and each lookup of a key
+    /// visits all of them.
     pub stage_rows: usize,
     /// Size in bytes at which the growing segment is sealed, and size of a staged segment.
     pub seal_bytes: usize,
     /// Minimum number of vectors in a segment for a graph; smaller segments are scanned.
     pub graph_rows_min: usize,
-    /// Maximum number of vectors in the collection for which new indexes are graphs. Larger collections get clusters.
+    /// Maximum number of vectors in the collection for which new indexes are graphs. Larger collections get
+    /// clusters.
     pub graph_vectors_max: u64,
     /// Number of threads for one index build.
     pub index_threads: usize,
@@ -81,13 +85,15 @@ pub struct Options {
     pub segments_max: usize,
     /// Maximum number of rows in a merged segment. A segment with clusters may have 16 times as many.
     pub segment_rows_max: usize,
-    /// Maximum size of a merged segment, in bytes, without vectors that have clusters. A merge needs as much free disk space, and writes that much again. The default is
-    /// the size from which a single node adds partitions to a collection, so such a partition has one graph.
+    /// Maximum size of a merged segment, in bytes, without vectors that have clusters. A merge needs as much
+    /// free disk space, and writes that much again. The default is the size from which a single node adds
+    /// partitions to a collection, so such a partition has one graph.
     pub segment_bytes_max: u64,
-    /// Maximum number of vectors that wait for a graph before writers have to wait. Searches scan these vectors. A bulk
-    /// load builds an index when a quarter of them wait.
+    /// Maximum number of vectors that wait for a graph before writers have to wait. Searches scan these
+    /// vectors. A bulk load builds an index when a quarter of them wait.
     pub backlog_max: usize,
-    /// Minimum size of a vector file that a merge links instead of copying it, in bytes. New files have up to 12 times this size.
+    /// Minimum size of a vector file that a merge links instead of copying it, in bytes. New files have up to
+    /// 12 times this size.
     pub part_bytes_min: u64,
     /// Compression of the payloads in new segments.
     pub compression: Compression,
@@ -148,14 +154,15 @@ pub struct StoreStatus {
     pub growing_rows: u64,
     /// Vectors that need a graph but are not in one: in growing, frozen and sealed segments.
     pub unindexed_vectors: u64,
-    /// The part of them for which the background will build graphs; excludes the growing segment and segments that are too small
-    /// for an index.
+    /// The part of them for which the background will build graphs; excludes the growing segment and segments
+    /// that are too small for an index.
     pub waiting_vectors: u64,
     /// Size of the sealed segments' files, in bytes.
     pub disk_bytes: u64,
     /// The part of it that [`Store::stage`] has written, and that is not visible.
     pub staged_bytes: u64,
-    /// The part of it that consists of full vectors with clusters. Searches read few of them, and merges do not copy them.
+    /// The part of it that consists of full vectors with clusters. Searches read few of them, and merges do
+    /// not copy them.
     pub clustered_bytes: u64,
     /// Size of the sealed vectors, codes and indexes that searches read from memory, in bytes.
     pub warm_bytes: u64,
@@ -167,8 +174,8 @@ pub struct StoreStatus {
     pub memory_bytes: u64,
     /// Records in sealed segments that lack the index of a declared field, or have only an outdated one.
     pub stale_records: u64,
-    /// Indexed share of the vectors in segments that are large enough for an index, or the share of the records that are
-    /// not stale if that is lower: 0 to 1. It is 1 only if all indexes are complete.
+    /// Indexed share of the vectors in segments that are large enough for an index, or the share of the
+    /// records that are not stale if that is lower: 0 to 1. It is 1 only if all indexes are complete.
     pub index_progress: f32,
 }
 
@@ -258,8 +265,8 @@ impl std::fmt::Debug for Store {
 }
 
 impl Store {
-    /// Replaces the collection's spec. New segments index the newly declared fields; the background rewrites the older
-    /// segments. The stored vectors change only with [`Store::declare_vectors`].
+    /// Replaces the collection's spec. New segments index the newly declared fields; the background rewrites
+    /// the older segments. The stored vectors change only with [`Store::declare_vectors`].
     pub fn set_spec(&self, spec: Arc<CollectionSpec>) {
         self.state.lock().spec = spec;
     }
@@ -279,8 +286,8 @@ impl Store {
         self.dir.join(super::manifest::MANIFEST)
     }
 
-    /// Whether the growing segment has enough rows to seal it when writes pause. Until then, each search or filter tests all of
-    /// its rows.
+    /// Whether the growing segment has enough rows to seal it when writes pause. Until then, each search or
+    /// filter tests all of its rows.
     pub fn is_worth_sealing(&self) -> bool {
         self.state.lock().is_worth_sealing(&self.options)
     }
@@ -306,7 +313,8 @@ impl Store {
         self.state.lock().digest
     }
 
-    /// Sets the rolling digest that was saved with the state just opened. Call it before any command is applied.
+    /// Sets the rolling digest that was saved with the state just opened. Call it before any command is
+    /// applied.
     pub fn restore_digest(&self, digest: Digest) {
         let mut state = self.state.lock();
         state.digest = digest;
@@ -388,9 +396,9 @@ impl Store {
         sealed.iter().try_for_each(|segment| segment.verify())
     }
 
-    /// Fills the empty folder `target` (on the same file system) with hard links to the files of the durable state, so that
-    /// [`Store::open`] can open it. Returns its log index and the state machine's state. Writes continue meanwhile, but no
-    /// manifest is committed.
+    /// Fills the empty folder `target` (on the same file system) with hard links to the files of the durable
+    /// state, so that [`Store::open`] can open it. Returns its log index and the state machine's state.
+    /// Writes continue meanwhile, but no manifest is committed.
     ///
     /// # Errors
     /// An I/O error; the links created so far are removed.
@@ -454,8 +462,9 @@ impl State {
         self.has_reached(options.seal_rows, options) || self.has_staged_changes
     }
 
-    /// Whether the growing segment is so large that writers must wait until it can be frozen. Without vectors, the limit is
-    /// `fan_in` times as many rows: vector searches do not scan them, and sealing them at once takes 17 % less CPU.
+    /// Whether the growing segment is so large that writers must wait until it can be frozen. Without
+    /// vectors, the limit is `fan_in` times as many rows: vector searches do not scan them, and sealing them
+    /// at once takes 17 % less CPU.
     fn must_stall_writers(&self, options: &Options) -> bool {
         let times = if self.shapes.is_empty() { options.fan_in } else { 1 };
         self.has_reached(options.seal_rows.saturating_mul(times), options)
@@ -469,15 +478,16 @@ impl State {
         self.shapes.iter().any(|shape| shape.has_index())
     }
 
-    /// Whether the collection has indexes for ranked searches. Each further segment makes these searches slower.
+    /// Whether the collection has indexes for ranked searches. Each further segment makes these searches
+    /// slower.
     fn has_search_indexes(&self) -> bool {
         let has_sparse =
             self.shapes.iter().any(|shape| !shape.is_dropped && shape.spec.form == VectorForm::Sparse);
         self.has_graphs() || has_sparse || self.spec.fields.values().any(FieldType::is_text)
     }
 
-    /// Number of vectors for which the background will build graphs: frozen, or sealed without a graph. Segments with fewer than
-    /// `rows_min` rows get none.
+    /// Number of vectors for which the background will build graphs: frozen, or sealed without a graph.
+    /// Segments with fewer than `rows_min` rows get none.
     fn graph_backlog(&self, rows_min: u32) -> u64 {
         let frozen = self.frozen.iter().map(|frozen| frozen.rows.rows()).filter(|rows| *rows >= rows_min);
         let frozen: u64 = frozen.map(u64::from).sum();

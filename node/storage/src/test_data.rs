@@ -7,7 +7,8 @@ use flotilla_model::filter::{CompiledFilter, Filter};
 use flotilla_model::record::{Key, Payload, Record, Value};
 use flotilla_model::schema::{CollectionSpec, Distance, FieldType, Hnsw, IndexKind, VectorSpec};
 
-/// A seeded random generator (splitmix64). It must never change, because stored fixtures were created with it.
+/// A seeded random generator (splitmix64). It must never change, because stored fixtures were created with
+/// it.
 pub struct TestRandom(u64);
 
 impl TestRandom {
@@ -36,7 +37,8 @@ impl TestRandom {
     }
 }
 
-/// Returns a collection with a cosine vector `a` of `dims` dimensions, a vector `b` without index, and a few declared fields.
+/// Returns a collection with a cosine vector `a` of `dims` dimensions, a vector `b` without index, and a few
+/// declared fields.
 pub(super) fn spec(dims: u32) -> CollectionSpec {
     let hnsw = IndexKind::Hnsw(Hnsw { m: 8, ef_construction: 60, ef_search: 60 });
     let a = VectorSpec::new(dims, Distance::Cosine, hnsw);

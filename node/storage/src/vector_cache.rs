@@ -1,12 +1,14 @@
 //! Cache for full vectors of sealed segments that do not fit in memory.
 //!
-//! Searches that use quantized codes read only a few scattered vectors, to re-rank their candidates, so the vectors can stay on
-//! disk. The kernel caches whole pages, so a single frequently used vector occupies a whole page. If these files together exceed
-//! half of the process's memory limit, this cache therefore stores single vectors, up to a configured size. Below that, the
-//! kernel caches all of them anyway, and this cache costs one comparison.
+//! Searches that use quantized codes read only a few scattered vectors, to re-rank their candidates, so the
+//! vectors can stay on disk. The kernel caches whole pages, so a single frequently used vector occupies a
+//! whole page. If these files together exceed half of the process's memory limit, this cache therefore stores
+//! single vectors, up to a configured size. Below that, the kernel caches all of them anyway, and this cache
+//! costs one comparison.
 //!
-//! Like the kernel's page cache that it replaces, one cache serves the whole process. Its keys contain a unique number for each
-//! open file, so it needs no invalidation: vectors of closed files are no longer used, and are evicted first.
+//! Like the kernel's page cache that it replaces, one cache serves the whole process. Its keys contain a
+//! unique number for each open file, so it needs no invalidation: vectors of closed files are no longer used,
+//! and are evicted first.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -104,8 +106,8 @@ impl VectorCache {
         VectorFile { cache: self, number: self.files.fetch_add(1, Ordering::Relaxed), bytes }
     }
 
-    /// Enables the cache if the registered files exceed half of `limit`, the process's memory limit in bytes (zero: unknown).
-    /// Otherwise clears and disables it.
+    /// Enables the cache if the registered files exceed half of `limit`, the process's memory limit in bytes
+    /// (zero: unknown). Otherwise clears and disables it.
     pub fn set_memory_limit(&self, limit: u64) {
         let is_needed =
             self.entries.is_some() && limit > 0 && self.on_disk.load(Ordering::Relaxed) > limit / 2;
@@ -142,7 +144,8 @@ pub struct VectorFile {
 }
 
 impl VectorFile {
-    /// Returns the vectors in the order of `rows`. Calls `read` once with all rows that are not cached, and caches its result.
+    /// Returns the vectors in the order of `rows`. Calls `read` once with all rows that are not cached, and
+    /// caches its result.
     pub fn vectors(&self, rows: &[u32], read: impl FnOnce(&[u32]) -> Vec<Arc<[f32]>>) -> Vec<Arc<[f32]>> {
         let is_enabled = self.cache.is_enabled.load(Ordering::Relaxed);
         let Some(entries) = self.cache.entries.as_ref().filter(|_| is_enabled) else { return read(rows) };

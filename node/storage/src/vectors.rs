@@ -2,17 +2,18 @@
 //!
 //! Every vector is stored as a sequence of 32-bit words, in the log, in memory and in files:
 //!
-//! * **dense**: one word per 32-bit component; two 16-bit, four 8-bit or 32 one-bit components per word (bit `i` is bit `i % 8`
-//!   of byte `i / 8`). Unused bits of the last word are zero;
+//! * **dense**: one word per 32-bit component; two 16-bit, four 8-bit or 32 one-bit components per word (bit
+//!   `i` is bit `i % 8` of byte `i / 8`). Unused bits of the last word are zero;
 //! * **sparse**: two words per pair, the index and the value;
 //! * **multi**: one dense vector after the other.
 //!
-//! A word has the type `f32`, but it may contain any bits: only the vector's distance function interprets them.
+//! A word has the type `f32`, but it may contain any bits: only the vector's distance function interprets
+//! them.
 //!
-//! **Cosine.** The index compares unit vectors with 32-bit components. A vector with a length within [`UNIT_LENGTH_TOLERANCE`] of 1 is
-//! stored unchanged. Any other is divided by its length, and the length is stored too, so that a read returns the user's values
-//! (up to rounding). Vectors with narrower components and multi-vectors are never normalized; their distance function divides by
-//! the lengths.
+//! **Cosine.** The index compares unit vectors with 32-bit components. A vector with a length within
+//! [`UNIT_LENGTH_TOLERANCE`] of 1 is stored unchanged. Any other is divided by its length, and the length is
+//! stored too, so that a read returns the user's values (up to rounding). Vectors with narrower components
+//! and multi-vectors are never normalized; their distance function divides by the lengths.
 
 use flotilla_index::row_lists::pairs;
 use flotilla_index::{Distance, PackedMetric};
@@ -24,7 +25,8 @@ use half::f16;
 /// Maximum deviation from length 1 at which a cosine vector is stored unchanged.
 pub const UNIT_LENGTH_TOLERANCE: f64 = 1e-6;
 
-/// Number of words per row. A row is a dense vector, one vector of a multi-vector, or one pair of a sparse vector.
+/// Number of words per row. A row is a dense vector, one vector of a multi-vector, or one pair of a sparse
+/// vector.
 pub fn words(spec: &VectorSpec) -> usize {
     let dims = spec.dims as usize;
     if spec.form == VectorForm::Sparse {
@@ -167,11 +169,12 @@ fn unpack_components(datatype: Datatype, words: &[f32], dims: usize, norm: f32) 
     }
 }
 
-/// Returns the vector normalized to length 1, and its original length. A vector of unit length, or without a direction, is
-/// returned unchanged with the length 1.
+/// Returns the vector normalized to length 1, and its original length. A vector of unit length, or without a
+/// direction, is returned unchanged with the length 1.
 ///
-/// [`unpack`] multiplies both, which can change the last bits. If a neighbouring length restores the vector exactly, this function
-/// chooses it. One always does for a result of [`unpack`], so a vector that is read and written again stays the same.
+/// [`unpack`] multiplies both, which can change the last bits. If a neighbouring length restores the vector
+/// exactly, this function chooses it. One always does for a result of [`unpack`], so a vector that is read
+/// and written again stays the same.
 pub fn normalized(values: &[f32]) -> (Vec<f32>, f32) {
     let length = schema::squared_length(values).sqrt();
     if (length - 1.0).abs() <= UNIT_LENGTH_TOLERANCE || length == 0.0 || !length.is_finite() {

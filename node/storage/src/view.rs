@@ -1,7 +1,7 @@
 //! An immutable state of the partition, used by one read.
 //!
-//! A view is a set of segments and their common log index, taken atomically. It keeps its chunks and file maps alive until it is
-//! dropped, even if their folders are already removed.
+//! A view is a set of segments and their common log index, taken atomically. It keeps its chunks and file
+//! maps alive until it is dropped, even if their folders are already removed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -83,8 +83,8 @@ impl View {
         View { at: published.at, published }
     }
 
-    /// Returns a number that is unique among all states in this process. Two views with the same number have the same content and
-    /// segment order.
+    /// Returns a number that is unique among all states in this process. Two views with the same number have
+    /// the same content and segment order.
     pub fn serial(&self) -> u64 {
         self.published.serial
     }
@@ -108,14 +108,16 @@ impl View {
         self.published.segments.iter().map(|part| &*part.segment)
     }
 
-    /// Returns a row of one of the segments, without dropped vectors. So it is equal on all replicas, whenever they merge.
+    /// Returns a row of one of the segments, without dropped vectors. So it is equal on all replicas,
+    /// whenever they merge.
     pub fn stored(&self, segment: &dyn SegmentView, row: u32) -> Result<StoredRow, Fault> {
         let mut row = segment.stored(row)?;
         remove_dropped(&self.published.shapes, &mut row);
         Ok(row)
     }
 
-    /// Like [`View::stored`], but the row keeps its version when it is written again, here or in another partition.
+    /// Like [`View::stored`], but the row keeps its version when it is written again, here or in another
+    /// partition.
     pub fn copy(&self, segment: &dyn SegmentView, row: u32) -> Result<StoredRow, Fault> {
         Ok(StoredRow { version: segment.version(row), ..self.stored(segment, row)? })
     }

@@ -1,13 +1,15 @@
 //! Aggregations: checked requests, partial results, and their combination.
 //!
-//! Nodes compute partial results and the router merges them, so both share this code. [`Aggregation`] is a checked request,
-//! [`Datum`] a value in the form that aggregations use, and [`PartialAggregation`] a partial result.
+//! Nodes compute partial results and the router merges them, so both share this code. [`Aggregation`] is a
+//! checked request, [`Datum`] a value in the form that aggregations use, and [`PartialAggregation`] a partial
+//! result.
 //!
-//! **Invariants.** The result is identical to the last bit for any order of the values and any distribution over segments and
-//! partitions. Sums stay exact until the end ([`sum`]). The switch from exact values to an estimate ([`quantiles`], [`distinct`])
-//! depends only on the values. There is one exception: a partition with more groups than it can send omits the smallest ones, and
-//! [`Groups::count_error_max`] limits the error of their counts. Every record is in a returned group, or counted in
-//! [`Groups::other_count`] or [`Groups::missing_count`], or in a group that the request excludes.
+//! **Invariants.** The result is identical to the last bit for any order of the values and any distribution
+//! over segments and partitions. Sums stay exact until the end ([`sum`]). The switch from exact values to an
+//! estimate ([`quantiles`], [`distinct`]) depends only on the values. There is one exception: a partition
+//! with more groups than it can send omits the smallest ones, and [`Groups::count_error_max`] limits the
+//! error of their counts. Every record is in a returned group, or counted in [`Groups::other_count`] or
+//! [`Groups::missing_count`], or in a group that the request excludes.
 //!
 //! The query layer of the node reads the records. The router sends the requests to the partitions.
 

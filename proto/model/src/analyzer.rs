@@ -1,16 +1,19 @@
 //! Converts words to the terms that text fields compare, in this order:
 //!
-//! 1. **Normalisation** (NFKC): composed and decomposed characters, full-width letters and ligatures are equal.
-//! 2. **Case folding**: `ß` equals `ss`, and a final sigma equals any other. In Turkish, `I` belongs to `ı` and `İ` to `i`.
+//! 1. **Normalisation** (NFKC): composed and decomposed characters, full-width letters and ligatures are
+//!    equal.
+//! 2. **Case folding**: `ß` equals `ss`, and a final sigma equals any other. In Turkish, `I` belongs to `ı`
+//!    and `İ` to `i`.
 //! 3. **Accents** are removed, if the field ignores them.
 //! 4. **Stemming**, if the field has a language.
 //!
-//! The result of the first three steps is the *form* of the word. Its beginnings are those of the written word. A stem can differ
-//! from them: `certificate` has the stem `certif`, and `happy` has `happi`.
+//! The result of the first three steps is the *form* of the word. Its beginnings are those of the written
+//! word. A stem can differ from them: `certificate` has the stem `certif`, and `happy` has `happi`.
 //!
-//! Segments store the terms, and all replicas must compute the same ones. Unicode guarantees that normalisation and case folding
-//! never change for existing characters. Commands in logs contain the analyzers of their filters, so the rules of an existing
-//! analyzer never change either: see [`NativeRules::is_legacy`].
+//! Segments store the terms, and all replicas must compute the same ones. Unicode guarantees that
+//! normalisation and case folding never change for existing characters. Commands in logs contain the
+//! analyzers of their filters, so the rules of an existing analyzer never change either: see
+//! [`NativeRules::is_legacy`].
 
 use std::borrow::Cow;
 use std::fmt;
@@ -43,10 +46,12 @@ pub struct NativeRules {
     pub language: Option<Language>,
     /// Whether letters with and without accents are equal.
     pub ignores_accents: bool,
-    /// Whether an identifier such as `ERR_DISK_FULL`, `camelCase` or `C++` is a word, in addition to its parts.
+    /// Whether an identifier such as `ERR_DISK_FULL`, `camelCase` or `C++` is a word, in addition to its
+    /// parts.
     pub splits_identifiers: bool,
-    /// Whether the field keeps the rules of version 0.1.0: an apostrophe only separates words, a tatweel is an accent, and `й`
-    /// is `и` with an accent. The server sets it when a field is declared. Never combined with `splits_identifiers`.
+    /// Whether the field keeps the rules of version 0.1.0: an apostrophe only separates words, a tatweel is
+    /// an accent, and `й` is `и` with an accent. The server sets it when a field is declared. Never combined
+    /// with `splits_identifiers`.
     #[serde(skip)]
     pub is_legacy: bool,
 }
@@ -124,7 +129,8 @@ impl Analyzer {
         }
     }
 
-    /// Returns whether terms can differ from forms. Qdrant's tokenizer stems by itself, so its forms are terms.
+    /// Returns whether terms can differ from forms. Qdrant's tokenizer stems by itself, so its forms are
+    /// terms.
     pub fn has_forms(&self) -> bool {
         self.language().is_some()
     }
@@ -203,7 +209,8 @@ impl NativeRules {
     }
 }
 
-/// Whether a folded character is a Cyrillic letter that writers never replace by its base letter, such as `й`, `ї` or `ў`.
+/// Whether a folded character is a Cyrillic letter that writers never replace by its base letter, such as
+/// `й`, `ї` or `ў`.
 fn is_cyrillic_letter(char: char) -> bool {
     matches!(char, '\u{400}'..='\u{52f}') && char.is_alphabetic() && !matches!(char, 'ё' | 'ѐ' | 'ѝ')
 }
@@ -222,7 +229,8 @@ fn fold_case(chars: impl Iterator<Item = char>, is_turkish: bool, term: &mut Str
     }
 }
 
-/// Whether the character is invisible within a word: soft hyphens, joiners, direction marks and variation selectors.
+/// Whether the character is invisible within a word: soft hyphens, joiners, direction marks and variation
+/// selectors.
 pub(crate) fn is_ignorable(char: char) -> bool {
     matches!(
         char,
@@ -231,8 +239,9 @@ pub(crate) fn is_ignorable(char: char) -> bool {
     )
 }
 
-/// Whether the character of a decomposed text is an accent, or a vowel sign of Hebrew or Arabic. The classes of vowel signs that
-/// belong to a word in other scripts, such as Devanagari and Thai, and of Japanese voicing marks are not among them.
+/// Whether the character of a decomposed text is an accent, or a vowel sign of Hebrew or Arabic. The classes
+/// of vowel signs that belong to a word in other scripts, such as Devanagari and Thai, and of Japanese
+/// voicing marks are not among them.
 pub(crate) fn is_accent(char: char) -> bool {
     char == TATWEEL || matches!(canonical_combining_class(char), 1 | 10..=36 | 200..=240)
 }

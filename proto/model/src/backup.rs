@@ -9,8 +9,8 @@ pub struct PartitionContent {
     pub blobs: Vec<Blob>,
     /// Number of records.
     pub records: u64,
-    /// Parts of the content digest, 16 bytes each: one for keys, payloads and expiry times, then one for each vector column. `None`
-    /// until the node has read all records.
+    /// Parts of the content digest, 16 bytes each: one for keys, payloads and expiry times, then one for each
+    /// vector column. `None` until the node has read all records.
     pub digests: Option<Vec<Vec<u8>>>,
 }
 

@@ -1,8 +1,9 @@
 //! Ends a read when its callers have left: they closed the connection, or their deadline expired.
 //!
-//! A read runs within [`while_awaited`], and its loops call [`is_requested`] at any depth. Other work on the same code, such as a
-//! delete by filter in a state machine, runs outside of it and is never cancelled. A cancellation is permanent, so a loop can end
-//! early with any result if its caller then checks again and discards the result.
+//! A read runs within [`while_awaited`], and its loops call [`is_requested`] at any depth. Other work on the
+//! same code, such as a delete by filter in a state machine, runs outside of it and is never cancelled. A
+//! cancellation is permanent, so a loop can end early with any result if its caller then checks again and
+//! discards the result.
 
 use std::cell::RefCell;
 use std::sync::Weak;

@@ -1,10 +1,12 @@
-//! Checks of names, paths, keys and payload values that do not depend on a collection. [`crate::schema`] re-exports them.
+//! Checks of names, paths, keys and payload values that do not depend on a collection. [`crate::schema`]
+//! re-exports them.
 
 use crate::Violation;
 use crate::limits::*;
 use crate::record::{Key, Payload, Value};
 
-/// Rejects a name that is empty, too long, starts with a dot, or contains characters other than `A-Z a-z 0-9 _ - .`.
+/// Rejects a name that is empty, too long, starts with a dot, or contains characters other than
+/// `A-Z a-z 0-9 _ - .`.
 pub fn check_name(field: &str, name: &str) -> Result<(), Violation> {
     if name.is_empty() {
         return Err(Violation::new(field, "a name has at least 1 character"));
@@ -62,12 +64,14 @@ pub fn check_ttl(ttl_ms: u64) -> Result<(), Violation> {
     if ttl_ms <= TTL_MS_MAX { Ok(()) } else { Err(Violation::range("ttl_ms", 0, TTL_MS_MAX, ttl_ms)) }
 }
 
-/// Returns an error if `got` exceeds `max`. The message contains the name of the counted `items`, in the plural.
+/// Returns an error if `got` exceeds `max`. The message contains the name of the counted `items`, in the
+/// plural.
 pub fn check_max(field: &str, items: &str, max: usize, got: usize) -> Result<(), Violation> {
     if got <= max { Ok(()) } else { Err(Violation::new(field, format!("{got} {items}, the limit is {max}"))) }
 }
 
-/// Rejects values that are nested too deep and floats that are not finite. Returns the approximate stored size in bytes.
+/// Rejects values that are nested too deep and floats that are not finite. Returns the approximate stored
+/// size in bytes.
 pub fn check_values(location: &str, values: &Payload) -> Result<usize, Violation> {
     check_shape(values, 1).map_err(|violation| violation.with_prefix(location))
 }

@@ -1,5 +1,5 @@
-//! A value that its copies share until one of them changes. Each change of the catalogue publishes a new placement map. With thousands
-//! of collections, a full copy of the map would take milliseconds.
+//! A value that its copies share until one of them changes. Each change of the catalogue publishes a new
+//! placement map. With thousands of collections, a full copy of the map would take milliseconds.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;

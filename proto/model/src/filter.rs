@@ -1,21 +1,24 @@
-//! Filters and their semantics. Routers, segments and delete-by-filter share this code, because replicas evaluate a delete by
-//! filter independently and must delete the same records.
+//! Filters and their semantics. Routers, segments and delete-by-filter share this code, because replicas
+//! evaluate a delete by filter independently and must delete the same records.
 //!
-//! A **leaf** is a condition on one field. It holds if **any** value at the path of the field satisfies it. The path steps
-//! through maps by name and fans out over lists ([`crate::record::visit_values`]). Nulls and missing values satisfy no leaf, so `not
-//! equal(f, v)` holds for a record without `f`.
+//! A **leaf** is a condition on one field. It holds if **any** value at the path of the field satisfies it.
+//! The path steps through maps by name and fans out over lists ([`crate::record::visit_values`]). Nulls and
+//! missing values satisfy no leaf, so `not equal(f, v)` holds for a record without `f`.
 //!
-//! Values of different types are not equal and have no order. Integers and floats compare exactly, by value. Text compares by
-//! bytes, and booleans only for equality. A `datetime` field compares by time and a `uuid` field by its canonical text,
-//! independent of the notation. For `uuid` fields, patterns are case-insensitive. A datetime without a time covers its whole day,
-//! month or year: `equal(f, 2025)` holds for all of 2025, and `gt` starts after it ([`crate::schema::datetime_period`]).
+//! Values of different types are not equal and have no order. Integers and floats compare exactly, by value.
+//! Text compares by bytes, and booleans only for equality. A `datetime` field compares by time and a `uuid`
+//! field by its canonical text, independent of the notation. For `uuid` fields, patterns are
+//! case-insensitive. A datetime without a time covers its whole day, month or year: `equal(f, 2025)` holds
+//! for all of 2025, and `gt` starts after it ([`crate::schema::datetime_period`]).
 //!
-//! `prefix`, `glob`, `match` and `phrase` apply to text values, the last two to their words ([`crate::fulltext`]). `exists` holds
-//! for any value except null; a map counts, an empty list does not. `within` and `within_box` apply to points ([`crate::geo`]) in
-//! `geo` fields and undeclared fields. A `geo` field supports only these two and `exists`.
+//! `prefix`, `glob`, `match` and `phrase` apply to text values, the last two to their words
+//! ([`crate::fulltext`]). `exists` holds for any value except null; a map counts, an empty list does not.
+//! `within` and `within_box` apply to points ([`crate::geo`]) in `geo` fields and undeclared fields. A `geo`
+//! field supports only these two and `exists`.
 //!
-//! In a lenient field, a condition that does not fit the declared type applies as in an undeclared field. Conditions on nulls, on
-//! the number of values and on the elements of lists test the structure of a payload ([`StructureCondition`]).
+//! In a lenient field, a condition that does not fit the declared type applies as in an undeclared field.
+//! Conditions on nulls, on the number of values and on the elements of lists test the structure of a payload
+//! ([`StructureCondition`]).
 //!
 //! A filter has two notations: the protobuf message and [`text`]. Both are converted to a [`Filter`].
 
@@ -114,7 +117,8 @@ pub enum Filter {
     Except(String, Vec<Value>),
     /// The field is null, or a list that contains null. A missing field does not count.
     HasNull(String),
-    /// The number of values lies within the bounds. A list counts its elements; null and a missing field have 0, other values 1.
+    /// The number of values lies within the bounds. A list counts its elements; null and a missing field have
+    /// 0, other values 1.
     ValueCount {
         /// Dotted path of the field.
         field: String,
@@ -143,7 +147,8 @@ pub enum Filter {
     GlobIgnoringCase(String, String),
     /// The key of the record belongs to this slice.
     Slice(KeySlice),
-    /// One of the selected values satisfies the filter. The filter uses dotted paths, as in [`Filter::Element`].
+    /// One of the selected values satisfies the filter. The filter uses dotted paths, as in
+    /// [`Filter::Element`].
     ValueAt(ValueSelector, #[serde(deserialize_with = "crate::nesting::deeper")] Box<Filter>),
 }
 
@@ -206,7 +211,8 @@ pub enum CompiledFilter {
 }
 
 impl CompiledFilter {
-    /// Checks `filter` against the collection and compiles it. An error contains the field of the invalid condition.
+    /// Checks `filter` against the collection and compiles it. An error contains the field of the invalid
+    /// condition.
     pub fn new(filter: &Filter, spec: &CollectionSpec) -> Result<CompiledFilter, Violation> {
         compile(filter, spec, FilterPosition { depth: 1, list: None }, &mut 0)
     }
@@ -216,8 +222,8 @@ impl CompiledFilter {
         self.matches_record(key, payload, &|_| false)
     }
 
-    /// Returns whether a record matches. `has_vector` returns whether it has the vector with a column name. This is the reference:
-    /// faster evaluations must return the same result.
+    /// Returns whether a record matches. `has_vector` returns whether it has the vector with a column name.
+    /// This is the reference: faster evaluations must return the same result.
     pub fn matches_record(&self, key: &Key, payload: &Payload, has_vector: &dyn Fn(&str) -> bool) -> bool {
         let holds = |part: &CompiledFilter| part.matches_record(key, payload, has_vector);
         match self {
@@ -416,7 +422,8 @@ fn region(
         .map_err(|argument| Violation::new(format!("filter.{field}.{test}.{}", argument.name), argument.why))
 }
 
-/// Returns the condition that one text of the field contains all words. Under Qdrant's rules, they can be in different texts.
+/// Returns the condition that one text of the field contains all words. Under Qdrant's rules, they can be in
+/// different texts.
 fn match_all(field: &str, query: &str, spec: &CollectionSpec) -> Result<CompiledFilter, Violation> {
     let kind = spec.fields.get(field);
     if analyzer_of(kind).qdrant().is_some() {
@@ -438,7 +445,8 @@ fn required_words(field: &str, query: &str, kind: Option<&FieldType>) -> Result<
     query_words(&location, query, analyzer_of(kind), MatchMode::All, true).map(distinct)
 }
 
-/// Returns the tests for any of the words. A word in a script without spaces has several terms, which must be adjacent.
+/// Returns the tests for any of the words. A word in a script without spaces has several terms, which must be
+/// adjacent.
 fn match_any(field: &str, query: &str, kind: Option<&FieldType>) -> Result<Vec<Predicate>, Violation> {
     needs_text(field, "match", kind)?;
     let location = format!("filter.{field}.match");
@@ -512,7 +520,8 @@ fn any_leaf(
     Ok(if leaves.len() == 1 { leaves.remove(0) } else { CompiledFilter::Any(leaves) })
 }
 
-/// Returns the tests for a field, and the type that they use. It is the declared one, unless they do not fit a lenient field.
+/// Returns the tests for a field, and the type that they use. It is the declared one, unless they do not fit
+/// a lenient field.
 fn typed_tests<'a>(
     field: &str,
     spec: &'a CollectionSpec,
@@ -530,7 +539,8 @@ fn typed_tests<'a>(
                 Ok((None, untyped))
             }
         }
-        // Qdrant's rules can drop all words. Such a condition would match no record, and so its negation all of them.
+        // Qdrant's rules can drop all words. Such a condition would match no record, and so its negation all
+        // of them.
         Ok(tests) if tests.iter().any(lacks_words) => Err(Violation::new(
             format!("filter.{field}"),
             "at least one word is needed that the index of the field does not drop",

@@ -1,4 +1,5 @@
-//! Formulas compute the score of a hit from its scores in several stages and from its payload. [`parse`] reads their text form.
+//! Formulas compute the score of a hit from its scores in several stages and from its payload. [`parse`]
+//! reads their text form.
 
 mod parser;
 
@@ -115,7 +116,8 @@ impl Expression {
         Some(move |argument| Expression::Function(name, function, Box::new(argument)))
     }
 
-    /// Returns the constant for a datetime in text form, in seconds since 1970. Returns `None` if the text is invalid.
+    /// Returns the constant for a datetime in text form, in seconds since 1970. Returns `None` if the text is
+    /// invalid.
     pub fn datetime(text: &str) -> Option<Expression> {
         datetime(&text.into()).map(Expression::Constant)
     }
@@ -222,8 +224,8 @@ impl ScoredRecord<'_> {
         names.iter().find_map(|name| number(self.defaults.get(name)?))
     }
 
-    /// Returns the places that can contain the value of a field, in the order of precedence. A default is either nested like the
-    /// field, or has its dotted path as the name.
+    /// Returns the places that can contain the value of a field, in the order of precedence. A default is
+    /// either nested like the field, or has its dotted path as the name.
     fn places<'a>(&'a self, path: &'a FieldPath) -> [(Cow<'a, Payload>, &'a [String]); 3] {
         [
             (path.select(&self.record.payload), &path.steps),

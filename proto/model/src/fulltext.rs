@@ -1,18 +1,23 @@
-//! Full-text search: the words of a text, and how often they occur. Routers and segments share this code. Replicas evaluate a
-//! delete by filter independently, and a score adds up the counts of all partitions, so all of them must find the same words.
+//! Full-text search: the words of a text, and how often they occur. Routers and segments share this code.
+//! Replicas evaluate a delete by filter independently, and a score adds up the counts of all partitions, so
+//! all of them must find the same words.
 //!
-//! A **word** is a run of Unicode letters and digits, of at most [`TEXT_WORD_BYTES_MAX`](crate::limits::TEXT_WORD_BYTES_MAX)
-//! bytes. Longer runs are not indexed but keep their **position**: the position of a word is the number of runs before it in
-//! the same text. Stop words are indexed, too. In Chinese, Japanese, Korean, Thai and similar scripts, characters and pairs of
+//! A **word** is a run of Unicode letters and digits, of at most
+//! [`TEXT_WORD_BYTES_MAX`](crate::limits::TEXT_WORD_BYTES_MAX) bytes. Longer runs are not indexed but keep
+//! their **position**: the position of a word is the number of runs before it in the same text. Stop words
+//! are indexed, too. In Chinese, Japanese, Korean, Thai and similar scripts, characters and pairs of
 //! characters are words. A [`Tokenizer`] finds them.
 //!
-//! The field's [`Analyzer`] converts the words of the text and of the query to **terms**, which do not depend on the case or the
-//! encoding of accents. In a field with a [`Language`], terms are stems. Phrases and statistics refer to terms.
+//! The field's [`Analyzer`] converts the words of the text and of the query to **terms**, which do not depend
+//! on the case or the encoding of accents. In a field with a [`Language`], terms are stems. Phrases and
+//! statistics refer to terms.
 //!
-//! A **phrase** matches adjacent words within one text. A field may contain several texts, and a phrase never spans two of them.
+//! A **phrase** matches adjacent words within one text. A field may contain several texts, and a phrase never
+//! spans two of them.
 //!
-//! A word of a query can match further words, by prefix or by edit distance ([`TermExpansion`]). A stem need not start like its
-//! words, so prefixes refer to the **forms** of words, which have no stemming. [`bm25`] computes the score.
+//! A word of a query can match further words, by prefix or by edit distance ([`TermExpansion`]). A stem need
+//! not start like its words, so prefixes refer to the **forms** of words, which have no stemming. [`bm25`]
+//! computes the score.
 
 pub mod bm25;
 mod phrase;
@@ -47,12 +52,13 @@ use crate::limits::{TEXT_QUERY_BYTES_MAX, TEXT_WORD_BYTES_MAX, TEXT_WORDS_MAX};
 pub use crate::qdrant_rules::{QdrantRules, QdrantSplit};
 pub use crate::stop_lists::{STOP_LANGUAGES, stop_list};
 
-/// Returns the terms of a query in order. `location` is the name of the query in errors. For a run without spaces, the terms are
-/// its pairs of characters; a phrase also needs the last character, which has a position of its own.
+/// Returns the terms of a query in order. `location` is the name of the query in errors. For a run without
+/// spaces, the terms are its pairs of characters; a phrase also needs the last character, which has a
+/// position of its own.
 ///
 /// # Errors
-/// The query is too long or contains no word. Unless any of the words may match, also if it contains too many words, or one that
-/// is too long to be indexed. The latter is always an error if `needs_all_words` is set.
+/// The query is too long or contains no word. Unless any of the words may match, also if it contains too many
+/// words, or one that is too long to be indexed. The latter is always an error if `needs_all_words` is set.
 pub fn query_words(
     location: &str,
     query: &str,
@@ -83,8 +89,9 @@ pub fn query_runs(location: &str, query: &str, analyzer: &Analyzer) -> Result<Ve
     Ok(runs)
 }
 
-/// Returns the tokens of a query with either the whole or the parts of each identifier. A phrase needs a token at each position,
-/// so it contains the whole only in place of a single part, as in `C++`. Qdrant's rules always use the parts.
+/// Returns the tokens of a query with either the whole or the parts of each identifier. A phrase needs a
+/// token at each position, so it contains the whole only in place of a single part, as in `C++`. Qdrant's
+/// rules always use the parts.
 fn required_tokens(query: &str, analyzer: &Analyzer, is_phrase: bool) -> Vec<QueryToken> {
     let mut tokens = analyzer.query_tokens(query).into_iter();
     let mut required = Vec::new();

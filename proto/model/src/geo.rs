@@ -1,18 +1,20 @@
-//! Geographic points, circles, boxes and polygons. Replicas evaluate a delete by such a condition independently, so the results must be
-//! equal on all of them.
+//! Geographic points, circles, boxes and polygons. Replicas evaluate a delete by such a condition
+//! independently, so the results must be equal on all of them.
 //!
-//! **Points.** A point is a map with the numbers `lat` and `lon`, in degrees, or a list of exactly two numbers, longitude first
-//! as in GeoJSON. A field may contain a list of points. A list of two numbers is always one point. Latitudes range from -90 to
-//! 90, longitudes from -180 to 180. The longitudes -180 and 180 are the same meridian, stored as 180.
+//! **Points.** A point is a map with the numbers `lat` and `lon`, in degrees, or a list of exactly two
+//! numbers, longitude first as in GeoJSON. A field may contain a list of points. A list of two numbers is
+//! always one point. Latitudes range from -90 to 90, longitudes from -180 to 180. The longitudes -180 and 180
+//! are the same meridian, stored as 180.
 //!
-//! **Distances** are great-circle distances on a sphere with the mean radius of the earth ([`EARTH_RADIUS_M`]), by the haversine
-//! formula (Sinnott, "Virtues of the haversine", 1984). They differ from distances on the ellipsoid by at most about 0.5 %.
-//! **Boxes** extend from a southern to a northern parallel, and from a western meridian eastwards to an eastern one, including
-//! the edges. A box with `left` greater than `right` crosses the 180 degree meridian. At the poles, the longitude of the point
-//! counts, too.
+//! **Distances** are great-circle distances on a sphere with the mean radius of the earth
+//! ([`EARTH_RADIUS_M`]), by the haversine formula (Sinnott, "Virtues of the haversine", 1984). They differ
+//! from distances on the ellipsoid by at most about 0.5 %. **Boxes** extend from a southern to a northern
+//! parallel, and from a western meridian eastwards to an eastern one, including the edges. A box with `left`
+//! greater than `right` crosses the 180 degree meridian. At the poles, the longitude of the point counts,
+//! too.
 //!
-//! **Reproducibility.** Comparisons use only additions, multiplications, divisions, and the sine and cosine of [`libm`], which do
-//! not depend on the platform. They compare haversines, not distances.
+//! **Reproducibility.** Comparisons use only additions, multiplications, divisions, and the sine and cosine
+//! of [`libm`], which do not depend on the platform. They compare haversines, not distances.
 
 use std::f64::consts::PI;
 use std::ops::RangeInclusive;
@@ -112,9 +114,9 @@ fn haversine(a: Point, b: Point) -> f64 {
     north * north + cos_lat(a.lat) * cos_lat(b.lat) * (east * east)
 }
 
-/// Calls `visit` with each point at `path`, or with an error for each other value that is not null. Stops and returns true as soon
-/// as `visit` returns true. The path works as in [`crate::record::visit_values`], except that a list of two numbers at its end is one
-/// point.
+/// Calls `visit` with each point at `path`, or with an error for each other value that is not null. Stops and
+/// returns true as soon as `visit` returns true. The path works as in [`crate::record::visit_values`], except
+/// that a list of two numbers at its end is one point.
 pub fn visit_points(
     payload: &Payload,
     path: &[String],
@@ -177,11 +179,12 @@ pub enum Region {
     Polygon(Vec<Ring>),
 }
 
-/// The corners of a closed line, each as latitude and longitude in degrees. The last corner is connected to the first one.
+/// The corners of a closed line, each as latitude and longitude in degrees. The last corner is connected to
+/// the first one.
 pub type Ring = Vec<[f64; 2]>;
 
-/// Returns whether a point lies inside a ring, or `None` if it lies on an edge. Counts the edges that cross the parallel east of the
-/// point (Shimrat, "Algorithm 112", CACM 1962).
+/// Returns whether a point lies inside a ring, or `None` if it lies on an edge. Counts the edges that cross
+/// the parallel east of the point (Shimrat, "Algorithm 112", CACM 1962).
 fn is_inside(ring: &[[f64; 2]], Point { lat, lon }: Point) -> Option<bool> {
     let mut is_inside = false;
     for ([lat_a, lon_a], [lat_b, lon_b]) in ring.iter().zip(ring.iter().cycle().skip(1)) {
@@ -240,8 +243,8 @@ impl Region {
         Ok(Region::Box { top, left, bottom, right })
     }
 
-    /// Creates a polygon from its exterior ring and its holes. Edges are straight lines in latitude and longitude, so they do not
-    /// cross the 180 degree meridian.
+    /// Creates a polygon from its exterior ring and its holes. Edges are straight lines in latitude and
+    /// longitude, so they do not cross the 180 degree meridian.
     ///
     /// # Errors
     /// A ring has fewer than 3 corners, all have more than [`FILTER_VALUES_MAX`], or a corner is invalid.
@@ -265,7 +268,8 @@ impl Region {
         Ok(Region::Polygon(rings.to_vec()))
     }
 
-    /// Returns whether the region contains a point. The border belongs to a circle and to a box, but not to a polygon.
+    /// Returns whether the region contains a point. The border belongs to a circle and to a box, but not to a
+    /// polygon.
     pub fn contains(&self, point: Point) -> bool {
         match self {
             Region::Circle { center, most, .. } => haversine(*center, point).min(1.0) <= *most,
@@ -320,8 +324,8 @@ fn meridians(left: f64, right: f64) -> Vec<RangeInclusive<f64>> {
     }
 }
 
-/// Returns longitude ranges that contain a circle with this radius in degrees. A circle that contains a pole covers all
-/// longitudes.
+/// Returns longitude ranges that contain a circle with this radius in degrees. A circle that contains a pole
+/// covers all longitudes.
 fn longitudes_around(center: Point, radius_degrees: f64) -> Vec<RangeInclusive<f64>> {
     let all = vec![-180.0..=180.0];
     if center.lat.abs() + radius_degrees >= 90.0 {

@@ -1,11 +1,12 @@
-//! Groups of records for a search with `group_by`. Routers and nodes share this code, because the router merges the groups of the
-//! nodes.
+//! Groups of records for a search with `group_by`. Routers and nodes share this code, because the router
+//! merges the groups of the nodes.
 //!
-//! A record belongs to one group for **each** distinct value at the path of the field. The path steps through maps and fans out
-//! over lists, as in a filter ([`crate::record::visit_values`]). Groups are formed by integers, booleans and text of at most
-//! [`GROUP_BYTES_MAX`](crate::limits::GROUP_BYTES_MAX) bytes, by datetimes in a `datetime` field, and by UUIDs in a `uuid` field,
-//! independent of their notation. A float with an integral value counts as an integer, as in a filter. Other values (other
-//! floats, longer text, maps, nulls) form no group.
+//! A record belongs to one group for **each** distinct value at the path of the field. The path steps through
+//! maps and fans out over lists, as in a filter ([`crate::record::visit_values`]). Groups are formed by
+//! integers, booleans and text of at most [`GROUP_BYTES_MAX`](crate::limits::GROUP_BYTES_MAX) bytes, by
+//! datetimes in a `datetime` field, and by UUIDs in a `uuid` field, independent of their notation. A float
+//! with an integral value counts as an integer, as in a filter. Other values (other floats, longer text,
+//! maps, nulls) form no group.
 
 use std::collections::{BTreeMap, BTreeSet};
 

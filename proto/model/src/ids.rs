@@ -34,19 +34,20 @@ id!(
 /// The meta group: the Raft group that owns the placement map.
 pub const META_GROUP: PartitionId = PartitionId(0);
 
-/// Id of a collection. Each creation gets a new id, so that a collection never reads data of a deleted one with the same name.
+/// Id of a collection. Each creation gets a new id, so that a collection never reads data of a deleted one
+/// with the same name.
 pub type CollectionId = uuid::Uuid;
 
 /// How a collection stores keys that are UUIDs.
 ///
-/// The id of a collection contains its rule. So the rule never changes, and older versions pass it on unchanged in placement maps,
-/// logs and backups, which have no field for it.
+/// The id of a collection contains its rule. So the rule never changes, and older versions pass it on
+/// unchanged in placement maps, logs and backups, which have no field for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyRule {
     /// All records have the [canonical](Key::canonical) notation.
     Canonical,
-    /// Version 0.1.0 has created the collection, and has stored each key as it was written. The router looks for a record in all
-    /// [notations](Key::notations). New records have the canonical one.
+    /// Version 0.1.0 has created the collection, and has stored each key as it was written. The router looks
+    /// for a record in all [notations](Key::notations). New records have the canonical one.
     AnyNotation,
 }
 

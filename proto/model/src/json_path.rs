@@ -1,7 +1,8 @@
-//! Paths into payloads, such as `metadata.author`, `offers[].price` or `"a.b"[0]`. `[]` selects all elements of a list.
+//! Paths into payloads, such as `metadata.author`, `offers[].price` or `"a.b"[0]`. `[]` selects all elements
+//! of a list.
 //!
-//! Changes of payloads and the Qdrant API use them. Unlike a dotted path, a JSON path enters a list only with brackets, and each step
-//! is exactly one name.
+//! Changes of payloads and the Qdrant API use them. Unlike a dotted path, a JSON path enters a list only with
+//! brackets, and each step is exactly one name.
 
 use std::fmt;
 
@@ -108,7 +109,8 @@ impl JsonPath {
         &self.steps
     }
 
-    /// Returns a payload that only contains these entries, in the map at this path. Each list on the path has one element.
+    /// Returns a payload that only contains these entries, in the map at this path. Each list on the path has
+    /// one element.
     pub fn payload_with(&self, entries: Payload) -> Payload {
         let value = self.steps.iter().rfold(Value::Map(entries), |value, step| match step {
             PathStep::Field(name) => Value::Map(Payload::from([(name.clone(), value)])),
@@ -118,7 +120,8 @@ impl JsonPath {
         if let Value::Map(payload) = value { payload } else { Payload::new() }
     }
 
-    /// Returns the number of places in the payload that the path leads to, or at which it ends early. At least 1.
+    /// Returns the number of places in the payload that the path leads to, or at which it ends early. At
+    /// least 1.
     pub fn branch_count(&self, payload: &Payload) -> usize {
         let value = payload.get(self.first_field());
         value.map_or(1, |value| count_branches(value, self.steps.get(1..).unwrap_or_default()))
@@ -130,7 +133,8 @@ impl JsonPath {
         steps.map(|step| if let PathStep::Field(name) = step { name.len() + 2 } else { 0 }).sum()
     }
 
-    /// Merges `entries` into the map at this path. Creates missing maps, and replaces other values by maps and lists.
+    /// Merges `entries` into the map at this path. Creates missing maps, and replaces other values by maps
+    /// and lists.
     pub fn merge_into(&self, payload: &mut Payload, entries: &Payload) {
         merge_below(payload, &self.steps, entries);
     }
@@ -162,7 +166,8 @@ fn count_branches(value: &Value, steps: &[PathStep]) -> usize {
     count.unwrap_or(0).max(1)
 }
 
-/// Removes all values that are neither at one of these paths nor on the way to it. The paths contain no indexes of elements.
+/// Removes all values that are neither at one of these paths nor on the way to it. The paths contain no
+/// indexes of elements.
 pub fn keep_only(payload: &mut Payload, paths: &[JsonPath]) {
     keep_below(payload, &paths.iter().map(|path| path.steps.as_slice()).collect::<Vec<_>>());
 }

@@ -1,10 +1,12 @@
 //! Sets of keys, as slot moves use them: slots of hashed keys, or ranges of keys.
 //!
-//! With strategy range, a new split point renumbers the slots. Data that outlives one placement map must therefore not identify
-//! slots by number: a set contains the keys themselves. All nodes must compute the same sets.
+//! With strategy range, a new split point renumbers the slots. Data that outlives one placement map must
+//! therefore not identify slots by number: a set contains the keys themselves. All nodes must compute the
+//! same sets.
 //!
-//! All sets of a collection have the same kind, because its strategy never changes. If sets of different kinds meet
-//! nevertheless (a damaged command), they count as overlapping. That stops a move and loses no data.
+//! All sets of a collection have the same kind, because its strategy never changes. If sets of different
+//! kinds meet nevertheless (a damaged command), they count as overlapping. That stops a move and loses no
+//! data.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,8 +26,8 @@ pub enum KeySet {
     Slots([u64; WORDS]),
     /// The keys in these ranges: ascending, disjoint and not empty.
     Ranges(Vec<KeyRange>),
-    /// The keys in these slots, by the hash of the part before the delimiter ([`slot_of_shard_key`]): the delimiter, and one
-    /// bit per slot.
+    /// The keys in these slots, by the hash of the part before the delimiter ([`slot_of_shard_key`]): the
+    /// delimiter, and one bit per slot.
     ShardKeys(u8, [u64; WORDS]),
 }
 

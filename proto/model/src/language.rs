@@ -1,7 +1,8 @@
 //! Languages with stemming.
 //!
-//! Uses the Snowball stemmers of [`frostem`] (after Porter, "An algorithm for suffix stripping", 1980). Segments store the stems,
-//! and filters compare them, so all replicas must compute the same ones: the workspace pins the version of the stemmers.
+//! Uses the Snowball stemmers of [`frostem`] (after Porter, "An algorithm for suffix stripping", 1980).
+//! Segments store the stems, and filters compare them, so all replicas must compute the same ones: the
+//! workspace pins the version of the stemmers.
 
 use std::borrow::Cow;
 

@@ -1,8 +1,8 @@
-//! The data model: records, schemas, filters, full-text search ([`fulltext`]), aggregations, the assignment of keys to slots and
-//! partitions ([`ring`]), the placement map, and limits ([`limits`]).
+//! The data model: records, schemas, filters, full-text search ([`fulltext`]), aggregations, the assignment
+//! of keys to slots and partitions ([`ring`]), the placement map, and limits ([`limits`]).
 //!
-//! Pure: no I/O, no async runtime, no clock, and no wire format. Code belongs here if two processes that disagree on it would lose
-//! data or return different results.
+//! Pure: no I/O, no async runtime, no clock, and no wire format. Code belongs here if two processes that
+//! disagree on it would lose data or return different results.
 
 pub mod aggregate;
 mod analyzer;

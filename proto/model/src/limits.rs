@@ -1,4 +1,5 @@
-//! Limits of the API. Each is checked before memory of that size is allocated. Errors contain the field, the limit and the value.
+//! Limits of the API. Each is checked before memory of that size is allocated. Errors contain the field, the
+//! limit and the value.
 
 /// Maximum dimensions of a dense vector.
 pub const DIMS_MAX: u32 = 65_536;
@@ -22,7 +23,8 @@ pub const KEY_BYTES_MAX: usize = 1_024;
 pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
 /// Maximum nesting depth of lists and maps in a payload.
 pub const PAYLOAD_DEPTH_MAX: usize = 32;
-/// Maximum nesting depth when decoding stored data or messages of other nodes. Larger than the limits for requests.
+/// Maximum nesting depth when decoding stored data or messages of other nodes. Larger than the limits for
+/// requests.
 pub const NESTING_MAX: usize = 64;
 /// Maximum number of records per upsert, and of keys per get or delete.
 pub const BATCH_MAX: usize = 1_000;
@@ -32,7 +34,8 @@ pub const PATCH_PATHS_MAX: usize = 256;
 pub const REMOVED_PATHS_MAX: usize = 10_000;
 /// Maximum number of records per partition that a patch by filter changes at once. It changes more in steps.
 pub const PATCH_MATCHES_MAX: usize = 10_000;
-/// Maximum total size of the records that a patch changes at once in one partition, after the change, in bytes.
+/// Maximum total size of the records that a patch changes at once in one partition, after the change, in
+/// bytes.
 pub const PATCH_BYTES_MAX: usize = 64 << 20;
 /// Maximum number of concurrent replacements per collection.
 pub const REPLACES_OPEN_MAX: usize = 16;
@@ -100,13 +103,16 @@ pub const FILTER_DEPTH_MAX: usize = 32;
 pub const FILTER_NODES_MAX: usize = 65_000;
 /// Number of conditions that all versions accept in a filter, independent of their size.
 pub const SMALL_FILTER_NODES_MAX: usize = 1_024;
-/// Maximum number of values in an `except` condition. Unlike `in`, it cannot be split into several conditions.
+/// Maximum number of values in an `except` condition. Unlike `in`, it cannot be split into several
+/// conditions.
 pub const EXCEPT_VALUES_MAX: usize = 100_000;
 /// Maximum number of values in an `in` condition.
 pub const FILTER_VALUES_MAX: usize = 10_000;
-/// Maximum number of undeclared fields per request that the partitions search for, to warn about misspelled names.
+/// Maximum number of undeclared fields per request that the partitions search for, to warn about misspelled
+/// names.
 pub const UNKNOWN_FIELDS_MAX: usize = 16;
-/// Maximum size of a pattern in a filter, in bytes. In the worst case, each character is compared with the whole value.
+/// Maximum size of a pattern in a filter, in bytes. In the worst case, each character is compared with the
+/// whole value.
 pub const GLOB_BYTES_MAX: usize = 256;
 /// Maximum size of a full-text query, in bytes.
 pub const TEXT_QUERY_BYTES_MAX: usize = 4_096;
@@ -134,9 +140,11 @@ pub const TEXT_LIST_BYTES_MAX: usize = 512 << 10;
 pub const COLLECTION_LISTS_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of all such lists of a tenant, in bytes.
 pub const TENANT_LISTS_BYTES_MAX: usize = 2 << 20;
-/// Maximum size of all such lists of a cluster, in bytes. The placement map contains them, and must fit into one message.
+/// Maximum size of all such lists of a cluster, in bytes. The placement map contains them, and must fit into
+/// one message.
 pub const CLUSTER_LISTS_BYTES_MAX: usize = 16 << 20;
-/// The bytes that an annotation counts in addition to its key and its value. This limits the number of short annotations.
+/// The bytes that an annotation counts in addition to its key and its value. This limits the number of short
+/// annotations.
 pub const ANNOTATION_OVERHEAD_BYTES: usize = 16;
 /// Maximum size of the annotations of a collection, in bytes.
 pub const COLLECTION_ANNOTATIONS_BYTES_MAX: usize = 128 << 10;
@@ -210,7 +218,8 @@ pub const LAG_MS_MAX: u64 = 3_600_000;
 pub const LAG_MS_DEFAULT: u64 = 5_000;
 /// Maximum number of commit tokens per read.
 pub const TOKENS_MAX: usize = 1_024;
-/// Default number of partitions of a collection on a single node. In a cluster, the default is the number of shard nodes.
+/// Default number of partitions of a collection on a single node. In a cluster, the default is the number of
+/// shard nodes.
 pub const PARTITIONS_DEFAULT: u32 = 1;
 /// Maximum size of a gRPC message in either direction, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
@@ -226,8 +235,9 @@ pub const LSH_COARSE_MAX: u32 = 20;
 /// Maximum number of hash functions that rank the rows of an LSH bucket.
 pub const LSH_FINE_MAX: u32 = 64;
 
-/// Returns the maximum memory of the decoded form of a request with `request_bytes` uncompressed bytes. The rest of the limit on
-/// decoding is for two copies of the request itself, and for small allocations that nothing counts.
+/// Returns the maximum memory of the decoded form of a request with `request_bytes` uncompressed bytes. The
+/// rest of the limit on decoding is for two copies of the request itself, and for small allocations that
+/// nothing counts.
 pub fn decoded_bytes_max(request_bytes: usize) -> usize {
     request_bytes.saturating_mul(DECODING_FACTOR - 2).saturating_add(DECODING_BYTES / 4 * 3)
 }

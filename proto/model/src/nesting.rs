@@ -1,8 +1,8 @@
 //! Limits the nesting depth of stored values and filters.
 //!
-//! The decoder recurses once per level, and a level takes only two bytes. Without a limit, a payload of valid size could contain
-//! 500,000 levels and overflow the stack. Other checks limit the depth of requests. This one applies while decoding files and
-//! messages of other nodes, before any other check can run.
+//! The decoder recurses once per level, and a level takes only two bytes. Without a limit, a payload of valid
+//! size could contain 500,000 levels and overflow the stack. Other checks limit the depth of requests. This
+//! one applies while decoding files and messages of other nodes, before any other check can run.
 
 use std::cell::Cell;
 

@@ -1,14 +1,16 @@
 //! Sorts records by payload fields, with positions that sort by their bytes.
 //!
-//! The smallest value at the path of the field determines the position, or the greatest value for a descending order. Records
-//! with equal values sort by key. Records without a value come last in both directions. Booleans sort before numbers, numbers
-//! before text, and text before datetimes. Numbers compare exactly, text by its first [`ORDER_BYTES_MAX`] bytes.
+//! The smallest value at the path of the field determines the position, or the greatest value for a
+//! descending order. Records with equal values sort by key. Records without a value come last in both
+//! directions. Booleans sort before numbers, numbers before text, and text before datetimes. Numbers compare
+//! exactly, text by its first [`ORDER_BYTES_MAX`] bytes.
 //!
-//! An order can have a **start**: values before it do not count. The descending order of keys uses the escaped key as the value.
+//! An order can have a **start**: values before it do not count. The descending order of keys uses the
+//! escaped key as the value.
 //!
-//! A **position** is the encoded value of each field, followed by the encoded key. No encoded value is a prefix of another one, so
-//! comparing the bytes of two positions compares the records.
-//! Routers, nodes and scan tokens exchange positions, so the encoding must not change.
+//! A **position** is the encoded value of each field, followed by the encoded key. No encoded value is a
+//! prefix of another one, so comparing the bytes of two positions compares the records. Routers, nodes and
+//! scan tokens exchange positions, so the encoding must not change.
 //!
 //! | value | bytes |
 //! |---|---|
@@ -55,7 +57,8 @@ impl OrderBy {
     /// Sorts by `field` of the collection.
     ///
     /// # Errors
-    /// `field` is not a dotted path, a strict collection does not declare it, or its type is geo, which has no order.
+    /// `field` is not a dotted path, a strict collection does not declare it, or its type is geo, which has
+    /// no order.
     pub fn new(field: &str, is_descending: bool, spec: &CollectionSpec) -> Result<OrderBy, Violation> {
         let kind = spec.declared_type("order_by", field)?;
         if kind == Some(FieldType::Geo) {
@@ -83,7 +86,8 @@ impl OrderBy {
     /// Returns the order of a scan; `None` for the ascending order of keys. An empty `field` sorts by key.
     ///
     /// # Errors
-    /// See [`OrderBy::new`]. Also if `start` is set without a field, or is not a single value of the field's type.
+    /// See [`OrderBy::new`]. Also if `start` is set without a field, or is not a single value of the field's
+    /// type.
     pub fn of_scan(
         field: &str,
         is_descending: bool,
@@ -207,7 +211,8 @@ impl OrderBy {
     }
 }
 
-/// Encodes a number so that the results sort like the numbers: the nearest float, then the difference from it.
+/// Encodes a number so that the results sort like the numbers: the nearest float, then the difference from
+/// it.
 pub fn sortable_number(datum: Datum<'_>) -> u128 {
     let (float, difference) = match datum {
         Datum::Whole(int) => {

@@ -1,7 +1,8 @@
 //! Limits the memory of a request while serde parses it.
 //!
-//! An element of a list has as few as two bytes in JSON, but up to a kilobyte in memory. Serde passes no state to the types that it
-//! reads, so the count belongs to the thread. Parsing never waits, and therefore stays on one thread.
+//! An element of a list has as few as two bytes in JSON, but up to a kilobyte in memory. Serde passes no
+//! state to the types that it reads, so the count belongs to the thread. Parsing never waits, and therefore
+//! stays on one thread.
 
 use std::cell::{Cell, RefCell};
 
@@ -13,7 +14,8 @@ use crate::Violation;
 const STEP_BYTES_MIN: usize = 8 << 10;
 const STEP_BYTES_MAX: usize = 1 << 20;
 
-/// Why a request gets no further memory: a [`Violation`] if it exceeds its limit, or the error of the memory budget.
+/// Why a request gets no further memory: a [`Violation`] if it exceeds its limit, or the error of the memory
+/// budget.
 pub type MemoryRefusal = Box<dyn std::error::Error + Send + Sync>;
 
 /// Reserves a further number of bytes in the memory budget of the server.
@@ -91,7 +93,8 @@ pub fn with_temporary_memory<T>(work: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Runs `parse`, and checks that `copies` further copies of its result also fit. These copies exist only for a short time.
+/// Runs `parse`, and checks that `copies` further copies of its result also fit. These copies exist only for
+/// a short time.
 ///
 /// # Errors
 /// The error of `parse`, or as [`take_memory`].

@@ -1,13 +1,14 @@
 //! Changes parts of a record: payload fields by dotted path, and whole vectors.
 //!
-//! A path steps through maps only. Setting a path creates missing maps on the way; an explicit null on the way counts as missing,
-//! as in filters. If a list or a scalar lies on the way, the record stays unchanged ([`BlockedPath`]). No path of an edit lies within
-//! another one, so the order of the paths does not matter, and applying an edit twice has the same result as applying it once.
-//! As in filters, the name of a field can consist of several steps: if a record has the field `http.status_code`, setting this path
-//! changes the field and creates no map.
+//! A path steps through maps only. Setting a path creates missing maps on the way; an explicit null on the
+//! way counts as missing, as in filters. If a list or a scalar lies on the way, the record stays unchanged
+//! ([`BlockedPath`]). No path of an edit lies within another one, so the order of the paths does not matter,
+//! and applying an edit twice has the same result as applying it once. As in filters, the name of a field can
+//! consist of several steps: if a record has the field `http.status_code`, setting this path changes the
+//! field and creates no map.
 //!
-//! The router and the node check the edit itself ([`PayloadEdit::check`]). The state machine checks the resulting record when it applies
-//! the edit ([`crate::schema::CollectionSpec::check_payload`]).
+//! The router and the node check the edit itself ([`PayloadEdit::check`]). The state machine checks the
+//! resulting record when it applies the edit ([`crate::schema::CollectionSpec::check_payload`]).
 
 use std::collections::BTreeMap;
 
@@ -49,7 +50,8 @@ impl PayloadEdit {
         self.set.is_empty() && self.unset.is_empty()
     }
 
-    /// Rejects an edit that cannot apply to any record. `location` is its path in the request, for example `patches[3]`.
+    /// Rejects an edit that cannot apply to any record. `location` is its path in the request, for example
+    /// `patches[3]`.
     pub fn check(&self, location: &str) -> Result<(), Violation> {
         check_max(location, "paths", PATCH_PATHS_MAX, self.set.len() + self.unset.len())?;
         self.set.keys().try_for_each(|path| check_path(&format!("{location}.set"), path))?;
@@ -74,7 +76,8 @@ impl PayloadEdit {
     }
 }
 
-/// Returns the ways to split a dotted path into the name of a field and the path within it. A name can consist of several steps.
+/// Returns the ways to split a dotted path into the name of a field and the path within it. A name can
+/// consist of several steps.
 fn splits(path: &str) -> impl DoubleEndedIterator<Item = (&str, &str)> {
     path.match_indices('.').filter_map(|(dot, _)| Some((path.get(..dot)?, path.get(dot + 1..)?)))
 }
@@ -86,7 +89,8 @@ fn set(payload: &mut Payload, path: &str, value: &Value) -> Result<(), BlockedPa
     create(payload, path, value).map_err(|found| BlockedPath { path: path.to_owned(), found })
 }
 
-/// Replaces the value at the path, in each form in which the payload contains it. Returns whether there is one.
+/// Replaces the value at the path, in each form in which the payload contains it. Returns whether there is
+/// one.
 fn replace(fields: &mut Payload, path: &str, value: &Value) -> bool {
     let mut is_found = false;
     if let Some(old) = fields.get_mut(path) {
@@ -101,8 +105,8 @@ fn replace(fields: &mut Payload, path: &str, value: &Value) -> bool {
     is_found
 }
 
-/// Adds a value that the payload does not contain yet. Creates missing maps on the way. Returns the type of the value that blocks
-/// the path, if any.
+/// Adds a value that the payload does not contain yet. Creates missing maps on the way. Returns the type of
+/// the value that blocks the path, if any.
 fn create(fields: &mut Payload, path: &str, value: &Value) -> Result<(), &'static str> {
     let existing = splits(path).rev().find(|(name, _)| matches!(fields.get(*name), Some(Value::Map(_))));
     if let Some((name, rest)) = existing
@@ -133,8 +137,8 @@ fn unset(payload: &mut Payload, path: &str) -> Result<(), BlockedPath> {
     }
 }
 
-/// Removes the value at the path, in each form in which the payload contains it. Returns whether there is one. Sets `blocking` to
-/// the type of a value on the way that is not a map.
+/// Removes the value at the path, in each form in which the payload contains it. Returns whether there is
+/// one. Sets `blocking` to the type of a value on the way that is not a map.
 fn remove(fields: &mut Payload, path: &str, blocking: &mut Option<&'static str>) -> bool {
     let mut is_found = fields.remove(path).is_some();
     for (name, rest) in splits(path) {
@@ -213,7 +217,8 @@ impl Patch {
         Ok(())
     }
 
-    /// Like [`Patch::check`], for a request with these options. With a change in the options, the patch may be empty.
+    /// Like [`Patch::check`], for a request with these options. With a change in the options, the patch may
+    /// be empty.
     pub fn check_with(
         &self,
         location: &str,

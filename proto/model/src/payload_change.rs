@@ -1,7 +1,9 @@
-//! Changes of a payload by [JSON paths](crate::json_path), and the settings that all patches of a request share.
+//! Changes of a payload by [JSON paths](crate::json_path), and the settings that all patches of a request
+//! share.
 //!
-//! State machines apply the changes. A path can select all elements of a list, so a short change can cause much work. Each change
-//! therefore estimates its cost for the record first, and leaves the record unchanged if the cost exceeds a limit.
+//! State machines apply the changes. A path can select all elements of a list, so a short change can cause
+//! much work. Each change therefore estimates its cost for the record first, and leaves the record unchanged
+//! if the cost exceeds a limit.
 
 use serde::{Deserialize, Serialize};
 

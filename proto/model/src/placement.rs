@@ -1,5 +1,6 @@
-//! The placement map: the nodes, the collections with their partitions, and the location of each replica. The meta Raft group
-//! owns it; routers and clients watch it. A request uses one version of the map, so it sees each slot in exactly one partition.
+//! The placement map: the nodes, the collections with their partitions, and the location of each replica. The
+//! meta Raft group owns it; routers and clients watch it. A request uses one version of the map, so it sees
+//! each slot in exactly one partition.
 
 use std::collections::BTreeMap;
 
@@ -164,8 +165,8 @@ pub struct CollectionPlacement {
     pub tenancy: Option<Tenancy>,
 }
 
-/// Id of a replacement, or of the request that it belongs to: client and serial. Each attempt of a request is another
-/// replacement, so that the records of several attempts never mix.
+/// Id of a replacement, or of the request that it belongs to: client and serial. Each attempt of a request is
+/// another replacement, so that the records of several attempts never mix.
 pub type ReplacementId = (u64, u64);
 
 /// A replacement that can still be committed.
@@ -194,8 +195,9 @@ pub struct CommittedReplacement {
 
 /// The open and the recently committed replacements of a collection.
 ///
-/// A partition buffers records for an open replacement and applies committed ones in order. It discards the buffer of a
-/// replacement that is neither open nor committed. Changes of the fields or slots of the collection close all open replacements.
+/// A partition buffers records for an open replacement and applies committed ones in order. It discards the
+/// buffer of a replacement that is neither open nor committed. Changes of the fields or slots of the
+/// collection close all open replacements.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replacements {
     /// Number of replacements committed so far.
@@ -265,9 +267,9 @@ impl CollectionPlacement {
         KeySet::of(&self.spec.strategy, slots)
     }
 
-    /// Returns the maximum number of records of this partition, if a tenant owns the collection. The limit of the collection is
-    /// divided by owned slots, and the shares add up to the limit. A record counts once for each vector that the collection
-    /// declares.
+    /// Returns the maximum number of records of this partition, if a tenant owns the collection. The limit of
+    /// the collection is divided by owned slots, and the shares add up to the limit. A record counts once for
+    /// each vector that the collection declares.
     pub fn records_max(&self, id: PartitionId) -> Option<u64> {
         let vectors = self.spec.vectors.len() as u64;
         let max = self.tenancy.as_ref()?.limits.max_vectors_per_collection.checked_div(vectors)?;
@@ -325,13 +327,14 @@ pub enum AliasChange {
 }
 
 impl PlacementMap {
-    /// Returns the collection with this name, or `None` if it does not exist. Fast for thousands of collections.
+    /// Returns the collection with this name, or `None` if it does not exist. Fast for thousands of
+    /// collections.
     pub fn collection(&self, name: &str) -> Option<&CollectionPlacement> {
         Some(self.collections.get(self.position(name)?)?)
     }
 
-    /// Returns the position of the collection with this name in `collections`. Every request looks up its collection, so this must
-    /// be fast for thousands of collections, also if the collection does not exist.
+    /// Returns the position of the collection with this name in `collections`. Every request looks up its
+    /// collection, so this must be fast for thousands of collections, also if the collection does not exist.
     pub fn position(&self, name: &str) -> Option<usize> {
         self.collections.binary_search_by(|c| c.spec.name.as_str().cmp(name)).ok()
     }
@@ -361,8 +364,8 @@ impl PlacementMap {
         self.collections.iter().flat_map(|c| c.partitions.iter().map(move |p| (&**c, p)))
     }
 
-    /// Returns the number of voting replicas that each partition of `collection` should have: its replication factor or the default,
-    /// at most one for each node that accepts replicas.
+    /// Returns the number of voting replicas that each partition of `collection` should have: its replication
+    /// factor or the default, at most one for each node that accepts replicas.
     pub fn replicas_wanted(&self, collection: &CollectionPlacement) -> u32 {
         let factor = match collection.spec.replication_factor {
             0 => crate::limits::REPLICATION_FACTOR_DEFAULT,
@@ -372,9 +375,9 @@ impl PlacementMap {
     }
 }
 
-/// Returns the first owner of each slot, as the ordinal of a partition. The ring uses ordinals, not ids, so all collections
-/// with the same number of partitions have the same layout. With strategy `range`, each partition gets an equal share of
-/// adjacent ranges.
+/// Returns the first owner of each slot, as the ordinal of a partition. The ring uses ordinals, not ids, so
+/// all collections with the same number of partitions have the same layout. With strategy `range`, each
+/// partition gets an equal share of adjacent ranges.
 pub fn initial_slots(spec: &CollectionSpec) -> Vec<u16> {
     match &spec.strategy {
         Strategy::ConsistentHash | Strategy::ShardKey { .. } => ring_slots(spec.partitions),

@@ -1,7 +1,7 @@
 //! Selects the payload fields that a read returns.
 //!
-//! A path steps through maps by name and fans out over lists, as in a filter. The result contains the selected values within
-//! their maps and lists. It omits list elements without a selected value.
+//! A path steps through maps by name and fans out over lists, as in a filter. The result contains the
+//! selected values within their maps and lists. It omits list elements without a selected value.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,7 +64,8 @@ impl Projection {
         Projection { root: PathTree { is_end: false, children }, fields, has_whole_fields_only: true }
     }
 
-    /// Returns whether only whole top-level fields are selected, so that [`Projection::selects`] is sufficient.
+    /// Returns whether only whole top-level fields are selected, so that [`Projection::selects`] is
+    /// sufficient.
     pub fn has_whole_fields_only(&self) -> bool {
         self.has_whole_fields_only
     }

@@ -1,4 +1,5 @@
-//! The options with which Qdrant converts a text to terms. Text indexes of the Qdrant API and the model `Qdrant/bm25` use them.
+//! The options with which Qdrant converts a text to terms. Text indexes of the Qdrant API and the model
+//! `Qdrant/bm25` use them.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +26,8 @@ pub enum QdrantSplit {
     Prefix,
     /// Like `Word`, and at changes of case. The joined parts of an identifier are an additional term.
     Code,
-    /// Like `Word`, without numbers, case and accents. Scripts without spaces have characters and their pairs as terms.
+    /// Like `Word`, without numbers, case and accents. Scripts without spaces have characters and their pairs
+    /// as terms.
     Multilingual,
 }
 
@@ -79,7 +81,8 @@ pub struct QdrantRules {
 }
 
 impl QdrantRules {
-    /// Rejects unknown languages, invalid stop words and an empty range of lengths. Errors use Qdrant's names of the options.
+    /// Rejects unknown languages, invalid stop words and an empty range of lengths. Errors use Qdrant's names
+    /// of the options.
     pub fn check(&self) -> Result<(), Violation> {
         if let Some(language) = self.stop_languages.iter().find(|language| stop_list(language).is_none()) {
             return Err(Violation::new("stopwords", format!("unsupported language: {language:?}")));

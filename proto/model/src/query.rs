@@ -1,7 +1,7 @@
 //! The query tree. Every API translates its requests to a [`Query`], and one executor in the router runs it.
 //!
-//! The leaves are [sources](Source), which find records in the collection. Every other [`Stage`] computes a list of hits from the
-//! lists of its inputs. The submodules contain these computations as pure functions.
+//! The leaves are [sources](Source), which find records in the collection. Every other [`Stage`] computes a
+//! list of hits from the lists of its inputs. The submodules contain these computations as pure functions.
 
 pub mod diversify;
 pub mod examples;
@@ -126,7 +126,8 @@ pub struct VectorField {
     pub spec: VectorSpec,
     /// How thoroughly to search its index.
     pub effort: Effort,
-    /// Whether it is a Euclidean multi-vector, and its distance is the root of the sum of the squared distances of its members.
+    /// Whether it is a Euclidean multi-vector, and its distance is the root of the sum of the squared
+    /// distances of its members.
     pub sums_squares: bool,
     /// The records that count for inverse document frequencies; `None`: all.
     pub statistics_filter: Option<Arc<Filter>>,
@@ -191,7 +192,8 @@ impl Candidate {
 }
 
 impl Query {
-    /// Creates a query. For groups, multiplies the limit of each input by the size of a group, as far as the limits allow.
+    /// Creates a query. For groups, multiplies the limit of each input by the size of a group, as far as the
+    /// limits allow.
     pub fn new(mut root: Stage, page: Page) -> Query {
         if let Page::Groups(grouping) = &page {
             let rerank_factor = (RERANKED_HITS_MAX / root.reranked_hits().max(1)).min(grouping.size);
@@ -247,7 +249,8 @@ impl Stage {
         self.inputs.iter().map(|input| input.reranked_hits() + if reranks { input.limit } else { 0 }).sum()
     }
 
-    /// Whether the score reaches the threshold. It is rounded as in a response, so the score of a hit is a threshold that keeps it.
+    /// Whether the score reaches the threshold. It is rounded as in a response, so the score of a hit is a
+    /// threshold that keeps it.
     pub fn accepts(&self, score: f64) -> bool {
         self.threshold.is_none_or(|threshold| score as f32 >= threshold)
     }
@@ -257,7 +260,8 @@ impl Stage {
         1 + self.inputs.iter().map(Stage::stage_count).sum::<usize>()
     }
 
-    /// Returns how many lists contain each hit of an input. Weighted fusion scores the hits of all inputs in each of them.
+    /// Returns how many lists contain each hit of an input. Weighted fusion scores the hits of all inputs in
+    /// each of them.
     pub fn lists_per_hit(&self) -> usize {
         match &self.operation {
             Operation::Fuse(fusion) if fusion.method == FusionMethod::Weighted => self.inputs.len(),
@@ -265,7 +269,8 @@ impl Stage {
         }
     }
 
-    /// Returns the limit to which groups and later pages can raise that of an input, in a query with this number of stages.
+    /// Returns the limit to which groups and later pages can raise that of an input, in a query with this
+    /// number of stages.
     pub fn input_limit_max(&self, query_stages: usize) -> usize {
         let limit_max = if matches!(self.operation, Operation::Diversify(_)) {
             DIVERSIFIED_HITS_MAX

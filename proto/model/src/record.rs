@@ -6,19 +6,22 @@ use std::ops::Bound;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// The identity of a record within its collection. Numbers sort before texts, numbers by value and texts by bytes.
+/// The identity of a record within its collection. Numbers sort before texts, numbers by value and texts by
+/// bytes.
 ///
-/// **One rule for the type.** A key that is written as a decimal integer below 2^64 without leading zeros is a number. Every other
-/// key is a text. [`Key::from`] applies the rule to any text, so the key `"42"` is the number 42, and `"0042"` is another record.
-/// Requests, files, filters and the command line all convert their keys with it.
+/// **One rule for the type.** A key that is written as a decimal integer below 2^64 without leading zeros is
+/// a number. Every other key is a text. [`Key::from`] applies the rule to any text, so the key `"42"` is the
+/// number 42, and `"0042"` is another record. Requests, files, filters and the command line all convert their
+/// keys with it.
 ///
-/// **One rule for UUIDs.** All notations of a UUID are one key. A `Key` keeps the notation of the request, and the router converts
-/// it to that of the stored record: see [`KeyRule`](crate::ids::KeyRule).
+/// **One rule for UUIDs.** All notations of a UUID are one key. A `Key` keeps the notation of the request,
+/// and the router converts it to that of the stored record: see [`KeyRule`](crate::ids::KeyRule).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Key {
     /// A 64-bit number.
     Number(u64),
-    /// 1 to [`crate::limits::KEY_BYTES_MAX`] bytes of UTF-8 that are not written like a number. Use [`Key::from`] to create it.
+    /// 1 to [`crate::limits::KEY_BYTES_MAX`] bytes of UTF-8 that are not written like a number. Use
+    /// [`Key::from`] to create it.
     Text(String),
 }
 
@@ -30,8 +33,8 @@ const TEXT: u8 = 2;
 const URN: &str = "urn:uuid:";
 
 impl Key {
-    /// Returns the key of a cell in a file without types, such as CSV. Programs that read integers as floats write the number 42
-    /// as `42.0`, so a fraction of zeros is ignored.
+    /// Returns the key of a cell in a file without types, such as CSV. Programs that read integers as floats
+    /// write the number 42 as `42.0`, so a fraction of zeros is ignored.
     pub fn from_cell(text: &str) -> Key {
         let whole = text.split_once('.').filter(|(_, fraction)| is_zeros(fraction)).map(|(whole, _)| whole);
         match whole.and_then(number_from) {
@@ -63,8 +66,9 @@ impl Key {
         self.uuid().map_or_else(|| self.clone(), |id| Key::Text(id.hyphenated().to_string()))
     }
 
-    /// Returns the keys that the record of this key can have, without repetitions. The first existing one is the record of the
-    /// key: this notation, then the canonical one, then the other notations in lower and in upper case.
+    /// Returns the keys that the record of this key can have, without repetitions. The first existing one is
+    /// the record of the key: this notation, then the canonical one, then the other notations in lower and in
+    /// upper case.
     pub fn notations(&self) -> Vec<Key> {
         let mut keys = vec![self.clone()];
         let Some(id) = self.uuid() else { return keys };
@@ -91,8 +95,9 @@ impl Key {
         }
     }
 
-    /// Encodes the key so that the bytes sort like the keys: a tag, then the number in big-endian order or the text. The encoding
-    /// is hashed by [`crate::ring::slot`] and written to segments, so it must never change.
+    /// Encodes the key so that the bytes sort like the keys: a tag, then the number in big-endian order or
+    /// the text. The encoding is hashed by [`crate::ring::slot`] and written to segments, so it must never
+    /// change.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.encoded_len());
         match self {
@@ -272,9 +277,10 @@ impl From<String> for Value {
 /// The structured data of a record.
 pub type Payload = BTreeMap<String, Value>;
 
-/// Visits the values at `path`. The path steps through maps by name and fans out over lists. The name of a field can also consist
-/// of several steps: the path `http.status_code` finds the field `http.status_code` as well as `status_code` in the map `http`.
-/// Calls `visit` with each scalar or map that is not null. Stops and returns true as soon as `visit` returns true.
+/// Visits the values at `path`. The path steps through maps by name and fans out over lists. The name of a
+/// field can also consist of several steps: the path `http.status_code` finds the field `http.status_code` as
+/// well as `status_code` in the map `http`. Calls `visit` with each scalar or map that is not null. Stops and
+/// returns true as soon as `visit` returns true.
 pub fn visit_values(payload: &Payload, path: &[String], visit: &mut impl FnMut(&Value) -> bool) -> bool {
     visit_fields(payload, path, &mut |value, rest| descend(value, rest, visit))
 }
@@ -288,8 +294,8 @@ fn descend(value: &Value, path: &[String], visit: &mut impl FnMut(&Value) -> boo
     }
 }
 
-/// Calls `visit` with each of `fields` that `path` leads to, and with the remaining steps. Stops and returns true as soon as
-/// `visit` returns true.
+/// Calls `visit` with each of `fields` that `path` leads to, and with the remaining steps. Stops and returns
+/// true as soon as `visit` returns true.
 pub(crate) fn visit_fields(
     fields: &Payload,
     path: &[String],
@@ -322,7 +328,8 @@ pub fn is_on_path(name: &str, path: &[String]) -> bool {
     path.first().is_some_and(|first| name.starts_with(first.as_str())) && steps_after(name, path).is_some()
 }
 
-/// Returns the names that a top-level field can have if a dotted path leads to it: the first step, the first two steps, and so on.
+/// Returns the names that a top-level field can have if a dotted path leads to it: the first step, the first
+/// two steps, and so on.
 pub fn names_on_path(path: &str) -> impl Iterator<Item = &str> {
     path.match_indices('.').filter_map(|(dot, _)| path.get(..dot)).chain([path])
 }

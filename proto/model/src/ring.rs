@@ -1,12 +1,14 @@
 //! Assigns keys to slots, and proposes which partition owns each slot.
 //!
-//! The hash of a key determines one of the [`SLOTS`] slots of its collection: xxh3-64 of the key's bytes with a fixed seed,
-//! modulo the number of slots. The hash has a version and golden vectors, because processes with different hashes would lose
-//! records. Requests look up the owner of a slot in the placement map; they never compute it.
+//! The hash of a key determines one of the [`SLOTS`] slots of its collection: xxh3-64 of the key's bytes with
+//! a fixed seed, modulo the number of slots. The hash has a version and golden vectors, because processes
+//! with different hashes would lose records. Requests look up the owner of a slot in the placement map; they
+//! never compute it.
 //!
-//! [`assign_slots`] computes the owners for a new map with a consistent-hash ring ([`hashring`]) with virtual nodes and bounded loads.
-//! Each slot goes to the first partition clockwise with free capacity. Partitions thus get slots in proportion to their weights,
-//! within one slot, and adding or removing a partition moves few other slots.
+//! [`assign_slots`] computes the owners for a new map with a consistent-hash ring ([`hashring`]) with virtual
+//! nodes and bounded loads. Each slot goes to the first partition clockwise with free capacity. Partitions
+//! thus get slots in proportion to their weights, within one slot, and adding or removing a partition moves
+//! few other slots.
 //!
 //! Bounded loads: Mirrokni, Thorup, Zadimoghaddam, "Consistent Hashing with Bounded Loads" (2018).
 
@@ -34,8 +36,9 @@ pub fn slot_of_bytes(key: &[u8]) -> usize {
     (xxh3_64_with_seed(key, SEED) % SLOTS as u64) as usize
 }
 
-/// Returns the slot of an encoded key in a collection with a shard delimiter: by the hash of the key up to the first delimiter,
-/// exclusive, or of the whole key without a delimiter. A number counts as its decimal text, so `17` and `17/3` share a slot.
+/// Returns the slot of an encoded key in a collection with a shard delimiter: by the hash of the key up to
+/// the first delimiter, exclusive, or of the whole key without a delimiter. A number counts as its decimal
+/// text, so `17` and `17/3` share a slot.
 pub fn slot_of_shard_key(key: &[u8], delimiter: u8) -> usize {
     let number = Key::number_from_bytes(key).map(|number| Key::Text(number.to_string()).to_bytes());
     let text = number.as_deref().unwrap_or(key);
@@ -56,8 +59,9 @@ impl Hash for RingToken {
     }
 }
 
-/// Returns a position on the ring unchanged. Tokens and slots are hashed before the ring gets them, so their positions depend
-/// neither on the platform nor on how the standard library hashes numbers, and the token after another one can be looked up.
+/// Returns a position on the ring unchanged. Tokens and slots are hashed before the ring gets them, so their
+/// positions depend neither on the platform nor on how the standard library hashes numbers, and the token
+/// after another one can be looked up.
 #[derive(Default)]
 struct TokenHasher(u64);
 
@@ -85,8 +89,8 @@ fn token_position(id: u64, number: u32) -> u64 {
     hasher.digest()
 }
 
-/// Returns the owner of each slot, as an index into `members`. Each member has an id and a weight; weights that are not finite
-/// and positive count as 1. Returns an empty list without members.
+/// Returns the owner of each slot, as an index into `members`. Each member has an id and a weight; weights
+/// that are not finite and positive count as 1. Returns an empty list without members.
 pub fn assign_slots(members: &[(u64, f64)]) -> Vec<u16> {
     let weights: Vec<f64> =
         members.iter().map(|(_, w)| if w.is_finite() && *w > 0.0 { *w } else { 1.0 }).collect();
@@ -111,8 +115,8 @@ fn first_with_free_slots(ring: &Ring, position: u64, free_slots: &mut [usize]) -
     u16::try_from(member).ok()
 }
 
-/// Returns the number of slots for each weight. The numbers are proportional and add up to [`SLOTS`]; the largest remainders are
-/// rounded up.
+/// Returns the number of slots for each weight. The numbers are proportional and add up to [`SLOTS`]; the
+/// largest remainders are rounded up.
 fn slot_quotas(weights: &[f64]) -> Vec<usize> {
     let total: f64 = weights.iter().sum();
     let exact: Vec<f64> = weights.iter().map(|w| SLOTS as f64 * w / total).collect();

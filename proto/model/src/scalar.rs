@@ -1,5 +1,5 @@
-//! Payload values in a form that filters, groups and aggregations can compare. [`crate::filter`] re-exports [`Scalar`],
-//! [`crate::group`] re-exports [`GroupKey`].
+//! Payload values in a form that filters, groups and aggregations can compare. [`crate::filter`] re-exports
+//! [`Scalar`], [`crate::group`] re-exports [`GroupKey`].
 
 use std::cmp::Ordering;
 use std::ops::RangeInclusive;
@@ -24,8 +24,8 @@ pub enum Scalar {
 }
 
 impl Scalar {
-    /// Converts `value` of a field declared as `kind` (`None`: undeclared). Returns `None` for nulls, lists and maps, and for
-    /// values that are not valid in a datetime or UUID field.
+    /// Converts `value` of a field declared as `kind` (`None`: undeclared). Returns `None` for nulls, lists
+    /// and maps, and for values that are not valid in a datetime or UUID field.
     pub fn of(value: &Value, kind: Option<&FieldType>) -> Option<Scalar> {
         match kind {
             Some(FieldType::Datetime) => return datetime_micros(value).map(Scalar::Time),
@@ -42,8 +42,9 @@ impl Scalar {
         }
     }
 
-    /// Returns the first and the last scalar that `value` covers in a condition on a field declared as `kind`. They differ only
-    /// for datetimes without a time ([`datetime_period`]). Returns `None` in the same cases as [`Scalar::of`].
+    /// Returns the first and the last scalar that `value` covers in a condition on a field declared as
+    /// `kind`. They differ only for datetimes without a time ([`datetime_period`]). Returns `None` in the
+    /// same cases as [`Scalar::of`].
     pub fn covered_by(value: &Value, kind: Option<&FieldType>) -> Option<RangeInclusive<Scalar>> {
         if kind == Some(&FieldType::Datetime) {
             let (first, last) = datetime_period(value)?.into_inner();
@@ -70,7 +71,8 @@ impl Scalar {
         }
     }
 
-    /// Compares two scalars. Returns `None` if their types are not comparable. Integers and floats are comparable.
+    /// Compares two scalars. Returns `None` if their types are not comparable. Integers and floats are
+    /// comparable.
     pub fn compare(&self, other: &Scalar) -> Option<Ordering> {
         match (self, other) {
             (Scalar::Bool(a), Scalar::Bool(b)) => Some(a.cmp(b)),
@@ -85,8 +87,8 @@ impl Scalar {
     }
 }
 
-/// Returns the bound of a range from the scalars that its value covers: `> 2025` starts after the year, and `<= 2025` includes all
-/// of it. `operator` is `gt`, `gte`, `lt` or `lte`.
+/// Returns the bound of a range from the scalars that its value covers: `> 2025` starts after the year, and
+/// `<= 2025` includes all of it. `operator` is `gt`, `gte`, `lt` or `lte`.
 pub fn range_bound(covered: RangeInclusive<Scalar>, operator: &str) -> Scalar {
     let (first, last) = covered.into_inner();
     if matches!(operator, "gt" | "lte") { last } else { first }
@@ -117,7 +119,8 @@ pub enum GroupKey {
 }
 
 impl GroupKey {
-    /// Returns the group of `value` in a field declared as `kind` (`None`: undeclared), or `None` if the value forms no group.
+    /// Returns the group of `value` in a field declared as `kind` (`None`: undeclared), or `None` if the
+    /// value forms no group.
     pub fn of(value: &Value, kind: Option<&FieldType>) -> Option<GroupKey> {
         match kind {
             Some(FieldType::Datetime) => return datetime_micros(value).map(GroupKey::Time),

@@ -1,7 +1,7 @@
 //! The description of a collection, its vectors and declared fields, and the checks of records against it.
 //!
-//! The router runs the checks first, so that a batch with one invalid record writes nothing. The node repeats them, because it
-//! does not trust its callers.
+//! The router runs the checks first, so that a batch with one invalid record writes nothing. The node repeats
+//! them, because it does not trust its callers.
 
 mod annotations;
 mod change;
@@ -61,10 +61,11 @@ impl Distance {
         }
     }
 
-    /// Returns the largest distance with a score of at least `score`. Exact inverse of [`Distance::score`]. Returns `None` if no
-    /// distance has such a score, or if `score` is NaN.
+    /// Returns the largest distance with a score of at least `score`. Exact inverse of [`Distance::score`].
+    /// Returns `None` if no distance has such a score, or if `score` is NaN.
     pub fn max_distance(self, score: f32) -> Option<f32> {
-        // The score decreases monotonically with the distance, so a binary search over the sorted floats finds the limit.
+        // The score decreases monotonically with the distance, so a binary search over the sorted floats
+        // finds the limit.
         let mut near = float_rank(f32::NEG_INFINITY);
         let mut far = float_rank(f32::INFINITY);
         if !self.reaches(f32::NEG_INFINITY, score) {
@@ -166,7 +167,8 @@ pub enum Quantization {
 }
 
 impl IndexKind {
-    /// A placeholder in requests to create a collection: the server chooses the index. Never the index of an existing vector.
+    /// A placeholder in requests to create a collection: the server chooses the index. Never the index of an
+    /// existing vector.
     pub const SERVER_DEFAULT: IndexKind =
         IndexKind::Quantized(Hnsw { m: 0, ef_construction: 0, ef_search: 0 }, Quantization::Scalar);
 
@@ -215,25 +217,28 @@ pub struct CollectionSpec {
     pub partitions: u32,
     /// Reject undeclared payload fields.
     pub strict: bool,
-    /// Number of voting replicas per partition, one of [`REPLICATION_FACTORS`]; 0: the server's default, or else one per shard node,
-    /// up to 3, which grows with the cluster.
+    /// Number of voting replicas per partition, one of [`REPLICATION_FACTORS`]; 0: the server's default, or
+    /// else one per shard node, up to 3, which grows with the cluster.
     pub replication_factor: u32,
     /// How keys are assigned to slots.
     pub strategy: Strategy,
-    /// The declared fields that accept values of any type. Their index contains the values of the declared type.
+    /// The declared fields that accept values of any type. Their index contains the values of the declared
+    /// type.
     #[serde(default)]
     pub lenient_fields: BTreeSet<String>,
     /// The sparse vectors for which searches weight each index by its inverse document frequency.
     #[serde(default)]
     pub idf_vectors: BTreeSet<String>,
-    /// How nodes store the vectors, after one was added or dropped: see [`CollectionSpec::stored_vectors`]. Only the server sets it.
+    /// How nodes store the vectors, after one was added or dropped: see [`CollectionSpec::stored_vectors`].
+    /// Only the server sets it.
     #[serde(default)]
     pub vector_slots: Vec<VectorSlot>,
     /// The target recall of vectors with an approximate index, by name. The others have the default: see
     /// [`CollectionSpec::target_recall`]. Binary serialization omits this field.
     #[serde(default, with = "readable_only", skip_serializing_if = "BTreeMap::is_empty")]
     pub target_recalls: BTreeMap<String, TargetRecall>,
-    /// The settings of text fields that differ from the defaults, by dotted path. Binary serialization omits this field.
+    /// The settings of text fields that differ from the defaults, by dotted path. Binary serialization omits
+    /// this field.
     #[serde(default, with = "readable_only", skip_serializing_if = "BTreeMap::is_empty")]
     pub text_settings: BTreeMap<String, TextSettings>,
     /// Texts that nodes do not interpret: see [`AnnotationSubject`]. Binary serialization omits this field.
@@ -255,7 +260,8 @@ pub enum Strategy {
         /// The first key of each range except the first, ascending.
         splits: Vec<Key>,
     },
-    /// By the hash of the part of a key before the first delimiter ([`slot_of_shard_key`]), in [`SLOTS`] slots.
+    /// By the hash of the part of a key before the first delimiter ([`slot_of_shard_key`]), in [`SLOTS`]
+    /// slots.
     ShardKey {
         /// A printable ASCII character.
         delimiter: u8,
@@ -263,8 +269,8 @@ pub enum Strategy {
 }
 
 impl Strategy {
-    /// A placeholder in requests to create a collection: the server chooses the strategy. Never the strategy of an existing
-    /// collection.
+    /// A placeholder in requests to create a collection: the server chooses the strategy. Never the strategy
+    /// of an existing collection.
     pub const SERVER_DEFAULT: Strategy = Strategy::ShardKey { delimiter: 0 };
 
     /// Returns the number of slots: [`SLOTS`], or one per range of keys.
@@ -305,7 +311,8 @@ impl Strategy {
         }
     }
 
-    /// Returns whether the hash of the key determines the slot, so that partitions with equal slots have equal sizes.
+    /// Returns whether the hash of the key determines the slot, so that partitions with equal slots have
+    /// equal sizes.
     pub fn is_hashed(&self) -> bool {
         match self {
             Strategy::ConsistentHash | Strategy::ShardKey { .. } => true,
@@ -342,7 +349,8 @@ impl Strategy {
 }
 
 impl CollectionSpec {
-    /// Returns the declared type of the field at `path`, or `None` if it is undeclared. `location` is the name of the option in errors.
+    /// Returns the declared type of the field at `path`, or `None` if it is undeclared. `location` is the
+    /// name of the option in errors.
     ///
     /// # Errors
     /// `path` is not a dotted path, or a strict collection does not declare it.
@@ -448,7 +456,8 @@ impl CollectionSpec {
         self.check_payload(location, &record.payload)
     }
 
-    /// Like [`CollectionSpec::check_record`] for the record at index `n`. Builds the path only if the check fails.
+    /// Like [`CollectionSpec::check_record`] for the record at index `n`. Builds the path only if the check
+    /// fails.
     pub fn check_record_at(&self, n: usize, record: &Record) -> Result<(), Violation> {
         self.check_record("", record).or_else(|_| self.check_record(&format!("records[{n}]"), record))
     }

@@ -18,7 +18,8 @@ const COMPLETE_MAX: usize = 10;
 /// Number of names that represent a longer list.
 const SIMILAR_MAX: usize = 5;
 
-/// Returns the most similar of `names`, if one is similar enough. `name` and `names` are dotted paths. The case does not matter.
+/// Returns the most similar of `names`, if one is similar enough. `name` and `names` are dotted paths. The
+/// case does not matter.
 pub fn most_similar<'a>(name: &str, names: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let similar = names.into_iter().map(|known| (similarity(name, known), known));
     let similar = similar.filter(|(similarity, _)| *similarity >= SIMILARITY_MIN);

@@ -39,7 +39,8 @@ pub const STOP_LANGUAGES: [(&str, &str); 30] = [
     ("turkish", "tr"),
 ];
 
-/// Returns the stop words of a language such as `english`. They are in lower case, and keep their accents and apostrophes.
+/// Returns the stop words of a language such as `english`. They are in lower case, and keep their accents and
+/// apostrophes.
 pub fn stop_list(language: &str) -> Option<&'static HashSet<&'static str>> {
     static LISTS: [OnceLock<HashSet<&str>>; STOP_LANGUAGES.len()] = [const { OnceLock::new() }; _];
     let ((_, code), list) = STOP_LANGUAGES.iter().zip(&LISTS).find(|((name, _), _)| *name == language)?;

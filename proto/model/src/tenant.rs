@@ -1,14 +1,16 @@
 //! Tenants: the owners of collections, and their limits.
 //!
-//! The credentials of a caller contain its tenant. With [`Isolation::Collection`] and [`Isolation::Storage`], each tenant has its
-//! own namespace: its collection `docs` has the name `acme/docs` in the cluster. Names given by users cannot contain the
-//! separator, so names of different tenants never collide. Routers add the tenant to names in requests and remove it from names
-//! in responses. All other components use only the full name.
+//! The credentials of a caller contain its tenant. With [`Isolation::Collection`] and [`Isolation::Storage`],
+//! each tenant has its own namespace: its collection `docs` has the name `acme/docs` in the cluster. Names
+//! given by users cannot contain the separator, so names of different tenants never collide. Routers add the
+//! tenant to names in requests and remove it from names in responses. All other components use only the full
+//! name.
 //!
-//! The limits depend on the [`TenantClass`] of the tenant. The meta group stores the limits of each class and copies them to the
-//! placement of each collection ([`Tenancy`]), so nodes need no credentials. The limit on the records of a collection is divided
-//! among its partitions by the slots that they own ([`records_max`](crate::placement::CollectionPlacement::records_max)). Each
-//! partition enforces its share without communication, and the sum never exceeds the limit. [`TokenBucket`] limits the request rate.
+//! The limits depend on the [`TenantClass`] of the tenant. The meta group stores the limits of each class and
+//! copies them to the placement of each collection ([`Tenancy`]), so nodes need no credentials. The limit on
+//! the records of a collection is divided among its partitions by the slots that they own
+//! ([`records_max`](crate::placement::CollectionPlacement::records_max)). Each partition enforces its share
+//! without communication, and the sum never exceeds the limit. [`TokenBucket`] limits the request rate.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,7 +28,8 @@ pub const TENANTS_NAMED_MAX: usize = 100;
 pub const TENANT_OTHER: &str = "other";
 /// Separates the tenant from the name of its collection.
 pub const SEPARATOR: char = '/';
-/// Capacity of a bucket, in seconds of requests. At most 3.3 % more requests than the limit pass within a minute.
+/// Capacity of a bucket, in seconds of requests. At most 3.3 % more requests than the limit pass within a
+/// minute.
 const BURST_SECONDS: u64 = 2;
 
 /// Rejects an invalid tenant name. A valid one has 1 to 63 of the characters `a-z 0-9 -` and is not `other`.
@@ -125,7 +128,8 @@ impl TenantClass {
 pub struct Limits {
     /// Maximum number of collections.
     pub max_collections: u64,
-    /// Maximum number of vectors per collection. A record counts once for each vector that the collection declares.
+    /// Maximum number of vectors per collection. A record counts once for each vector that the collection
+    /// declares.
     pub max_vectors_per_collection: u64,
     /// Maximum size of all collections in bytes, with one replica of each partition.
     pub max_storage_bytes: u64,
@@ -240,8 +244,8 @@ impl TenantLimit {
 #[derive(Clone, Copy, Debug)]
 pub struct TokenBucket {
     per_minute: u64,
-    /// Fill level. One request costs 60,000,000 units, so that the bucket gains `per_minute` units per microsecond. Negative
-    /// after an overdraft.
+    /// Fill level. One request costs 60,000,000 units, so that the bucket gains `per_minute` units per
+    /// microsecond. Negative after an overdraft.
     level: i128,
     updated_at: Duration,
 }
@@ -280,7 +284,8 @@ impl TokenBucket {
         taken
     }
 
-    /// Takes `count` requests, even if the bucket contains fewer. It then grants none until it has regained the difference.
+    /// Takes `count` requests, even if the bucket contains fewer. It then grants none until it has regained
+    /// the difference.
     pub fn overdraw(&mut self, count: u64, now: Duration) {
         self.refill(now);
         self.level = self.level.saturating_sub(i128::from(count) * REQUEST);

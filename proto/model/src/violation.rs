@@ -17,7 +17,8 @@ impl Violation {
         Violation { field: field.into(), description: description.into() }
     }
 
-    /// Prepends `prefix` to the path of the field. Checks of nested values can thus build the full path only if they fail.
+    /// Prepends `prefix` to the path of the field. Checks of nested values can thus build the full path only
+    /// if they fail.
     pub fn with_prefix(mut self, prefix: impl Into<String>) -> Violation {
         let mut path: String = prefix.into();
         if !path.is_empty() && !self.field.is_empty() {

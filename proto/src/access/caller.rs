@@ -1,14 +1,15 @@
 //! Callers and their grants.
 //!
-//! A grant combines rights with collections, so a caller can have write access to one collection and read access to another.
-//! Authentication creates the [`Caller`] from a key, a token or a certificate.
+//! A grant combines rights with collections, so a caller can have write access to one collection and read
+//! access to another. Authentication creates the [`Caller`] from a key, a token or a certificate.
 
 use flotilla_model::tenant::TenantClass;
 
 use super::{Right, Rights};
 use crate::api_error::ApiError;
 
-/// A named set of rights. Each role includes the previous ones, except that `Write` does not include `Backup`.
+/// A named set of rights. Each role includes the previous ones, except that `Write` does not include
+/// `Backup`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// Reads metrics.

@@ -52,7 +52,8 @@ pub struct AuthorizedCall {
 }
 
 impl AuthorizedCall {
-    /// Creates a call of `method`, which requires `right`, by a known caller. Records a rejection in the audit log.
+    /// Creates a call of `method`, which requires `right`, by a known caller. Records a rejection in the
+    /// audit log.
     ///
     /// # Errors
     /// [`ApiError::PermissionDenied`] if the caller has the right on no collection.
@@ -74,7 +75,8 @@ impl AuthorizedCall {
         Err(ApiError::PermissionDenied(reason))
     }
 
-    /// Checks the caller's right on `collection`, or on the whole cluster if it is `None`. Records a rejection in the audit log.
+    /// Checks the caller's right on `collection`, or on the whole cluster if it is `None`. Records a
+    /// rejection in the audit log.
     ///
     /// # Errors
     /// [`ApiError::PermissionDenied`] if the caller does not have the right.
@@ -84,7 +86,8 @@ impl AuthorizedCall {
             .inspect_err(|_| self.record_call(collection, Code::PermissionDenied))
     }
 
-    /// Whether the audit log contains the call even if it is allowed. A backup and a restore each have one such call.
+    /// Whether the audit log contains the call even if it is allowed. A backup and a restore each have one
+    /// such call.
     pub fn is_audited(&self) -> bool {
         self.right == Right::Admin
             || matches!(
@@ -106,8 +109,9 @@ impl AuthorizedCall {
     }
 }
 
-/// Returns whether these headers belong to a gRPC call. Without this check, any web page could call the services of a server on the
-/// machine of its reader: browsers ask a server before they send this content type, but not before they send text.
+/// Returns whether these headers belong to a gRPC call. Without this check, any web page could call the
+/// services of a server on the machine of its reader: browsers ask a server before they send this content
+/// type, but not before they send text.
 pub fn is_grpc_call(headers: &http::HeaderMap) -> bool {
     let content_type = headers.get(http::header::CONTENT_TYPE);
     content_type.is_some_and(|content_type| content_type.as_bytes().starts_with(b"application/grpc"))
@@ -122,7 +126,8 @@ pub struct Gate<S> {
 }
 
 impl<S> Gate<S> {
-    /// Wraps `inner`. `port` limits the rights of all callers. Without an authenticator, every caller has all of them.
+    /// Wraps `inner`. `port` limits the rights of all callers. Without an authenticator, every caller has all
+    /// of them.
     pub fn new(inner: S, port: Rights, authenticator: Option<Arc<dyn Authenticator>>) -> Gate<S> {
         Gate { inner, port, authenticator }
     }

@@ -1,8 +1,9 @@
 //! Limits the size of errors on the wire.
 //!
-//! An error is sent in HTTP/2 trailers, and clients limit the size of these. gRPC clients in Python, Ruby and PHP start to reject
-//! trailers at 8 KiB, those in Rust at 16 KiB. The caller would then see a protocol error instead of the reason. Every port passes
-//! its trailers through [`limit_trailers`], so that no other code must limit the length of its texts.
+//! An error is sent in HTTP/2 trailers, and clients limit the size of these. gRPC clients in Python, Ruby and
+//! PHP start to reject trailers at 8 KiB, those in Rust at 16 KiB. The caller would then see a protocol error
+//! instead of the reason. Every port passes its trailers through [`limit_trailers`], so that no other code
+//! must limit the length of its texts.
 
 use tonic::Status;
 use tonic::codegen::http::HeaderMap;
@@ -15,13 +16,14 @@ pub const TRAILERS_BYTES_MAX: usize = 8 << 10;
 /// Room for the headers that the HTTP server adds.
 const RESERVED_BYTES: usize = 512;
 const ENTRY_BYTES: usize = 32;
-/// Maximum length of each text in bytes. If the trailers are still too large, the next limit applies. An error contains its text up
-/// to three times, and percent encoding can triple the length.
+/// Maximum length of each text in bytes. If the trailers are still too large, the next limit applies. An
+/// error contains its text up to three times, and percent encoding can triple the length.
 const TEXT_BYTES_MAX: [usize; 4] = [1_024, 512, 256, 64];
 /// Maximum number of violations in a shortened error.
 const VIOLATIONS_MAX: usize = 4;
 
-/// Shortens the error in `trailers` if they are larger than [`TRAILERS_BYTES_MAX`]. The code and the field names remain.
+/// Shortens the error in `trailers` if they are larger than [`TRAILERS_BYTES_MAX`]. The code and the field
+/// names remain.
 pub fn limit_trailers(trailers: &mut HeaderMap) {
     if fits(trailers) {
         return;

@@ -1,4 +1,5 @@
-//! Converts the status of a write that shares a message with other writes. Such a write has no trailers of its own.
+//! Converts the status of a write that shares a message with other writes. Such a write has no trailers of
+//! its own.
 
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};

@@ -24,7 +24,8 @@ type WireAggregations = BTreeMap<String, v1::Aggregation>;
 const PERCENTS_DEFAULT: [f64; 7] = [1.0, 5.0, 25.0, 50.0, 75.0, 95.0, 99.0];
 const UTC_OFFSET_MAX: i32 = 1_080;
 
-/// Converts the aggregations of a request and checks them against the collection. Returns them sorted by name.
+/// Converts the aggregations of a request and checks them against the collection. Returns them sorted by
+/// name.
 ///
 /// # Errors
 /// A violation that contains the aggregation, the limit and the value.
@@ -395,7 +396,8 @@ fn buckets_to_wire(
     Ok(result::Buckets { buckets, other_count, count_error_max, missing_count })
 }
 
-/// Returns the value that identifies a group in a response: the name of its range, the start of its interval, or its term.
+/// Returns the value that identifies a group in a response: the name of its range, the start of its interval,
+/// or its term.
 fn bucket_value(aggregation: &Aggregation, group: &Group, kind: Option<&FieldType>) -> Value {
     match &aggregation.kind {
         AggregationKind::Ranges(value_ranges) => {

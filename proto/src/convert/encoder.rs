@@ -39,8 +39,8 @@ impl<'a> FieldEncoder<'a> {
         result
     }
 
-    /// Adds a short ASCII text field with a faster method. Returns false and adds nothing if a length would take more than one
-    /// byte.
+    /// Adds a short ASCII text field with a faster method. Returns false and adds nothing if a length would
+    /// take more than one byte.
     pub fn add_short_text(&mut self, name: &str, text: &[u8]) -> bool {
         // Entry name, value and text each have a tag and a length.
         let entry_len = name.len() + text.len() + 6;
@@ -164,7 +164,8 @@ pub(super) fn begin_field(number: u32, out: &mut Vec<u8>) -> usize {
     out.len() - 1
 }
 
-/// Writes the length of the field that started at `start`. Moves the body if the length takes more than one byte.
+/// Writes the length of the field that started at `start`. Moves the body if the length takes more than one
+/// byte.
 #[inline]
 pub(super) fn end_field(start: usize, out: &mut Vec<u8>) {
     let len = (out.len() - start - 1) as u64;

@@ -1,7 +1,8 @@
-//! A fast decoder for encoded records that avoids the intermediate message. It supports only the usual encoding; the decoder of
-//! the message handles all others.
+//! A fast decoder for encoded records that avoids the intermediate message. It supports only the usual
+//! encoding; the decoder of the message handles all others.
 //!
-//! 2026-12-18: while importing records without vectors, building the message and its maps took 12.5 % of the server's time.
+//! 2026-12-18: while importing records without vectors, building the message and its maps took 12.5 % of the
+//! server's time.
 
 use std::collections::BTreeMap;
 

@@ -9,14 +9,15 @@ use super::record::{key_from_wire, key_to_wire, value_from_wire, value_to_wire};
 use crate::v1;
 use crate::v1::filter::Kind;
 
-/// Converts a filter, and parses its expressions. Rejects an empty filter, and one nested deeper than [`FILTER_DEPTH_MAX`].
+/// Converts a filter, and parses its expressions. Rejects an empty filter, and one nested deeper than
+/// [`FILTER_DEPTH_MAX`].
 pub fn filter_from_wire(filter: v1::Filter) -> Result<Filter, Violation> {
     check_expression_bytes(expression_bytes(&filter))?;
     nested(filter, 1)
 }
 
-/// Returns the total size of the expressions within a filter. An empty expression counts as one byte, so 0 means that the filter
-/// contains no expression.
+/// Returns the total size of the expressions within a filter. An empty expression counts as one byte, so 0
+/// means that the filter contains no expression.
 pub fn expression_bytes(filter: &v1::Filter) -> usize {
     match &filter.kind {
         Some(Kind::Expression(expression)) => expression.len().max(1),
@@ -78,7 +79,8 @@ fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
             Filter::ValueAt(selector, Box::new(nested(*v.filter.unwrap_or_default(), depth + 1)?))
         }
         Some(Kind::WithinPolygon(p)) => {
-            // The limit for corners is checked later. A request with many empty rings must not be copied before.
+            // The limit for corners is checked later. A request with many empty rings must not be copied
+            // before.
             check_max("filter.within_polygon", "holes", FILTER_VALUES_MAX, p.holes.len())?;
             let rings = [p.exterior.unwrap_or_default()]
                 .into_iter()

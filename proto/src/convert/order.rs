@@ -8,7 +8,8 @@ use flotilla_model::schema::{CollectionSpec, check_max};
 use super::record::value_from_wire;
 use crate::v1;
 
-/// Converts the order of a scan request and checks it against the collection. Returns `None` for the ascending order of keys.
+/// Converts the order of a scan request and checks it against the collection. Returns `None` for the
+/// ascending order of keys.
 pub fn scan_order_from_wire(
     order_by: &str,
     descending: bool,

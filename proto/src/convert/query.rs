@@ -195,7 +195,8 @@ impl<'a> QueryReader<'a> {
         Ok(stage)
     }
 
-    /// Checks the fields that all kinds of stages have. Returns the limit, and the ancestors of the stage's inputs.
+    /// Checks the fields that all kinds of stages have. Returns the limit, and the ancestors of the stage's
+    /// inputs.
     fn common_fields(
         &mut self,
         wire: &v1::QueryStage,
@@ -319,8 +320,8 @@ impl<'a> QueryReader<'a> {
         Ok(self.add_text(text_query_from_wire(wire, self.spec, false)?))
     }
 
-    /// Like [`QueryReader::text`], for an input of another stage. A text without words finds no records instead of failing the
-    /// query, because it is usually the input of a user.
+    /// Like [`QueryReader::text`], for an input of another stage. A text without words finds no records
+    /// instead of failing the query, because it is usually the input of a user.
     pub(super) fn text_input(&mut self, wire: &v1::TextQuery) -> Result<Source, Violation> {
         Ok(self.add_text(text_query_from_wire(wire, self.spec, true)?))
     }

@@ -49,7 +49,8 @@ pub(super) fn derived_field(
     Ok(field)
 }
 
-/// Resolves an empty name for a stage that compares only stored vectors. It follows a change of the model, like a search by text.
+/// Resolves an empty name for a stage that compares only stored vectors. It follows a change of the model,
+/// like a search by text.
 pub(super) fn stored_vector_name<'a>(name: &'a str, spec: &'a CollectionSpec) -> &'a str {
     if !name.is_empty() || spec.vector("").is_ok_and(|(name, _)| !spec.embeddings.contains_key(name)) {
         return name;

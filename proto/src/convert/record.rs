@@ -77,8 +77,8 @@ fn value_into_wire(value: Value) -> v1::Value {
     v1::Value { kind: Some(kind) }
 }
 
-/// Converts a vector. Rejects a missing one, and one with the fields of several kinds. [`flotilla_model::schema`] checks whether it fits
-/// the collection.
+/// Converts a vector. Rejects a missing one, and one with the fields of several kinds.
+/// [`flotilla_model::schema`] checks whether it fits the collection.
 pub fn vector_from_wire(field: &str, vector: Option<v1::Vector>) -> Result<Vector, Violation> {
     let vector = vector.ok_or_else(|| Violation::new(field, "a vector is needed"))?;
     let v1::Vector { values, indices, members } = vector;

@@ -1,6 +1,7 @@
 //! Hashes encoded records without decoding them.
 //!
-//! Encoders write the entries of a map in any order. Therefore the hash of a map is the sum of the hashes of its entries.
+//! Encoders write the entries of a map in any order. Therefore the hash of a map is the sum of the hashes of
+//! its entries.
 
 use flotilla_model::Violation;
 use flotilla_model::limits::PAYLOAD_DEPTH_MAX;
@@ -10,8 +11,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::encoded::decode_record;
 use super::fast_decoder::{next, read_bytes, tag, varint};
 
-/// Returns a hash of the whole record. It is the same in every process, and does not depend on the order of map entries.
-/// `field` is the path of the record in error messages.
+/// Returns a hash of the whole record. It is the same in every process, and does not depend on the order of
+/// map entries. `field` is the path of the record in error messages.
 pub fn record_hash(field: &str, record: &[u8]) -> Result<u64, Violation> {
     if let Some(hash) = hash_fields(record) {
         return Ok(hash);

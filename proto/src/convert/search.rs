@@ -24,7 +24,8 @@ use crate::v1;
 const SHIFTED_PAGE: &str = "this page reranks more hits than the previous one, so it may repeat or omit hits: set the same \
                             rerank_candidates for all pages";
 
-/// Converts a search. It becomes a source or, for a hybrid search, the fusion of two sources. A rerank stage can follow.
+/// Converts a search. It becomes a source or, for a hybrid search, the fusion of two sources. A rerank stage
+/// can follow.
 ///
 /// # Errors
 /// A violation with the field, its limit and its value.
@@ -191,7 +192,8 @@ fn vector_source(
     }
 }
 
-/// Returns the limit of both inputs of a hybrid search. `end` is the number of requested hits, including skipped ones.
+/// Returns the limit of both inputs of a hybrid search. `end` is the number of requested hits, including
+/// skipped ones.
 fn candidates_of(fusion: &v1::Fusion, end: u32) -> Result<usize, Violation> {
     match fusion.candidates {
         // Must not depend on the page, because all pages of a query need the same ranking.

@@ -1,4 +1,5 @@
-//! The analyzed full-text queries that routers send to nodes. A node checks their limits, like those of any other request.
+//! The analyzed full-text queries that routers send to nodes. A node checks their limits, like those of any
+//! other request.
 
 use flotilla_model::Violation;
 use flotilla_model::fulltext::{

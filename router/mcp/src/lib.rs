@@ -1,7 +1,8 @@
 //! The Model Context Protocol in front of a router.
 //!
-//! Each tool translates its arguments to calls of the public API with JSON, so it has no rights of its own. The router checks the
-//! credentials, the tenant and the limits of each call. The two transports differ only in the path of these calls.
+//! Each tool translates its arguments to calls of the public API with JSON, so it has no rights of its own.
+//! The router checks the credentials, the tenant and the limits of each call. The two transports differ only
+//! in the path of these calls.
 //!
 //! ```text
 //! http, stdio   the transports: calls stay in the process, or use a gRPC channel

@@ -79,7 +79,8 @@ impl Output {
         }
     }
 
-    /// Returns a copy of at most [`VALUE_BYTES_MAX`], with at most `len_max` characters in each text and elements in each list.
+    /// Returns a copy of at most [`VALUE_BYTES_MAX`], with at most `len_max` characters in each text and
+    /// elements in each list.
     pub fn fit(&mut self, value: &Value, mut len_max: usize) -> Value {
         let mut copy = shorten(value, len_max);
         while copy.to_string().len() > VALUE_BYTES_MAX {
@@ -109,7 +110,8 @@ impl Output {
     }
 }
 
-/// Returns a copy with at most `len_max` characters, elements or fields in each value, and a marker for the others.
+/// Returns a copy with at most `len_max` characters, elements or fields in each value, and a marker for the
+/// others.
 pub fn shorten(value: &Value, len_max: usize) -> Value {
     match value {
         Value::String(text) if text.chars().nth(len_max.max(SHORT_LEN)).is_some() => {

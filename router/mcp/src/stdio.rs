@@ -1,4 +1,5 @@
-//! The transport over standard input and output. This process translates the calls to gRPC, and sends them to a server.
+//! The transport over standard input and output. This process translates the calls to gRPC, and sends them to
+//! a server.
 
 use std::io;
 
@@ -39,7 +40,8 @@ async fn forward(State(channel): State<AuthenticatedChannel>, request: Request) 
     call(channel, request).await.unwrap_or_else(Status::into_http)
 }
 
-/// Sends a gRPC call with one message. Returns the whole response in one part, with its status in the headers.
+/// Sends a gRPC call with one message. Returns the whole response in one part, with its status in the
+/// headers.
 async fn call(channel: AuthenticatedChannel, request: Request) -> Result<Response, Status> {
     let (mut head, body) = request.into_parts();
     head.version = Version::HTTP_2;

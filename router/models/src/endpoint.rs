@@ -25,7 +25,8 @@ use crate::{Error, Model, ModelDescription, Output, Priority};
 const BATCH_BYTES_MAX: usize = 256 << 10;
 /// The text from which the client learns the number of dimensions.
 const PROBE_TEXT: &str = "dimensions";
-/// An endpoint can serve the wrong model for a while, so the result of a probe expires unless a caller accepts it.
+/// An endpoint can serve the wrong model for a while, so the result of a probe expires unless a caller
+/// accepts it.
 const PROBE_LIFETIME: Duration = Duration::from_secs(60);
 
 /// A model at an HTTP endpoint.
@@ -169,7 +170,8 @@ impl Model for Endpoint {
     ) -> BoxFuture<'_, Result<Vec<Output<f32>>, Error>> {
         Box::pin(async move {
             let is_query_truncated = truncate(&mut query, self.connection.config.max_chars);
-            // Without `top_n`, some endpoints return only their best few results, and others reject the request.
+            // Without `top_n`, some endpoints return only their best few results, and others reject the
+            // request.
             let other_fields = json!({"model": self.model, "query": query, "top_n": texts.len()});
             let operation = Operation {
                 path: "rerank",

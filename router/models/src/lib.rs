@@ -1,7 +1,7 @@
 //! Models that embed and rerank texts.
 //!
-//! Each provider implements [`Model`]. This crate contains the client of HTTP endpoints; `flotilla-onnx` runs local models. Callers
-//! reach a model only by its name in [`Models`], which the operator configures.
+//! Each provider implements [`Model`]. This crate contains the client of HTTP endpoints; `flotilla-onnx` runs
+//! local models. Callers reach a model only by its name in [`Models`], which the operator configures.
 
 mod endpoint;
 mod error;

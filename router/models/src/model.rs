@@ -6,7 +6,8 @@ use futures::future::BoxFuture;
 
 use crate::Error;
 
-/// A model that embeds texts or reranks them. A model that cannot do one of the two returns [`Error::Rejected`].
+/// A model that embeds texts or reranks them. A model that cannot do one of the two returns
+/// [`Error::Rejected`].
 ///
 /// Dropping a future cancels the work that has not started. [`Models`](crate::Models) checks all results.
 pub trait Model: Debug + Send + Sync {
@@ -40,7 +41,8 @@ pub trait Model: Debug + Send + Sync {
 /// The properties of an embedding model that determine its vectors.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ModelDescription {
-    /// A hash of the files of a local model, or the model's name at its endpoint. Contains no address, path or key.
+    /// A hash of the files of a local model, or the model's name at its endpoint. Contains no address, path
+    /// or key.
     pub identity: String,
     /// Number of components of each vector.
     pub dims: u32,
@@ -66,8 +68,8 @@ pub struct Output<T> {
 /// The results for the texts of a call.
 #[derive(Debug)]
 pub struct Outcome<T> {
-    /// In the order of the texts. An error is the message of the model for a text that is itself the cause. The list
-    /// ends early at an outage, and after the first error of a write or of a reranker.
+    /// In the order of the texts. An error is the message of the model for a text that is itself the cause.
+    /// The list ends early at an outage, and after the first error of a write or of a reranker.
     pub results: Vec<Result<Output<T>, String>>,
     /// The failure that has left the remaining texts without a result. No text is its cause.
     pub outage: Option<Error>,
@@ -80,7 +82,8 @@ impl<T> Default for Outcome<T> {
 }
 
 impl<T> Outcome<T> {
-    /// Returns one output for each text, or the first error. `source` names the origin of the text at a position.
+    /// Returns one output for each text, or the first error. `source` names the origin of the text at a
+    /// position.
     pub fn into_outputs(self, source: impl Fn(usize) -> String) -> Result<Vec<Output<T>>, Error> {
         let results = self.results.into_iter().enumerate().map(|(position, result)| {
             result.map_err(|message| Error::Rejected(format!("{}: {message}", source(position))))

@@ -47,7 +47,8 @@ impl Models {
         Ok(())
     }
 
-    /// Downloads and loads the local models, so that the first request does not wait for that. Logs each failure.
+    /// Downloads and loads the local models, so that the first request does not wait for that. Logs each
+    /// failure.
     pub async fn preload(self) {
         for (name, allowed) in self.by_name.iter().filter(|(_, allowed)| allowed.model.provider() == "local")
         {
@@ -76,7 +77,8 @@ impl Models {
 
     /// Returns the vectors of the texts. All have the dimensions of the model, are finite, and are not zero.
     ///
-    /// With [`Priority::Background`], each request to the provider has as much time as remains until `deadline` now.
+    /// With [`Priority::Background`], each request to the provider has as much time as remains until
+    /// `deadline` now.
     pub async fn embed(
         &self,
         name: &str,

@@ -1,8 +1,9 @@
-//! Halves a batch that fails. This finds the provider's limits on the number and the size of texts, and the texts that it
-//! cannot process.
+//! Halves a batch that fails. This finds the provider's limits on the number and the size of texts, and the
+//! texts that it cannot process.
 //!
-//! The status does not show the cause: providers answer a long text or a large batch with 400 or 500, and a wrong model
-//! name with 400 as well. So a text is the cause only if it fails alone, before and after a harmless text succeeds.
+//! The status does not show the cause: providers answer a long text or a large batch with 400 or 500, and a
+//! wrong model name with 400 as well. So a text is the cause only if it fails alone, before and after a
+//! harmless text succeeds.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -12,7 +13,8 @@ use tokio::time::Instant;
 use crate::{Error, Outcome, Output};
 
 const PROBE_TEXT: &str = "probe";
-/// The limit of a provider can also be a size, so a number of texts that was too large can succeed with shorter texts.
+/// The limit of a provider can also be a size, so a number of texts that was too large can succeed with
+/// shorter texts.
 const LIMIT_LIFETIME: Duration = Duration::from_secs(60);
 
 /// The number of texts that a provider has recently accepted, after it has rejected more.
@@ -112,8 +114,8 @@ mod tests {
 
     use super::*;
 
-    /// Sends the words of `texts` to a provider that returns each text, unless `fail` returns an error for the request
-    /// with this number. Also returns the size of each request.
+    /// Sends the words of `texts` to a provider that returns each text, unless `fail` returns an error for
+    /// the request with this number. Also returns the size of each request.
     async fn run(
         texts: &str,
         limit: &BatchLimit,

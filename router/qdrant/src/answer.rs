@@ -20,15 +20,16 @@ use crate::snapshot_store::FileContent;
 const START: &str = "{\"result\":";
 /// Maximum size of the rest of a response after the result, in bytes.
 const END_BYTES_MAX: usize = 64;
-/// Size up to which the start of a result is kept in memory, in bytes. An error before it has its own status code.
+/// Size up to which the start of a result is kept in memory, in bytes. An error before it has its own status
+/// code.
 const FIRST_BYTES: usize = 4 << 20;
 
 /// The response to a successful request.
 pub(crate) enum Answer {
     /// The response up to the end of the result.
     Json(Vec<u8>),
-    /// Parts of the JSON text of the result. An error ends the connection, so that the client does not take the part before it for the
-    /// whole result.
+    /// Parts of the JSON text of the result. An error ends the connection, so that the client does not take
+    /// the part before it for the whole result.
     Parts(BoxStream<'static, Result<Bytes, Failure>>),
     /// A text that is not JSON.
     Text(&'static str),
@@ -57,7 +58,8 @@ impl Answer {
         Answer::Json(result)
     }
 
-    /// Creates the response with the JSON text that `write` writes in parts. A result of any size takes little memory.
+    /// Creates the response with the JSON text that `write` writes in parts. A result of any size takes
+    /// little memory.
     pub(crate) async fn written<F, W>(write: F) -> Result<Answer, Failure>
     where
         F: FnOnce(ResultWriter) -> W,

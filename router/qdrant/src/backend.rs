@@ -1,5 +1,5 @@
-//! Calls of Flotilla's own services within the process. Each call has the identity and the deadline of the request that causes it, so access
-//! rights, tenants, limits and slow-query logs apply as to a gRPC call.
+//! Calls of Flotilla's own services within the process. Each call has the identity and the deadline of the
+//! request that causes it, so access rights, tenants, limits and slow-query logs apply as to a gRPC call.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -28,10 +28,12 @@ const COVERAGE: &str = "flotilla-coverage";
 /// The header with the warnings about the request.
 const WARNING: &str = "flotilla-warning";
 
-/// Maximum number of retries of a write that continues a request, and the longest delay that is worth waiting for.
+/// Maximum number of retries of a write that continues a request, and the longest delay that is worth waiting
+/// for.
 const WRITE_RETRIES_MAX: usize = 10;
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
-/// After its first write, a request waits at most this long for models. Qdrant's Python client cancels it after 5 s.
+/// After its first write, a request waits at most this long for models. Qdrant's Python client cancels it
+/// after 5 s.
 const LATE_EMBEDDING_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// The authenticated caller of a request.
@@ -55,8 +57,8 @@ pub(crate) struct Backend {
     first_write: Arc<OnceLock<Instant>>,
 }
 
-/// The number of partitions that the last response needed, and the number of those that answered. Also the warnings of all
-/// responses.
+/// The number of partitions that the last response needed, and the number of those that answered. Also the
+/// warnings of all responses.
 #[derive(Debug, Default)]
 pub(crate) struct LastCoverage(AtomicU64, Mutex<Warnings>);
 
@@ -93,8 +95,8 @@ impl LastCoverage {
     }
 }
 
-/// Implements the calls. Each line contains the name of the function, the service and its method, and the messages. `coverage` records the
-/// coverage of the response.
+/// Implements the calls. Each line contains the name of the function, the service and its method, and the
+/// messages. `coverage` records the coverage of the response.
 macro_rules! impl_calls {
     ($($name:ident = $service:ident :: $method:ident, $path:literal, $request:ty => $response:ty $(, $coverage:ident)?;)*) => {
         impl Backend {
@@ -148,8 +150,8 @@ impl Backend {
         Backend { api, identity, deadline, coverage, steps: Arc::default(), first_write: Arc::default() }
     }
 
-    /// Sends one of the writes of a request. After the first one, retries while the nodes are behind, because the request would
-    /// otherwise stop halfway. All these writes are idempotent.
+    /// Sends one of the writes of a request. After the first one, retries while the nodes are behind, because
+    /// the request would otherwise stop halfway. All these writes are idempotent.
     pub(crate) async fn write<'a, M: Clone, T, F>(
         &'a self,
         message: M,

@@ -1,5 +1,6 @@
-//! The model `Qdrant/bm25`, which converts a text to a sparse vector. An index is the hash of a term. Its value is the part of BM25
-//! that depends on the text alone; the modifier `idf` of the collection adds the rest during a search.
+//! The model `Qdrant/bm25`, which converts a text to a sparse vector. An index is the hash of a term. Its
+//! value is the part of BM25 that depends on the text alone; the modifier `idf` of the collection adds the
+//! rest during a search.
 
 use std::collections::BTreeMap;
 

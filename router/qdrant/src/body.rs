@@ -1,8 +1,9 @@
-//! Bodies of requests. A large body is parsed block by block, and each block is dropped when it is parsed. So a body and its result
-//! together take hardly more memory than the body.
+//! Bodies of requests. A large body is parsed block by block, and each block is dropped when it is parsed. So
+//! a body and its result together take hardly more memory than the body.
 //!
-//! Only bodies with the content type of JSON are accepted. Otherwise any web page could send requests to a server on the machine of its
-//! reader: browsers ask a server before they send JSON to it, but not before they send text.
+//! Only bodies with the content type of JSON are accepted. Otherwise any web page could send requests to a
+//! server on the machine of its reader: browsers ask a server before they send JSON to it, but not before
+//! they send text.
 
 use std::collections::VecDeque;
 use std::io::{BufReader, Read};
@@ -31,7 +32,8 @@ pub(crate) struct BodyReader {
 }
 
 impl BodyReader {
-    /// Reads a body of at most `bytes_max` bytes, and at most the configured size. The limits also apply after decompression.
+    /// Reads a body of at most `bytes_max` bytes, and at most the configured size. The limits also apply
+    /// after decompression.
     pub(crate) async fn read(
         self,
         headers: &HeaderMap,
@@ -128,7 +130,8 @@ impl JsonBody {
         BufReader::with_capacity(BUFFER_BYTES, BlockReader { blocks: self.blocks, position: 0 })
     }
 
-    /// Parses the body with `seed`, in at most `memory_max` bytes. Other requests do not wait for a large one.
+    /// Parses the body with `seed`, in at most `memory_max` bytes. Other requests do not wait for a large
+    /// one.
     pub(crate) async fn parse<S, T>(self, seed: S, memory_max: usize) -> Result<T, Failure>
     where
         S: for<'de> DeserializeSeed<'de, Value = T>,

@@ -160,8 +160,8 @@ impl<'de> Deserialize<'de> for NoShardKey {
     }
 }
 
-/// A filter under a name that other interfaces use, such as the arguments of the Python client. Unknown members have no effect, as in
-/// Qdrant, so the request would apply to all points.
+/// A filter under a name that other interfaces use, such as the arguments of the Python client. Unknown
+/// members have no effect, as in Qdrant, so the request would apply to all points.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct NoMisnamedFilter;
 
@@ -198,7 +198,8 @@ pub(crate) struct Parameters {
 }
 
 impl Parameters {
-    /// Parses the parameters. Only checks `ordering` and `consistency`, because Flotilla always provides the strongest of them.
+    /// Parses the parameters. Only checks `ordering` and `consistency`, because Flotilla always provides the
+    /// strongest of them.
     pub(crate) fn parse(query: &str) -> Result<Parameters, Failure> {
         let mut parameters = Parameters::default();
         for (name, value) in query.split('&').filter_map(|parameter| parameter.split_once('=')) {

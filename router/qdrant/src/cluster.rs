@@ -1,4 +1,5 @@
-//! The nodes of the cluster and the replicas of a collection. A partition is a shard in Qdrant, a node is a peer.
+//! The nodes of the cluster and the replicas of a collection. A partition is a shard in Qdrant, a node is a
+//! peer.
 
 use axum::http::StatusCode;
 use flotilla_proto::v1;

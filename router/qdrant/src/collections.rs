@@ -1,6 +1,7 @@
 //! Collections: list, create, update and delete; add and remove vectors.
 //!
-//! Flotilla chooses the storage, the optimization and the number of replicas itself. It only [stores](settings) settings for them.
+//! Flotilla chooses the storage, the optimization and the number of replicas itself. It only
+//! [stores](settings) settings for them.
 
 use std::collections::BTreeMap;
 
@@ -405,8 +406,8 @@ impl VectorConfig {
 }
 
 impl HnswConfig {
-    /// Returns the parameters of the graph. `m` is 0 in collections with a graph for each tenant, or during a bulk load. Flotilla then uses
-    /// its default, because its filtered search needs no such graphs.
+    /// Returns the parameters of the graph. `m` is 0 in collections with a graph for each tenant, or during a
+    /// bulk load. Flotilla then uses its default, because its filtered search needs no such graphs.
     fn merge(own: Option<HnswConfig>, default: Option<HnswConfig>) -> Option<v1::HnswParams> {
         let own = own.unwrap_or_default();
         let default = default.unwrap_or_default();

@@ -1,5 +1,6 @@
-//! The constraints of Qdrant's OpenAPI description on the settings of collections. They also apply to settings without an effect in
-//! Flotilla. A wrong type has the status 400, and a value outside its range 422. Unknown and null members are valid.
+//! The constraints of Qdrant's OpenAPI description on the settings of collections. They also apply to
+//! settings without an effect in Flotilla. A wrong type has the status 400, and a value outside its
+//! range 422. Unknown and null members are valid.
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -198,7 +199,8 @@ const LOG: Constraint = Members(&[
 ]);
 
 impl Constraint {
-    /// Checks a body. Returns the settings that Flotilla uses, and the body with only the members that have a constraint.
+    /// Checks a body. Returns the settings that Flotilla uses, and the body with only the members that have a
+    /// constraint.
     pub(crate) fn parse<T: DeserializeOwned>(self, mut body: Value) -> Result<(T, Value), Failure> {
         self.unify_spellings(&mut body);
         self.check("", &body)?;
@@ -228,7 +230,8 @@ impl Constraint {
         }
     }
 
-    /// Removes unknown and null members, because clients reject them in a description. A vector without a name gets the empty one.
+    /// Removes unknown and null members, because clients reject them in a description. A vector without a
+    /// name gets the empty one.
     fn retain_known(self, value: &mut Value) {
         if matches!(self, Vectors) && value["size"].is_number() {
             *value = Value::from_iter([("", value.take())]);

@@ -1,4 +1,5 @@
-//! The description of a collection: its state, its schema and its stored [`settings`]. Clients require all members.
+//! The description of a collection: its state, its schema and its stored [`settings`]. Clients require all
+//! members.
 
 use flotilla_model::schema::{
     AnnotationSubject, CollectionSpec, Datatype, Distance, Hnsw, VectorForm, VectorSpec,
@@ -34,7 +35,8 @@ pub(crate) async fn get(call: RestCall) -> Result<Answer, Failure> {
     let backend = (state != "red").then_some(&call.backend);
     let payload_schema = payload_index::describe_all(backend, &collection, status.records).await?;
     let dense = collection.vectors.values().filter(|vector| vector.form != VectorForm::Sparse);
-    // Scripts wait until this number reaches that of the points, so it includes the small segments that never get an index.
+    // Scripts wait until this number reaches that of the points, so it includes the small segments that never
+    // get an index.
     let waiting = if status.index_progress < 1.0 { status.unindexed_vectors } else { 0 };
     // Approximate, as in Qdrant: `unindexed_vectors` counts a record of a growing segment only once.
     let indexed_count = status.records.saturating_sub(waiting) * dense.count().max(1) as u64;
@@ -135,7 +137,8 @@ fn common_graph(spec: &CollectionSpec) -> Hnsw {
     inheriting.find_map(|(_, vector)| vector.index.hnsw().copied()).unwrap_or_default()
 }
 
-/// Returns the single configuration of a vector without a name, or the configurations by name. Clients distinguish both forms.
+/// Returns the single configuration of a vector without a name, or the configurations by name. Clients
+/// distinguish both forms.
 fn dense_configs(spec: &CollectionSpec) -> Value {
     let mut configs = Map::new();
     for (stored, vector) in spec.vectors.iter().filter(|(_, vector)| vector.form != VectorForm::Sparse) {

@@ -1,7 +1,7 @@
 //! The endpoints of the API, each with the right that it requires.
 //!
-//! The server identifies the caller and checks its right before it reads the body. The services of Flotilla then check the caller's right
-//! on the collection.
+//! The server identifies the caller and checks its right before it reads the body. The services of Flotilla
+//! then check the caller's right on the collection.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -49,7 +49,8 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    /// Answers a call. The timeout also applies between the calls of Flotilla's services: to the body, and to computations.
+    /// Answers a call. The timeout also applies between the calls of Flotilla's services: to the body, and to
+    /// computations.
     pub(crate) async fn call(&self, call: RestCall, timeout: Option<Duration>) -> Result<Answer, Failure> {
         let answer = (self.answer)(call);
         let Some(timeout) = timeout else { return answer.await };
@@ -165,7 +166,8 @@ const ENDPOINTS: &[Endpoint] = &[
     endpoint("GET /healthz", Open, |_| Box::pin(async { Ok(Answer::Text("healthz check passed")) })),
 ];
 
-/// Endpoints of Qdrant that Flotilla does not have, each with the reason. Variable parts as in [`ENDPOINTS`]; `*` matches the rest.
+/// Endpoints of Qdrant that Flotilla does not have, each with the reason. Variable parts as in [`ENDPOINTS`];
+/// `*` matches the rest.
 const UNSUPPORTED: &[(&str, &str)] = &[
     ("* /collections/{name}/shards/{shard}/snapshot*", SHARD_SNAPSHOTS),
     ("* /collections/{name}/shards*", "Shard keys are"),

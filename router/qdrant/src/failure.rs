@@ -10,7 +10,8 @@ use tonic_types::StatusExt as _;
 
 use crate::names::shown_collection;
 
-/// Start of the text of a validation error in a body. The JSON reader also uses it for errors that it reports with a position.
+/// Start of the text of a validation error in a body. The JSON reader also uses it for errors that it reports
+/// with a position.
 pub(crate) const INVALID_BODY: &str = "Validation error in JSON body: ";
 /// Delay before a retry if the server gives none.
 const RETRY_AFTER: Duration = Duration::from_secs(1);

@@ -1,10 +1,13 @@
-//! Filters: JSON as in Qdrant, converted to filters of Flotilla. [`field_condition`] contains the tests of a field.
+//! Filters: JSON as in Qdrant, converted to filters of Flotilla. [`field_condition`] contains the tests of a
+//! field.
 //!
 //! Differences between the two:
 //! - An empty list of conditions is always true in Qdrant, also in `should`. Such lists are left out.
-//! - A test that does not fit the declared type of a field is false in Qdrant, and an error in Flotilla. It becomes false here.
+//! - A test that does not fit the declared type of a field is false in Qdrant, and an error in Flotilla. It
+//!   becomes false here.
 //! - Flotilla's paths enter lists, with or without `[]`: see [`exact_path`].
-//! - Conditions on the elements of a list contain whole paths in Flotilla, and paths within the element in Qdrant.
+//! - Conditions on the elements of a list contain whole paths in Flotilla, and paths within the element in
+//!   Qdrant.
 
 mod alternatives;
 mod exact_path;
@@ -55,8 +58,8 @@ struct MinShould {
     min_count: u64,
 }
 
-/// A condition in JSON. Its kind depends on the members that are present. An unknown member is an error: without it, a misspelled condition
-/// would be always true.
+/// A condition in JSON. Its kind depends on the members that are present. An unknown member is an error:
+/// without it, a misspelled condition would be always true.
 #[derive(Debug, Default, Deserialize)]
 #[serde(remote = "Self", deny_unknown_fields)]
 struct Condition {
@@ -156,7 +159,8 @@ fn convert_all(
 }
 
 impl<'de> Deserialize<'de> for Condition {
-    /// Rejects an object such as `{"has_id": null}`. Without its null members, it would be an empty filter, which always holds.
+    /// Rejects an object such as `{"has_id": null}`. Without its null members, it would be an empty filter,
+    /// which always holds.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Condition, D::Error> {
         struct ConditionVisitor;
         impl<'de> Visitor<'de> for ConditionVisitor {

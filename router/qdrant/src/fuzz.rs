@@ -13,7 +13,8 @@ use crate::failure::Failure;
 use crate::target::TargetCollection;
 use crate::{points_write, query};
 
-/// Reads a body. The first byte selects the request: `u` for an upsert, `o` for a list of operations, any other for a query.
+/// Reads a body. The first byte selects the request: `u` for an upsert, `o` for a list of operations, any
+/// other for a query.
 ///
 /// # Panics
 /// If the body is neither accepted nor rejected as invalid or unsupported.

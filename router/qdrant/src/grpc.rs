@@ -1,5 +1,6 @@
-//! The gRPC API. Each method has the same function as an endpoint of the REST API. Its message becomes a call of this endpoint, and the
-//! result of the endpoint becomes the response. So both APIs have the same rules, rights and errors.
+//! The gRPC API. Each method has the same function as an endpoint of the REST API. Its message becomes a call
+//! of this endpoint, and the result of the endpoint becomes the response. So both APIs have the same rules,
+//! rights and errors.
 //!
 //! There are no generated services: all methods share the code of this module.
 

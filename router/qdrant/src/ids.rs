@@ -1,6 +1,8 @@
-//! Ids of points. A number is a number key, and a text is a text key. Qdrant only allows texts that are UUIDs.
+//! Ids of points. A number is a number key, and a text is a text key. Qdrant only allows texts that are
+//! UUIDs.
 //!
-//! An id keeps the notation of the request. The router converts it to the key of the stored record, as in Flotilla's own API.
+//! An id keeps the notation of the request. The router converts it to the key of the stored record, as in
+//! Flotilla's own API.
 
 use std::collections::BTreeMap;
 use std::fmt;

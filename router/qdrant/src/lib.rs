@@ -1,9 +1,10 @@
-//! The REST API and the gRPC API of Qdrant in front of a router. Qdrant's clients, and the libraries that use them, work with Flotilla
-//! unchanged.
+//! The REST API and the gRPC API of Qdrant in front of a router. Qdrant's clients, and the libraries that use
+//! them, work with Flotilla unchanged.
 //!
-//! Each gRPC call becomes a call of the endpoint of the REST API with the same function. Each call of an endpoint becomes calls of
-//! Flotilla's own services in the same process ([`backend`]). So authentication, access rights, tenants, limits, deadlines and the
-//! slow-query log apply as to Flotilla's own API. The page `Coming from Qdrant` of the documentation lists the differences to Qdrant.
+//! Each gRPC call becomes a call of the endpoint of the REST API with the same function. Each call of an
+//! endpoint becomes calls of Flotilla's own services in the same process ([`backend`]). So authentication,
+//! access rights, tenants, limits, deadlines and the slow-query log apply as to Flotilla's own API. The page
+//! `Coming from Qdrant` of the documentation lists the differences to Qdrant.
 //!
 //! **Layers**, top to bottom. A module uses only modules of lower lines.
 //!
@@ -37,10 +38,11 @@
 //! ```
 //!
 //! Invariants:
-//! - All calls for a request are its steps: the router admits them together, and binds them to the same collections.
+//! - All calls for a request are its steps: the router admits them together, and binds them to the same
+//!   collections.
 //! - A write is read and checked completely before its first part is written.
-//! - The server never confirms a request that it has not carried out. If Flotilla lacks a feature, the response names it. The only
-//!   exceptions are settings that affect storage and speed, but no results.
+//! - The server never confirms a request that it has not carried out. If Flotilla lacks a feature, the
+//!   response names it. The only exceptions are settings that affect storage and speed, but no results.
 
 mod aliases;
 mod answer;
@@ -111,7 +113,8 @@ pub mod messages {
 /// The encoded descriptors of the gRPC API.
 pub const DESCRIPTORS: &[u8] = include_bytes!("generated/qdrant.bin");
 
-/// The version of Qdrant's API that the server implements. Clients warn if it differs too much from their own.
+/// The version of Qdrant's API that the server implements. Clients warn if it differs too much from their
+/// own.
 pub const VERSION: &str = "1.20.0";
 
 /// Settings of the API.
@@ -129,7 +132,8 @@ impl Default for Options {
     }
 }
 
-/// The REST API and the gRPC API of Qdrant. Pass it to a server with [`Options::http_api`](flotilla_router::server::Options::http_api).
+/// The REST API and the gRPC API of Qdrant. Pass it to a server with
+/// [`Options::http_api`](flotilla_router::server::Options::http_api).
 #[derive(Clone, Debug)]
 pub struct QdrantApi {
     usage: Arc<UsageTracker>,

@@ -1,5 +1,5 @@
-//! Limits the memory of conditions and queries while they are parsed and converted. Each of them takes up to a kilobyte, but only three
-//! bytes in JSON, and some conditions are copied.
+//! Limits the memory of conditions and queries while they are parsed and converted. Each of them takes up to
+//! a kilobyte, but only three bytes in JSON, and some conditions are copied.
 
 use std::cell::Cell;
 
@@ -17,8 +17,8 @@ thread_local! {
     static REMAINING_BYTES: Cell<Option<usize>> = const { Cell::new(None) };
 }
 
-/// Limits the memory of all lists that this thread reads, and of all copies that it makes, until it is dropped. Has no effect within
-/// another one.
+/// Limits the memory of all lists that this thread reads, and of all copies that it makes, until it is
+/// dropped. Has no effect within another one.
 pub(crate) struct ListMemory {
     is_outermost: bool,
 }
@@ -51,7 +51,8 @@ pub(crate) fn take_memory(bytes: usize) -> bool {
     remaining.is_some()
 }
 
-/// Returns the memory of the later forms of a condition, value or query: a message for the router, and the router's copy of it.
+/// Returns the memory of the later forms of a condition, value or query: a message for the router, and the
+/// router's copy of it.
 pub(crate) fn converted_bytes<T>() -> usize {
     2 * size_of::<T>().min(MESSAGE_BYTES)
 }
@@ -63,8 +64,8 @@ where
     A: SeqAccess<'de>,
 {
     let _memory = ListMemory::limit();
-    // Only a list that serde has buffered, for a flattened or untagged type, has a known length. The parser has then counted the buffer,
-    // but not the elements.
+    // Only a list that serde has buffered, for a flattened or untagged type, has a known length. The parser
+    // has then counted the buffer, but not the elements.
     let buffered = list.size_hint().unwrap_or(0);
     parse_memory::take_memory::<A::Error>(buffered.saturating_mul(size_of::<T>()))?;
     let mut elements = Vec::with_capacity(buffered.min(LIST_BYTES_MAX / size_of::<T>().max(1)));

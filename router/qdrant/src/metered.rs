@@ -1,7 +1,7 @@
 //! A deserializer that counts the memory of the values that it creates ([`parse_memory`]).
 //!
-//! It wraps any other deserializer. Serde passes the type of each element to it, so it sees the sizes of the elements of all lists
-//! and maps, and a new type of request needs no limit of its own.
+//! It wraps any other deserializer. Serde passes the type of each element to it, so it sees the sizes of the
+//! elements of all lists and maps, and a new type of request needs no limit of its own.
 
 use std::fmt;
 
@@ -16,10 +16,12 @@ use tonic::Status;
 
 use crate::failure::Failure;
 
-/// The name of a member that a visitor reads and drops. Keys of this size or less do not count as entries of a map.
+/// The name of a member that a visitor reads and drops. Keys of this size or less do not count as entries of
+/// a map.
 pub(crate) type MemberName = Box<str>;
 
-/// Runs `parse`, whose [`Metered`] deserializer may take `limit` bytes. They remain reserved until the request ends.
+/// Runs `parse`, whose [`Metered`] deserializer may take `limit` bytes. They remain reserved until the
+/// request ends.
 pub(crate) fn limit_memory<T>(
     limit: usize,
     parse: impl FnOnce() -> serde_json::Result<T>,
@@ -31,7 +33,8 @@ pub(crate) fn limit_memory<T>(
     })??)
 }
 
-/// A large optional member, which takes memory only if it is present. The deserializer does not see the size of a plain box.
+/// A large optional member, which takes memory only if it is present. The deserializer does not see the size
+/// of a plain box.
 #[derive(Debug)]
 pub(crate) struct MeteredBox<T>(Box<T>);
 
@@ -179,7 +182,8 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Metered<A> {
     wrap_visitor! { tuple_variant(len: usize) struct_variant(fields: &'static [&'static str]) }
 }
 
-/// Counts the capacity of a `Vec` of the elements. Has no size hint, so that the visitor's list grows in the same steps.
+/// Counts the capacity of a `Vec` of the elements. Has no size hint, so that the visitor's list grows in the
+/// same steps.
 struct MeteredList<A> {
     list: A,
     len: usize,
@@ -220,7 +224,8 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for MeteredMap<A> {
         if self.key_bytes > size_of::<MemberName>() {
             self.len += 1;
             let bytes = map_entry_bytes(self.len, self.key_bytes + size_of::<S::Value>());
-            // Larger keys belong to serde's buffer for an untagged or flattened type. The buffer and the final map exist at once.
+            // Larger keys belong to serde's buffer for an untagged or flattened type. The buffer and the
+            // final map exist at once.
             let is_buffer = self.key_bytes > size_of::<String>();
             take_memory::<A::Error>(if is_buffer { bytes + bytes / 2 } else { bytes })?;
         }

@@ -1,7 +1,9 @@
-//! Names of collections and vectors. Qdrant allows nearly all characters in them, Flotilla only `A-Z a-z 0-9 _ - .`.
+//! Names of collections and vectors. Qdrant allows nearly all characters in them, Flotilla only
+//! `A-Z a-z 0-9 _ - .`.
 //!
-//! Names that Flotilla allows are stored unchanged. Others are stored in an escaped form: `my notes` as `q--my.20notes`. The escaped form
-//! starts with [`PREFIX`], and each byte except letters, digits, `_` and `-` is written as a dot and two hexadecimal digits.
+//! Names that Flotilla allows are stored unchanged. Others are stored in an escaped form: `my notes` as
+//! `q--my.20notes`. The escaped form starts with [`PREFIX`], and each byte except letters, digits, `_` and
+//! `-` is written as a dot and two hexadecimal digits.
 //!
 //! Qdrant's vector without a name is stored as `default`.
 

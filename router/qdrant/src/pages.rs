@@ -1,4 +1,5 @@
-//! Points that are read page by page and written to the response in the same steps, so that a response of any size takes little memory.
+//! Points that are read page by page and written to the response in the same steps, so that a response of any
+//! size takes little memory.
 
 use bytes::Bytes;
 use flotilla_proto::convert::decode_key;

@@ -8,7 +8,8 @@ use flotilla_model::record::{Payload, Value};
 use serde::de::{DeserializeSeed, Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A payload in a request. Its size is limited while it is read, because a short JSON text can take much memory.
+/// A payload in a request. Its size is limited while it is read, because a short JSON text can take much
+/// memory.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct PayloadJson(pub(crate) Payload);
 

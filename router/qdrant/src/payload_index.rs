@@ -1,5 +1,6 @@
-//! Payload indexes. Flotilla indexes the fields that a collection declares, so an index becomes the declaration of a lenient field. It
-//! accepts values of any type. A field has one index: a second one replaces the first one.
+//! Payload indexes. Flotilla indexes the fields that a collection declares, so an index becomes the
+//! declaration of a lenient field. It accepts values of any type. A field has one index: a second one
+//! replaces the first one.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +25,8 @@ use crate::text_options::{TextOptions, shown_options};
 
 /// Number of indexes that a description counts at the same time.
 const COUNTS_AT_ONCE: usize = 4;
-/// In larger collections, the points of an index include those with values of other types. That count reads no values.
+/// In larger collections, the points of an index include those with values of other types. That count reads
+/// no values.
 const TYPED_COUNT_POINTS_MAX: u64 = 100_000;
 
 /// A new index.
@@ -69,7 +71,8 @@ pub(crate) async fn create(mut call: RestCall) -> Result<Answer, Failure> {
     let path = field_name.without_brackets();
     let (kind, parameters) = parse_schema(schema, &path)?;
     let declared = collection.fields.get(&path);
-    // Applications repeat this request at each start. Without options, it must not replace the rules of a plain text field.
+    // Applications repeat this request at each start. Without options, it must not replace the rules of a
+    // plain text field.
     let keeps_rules = kind == FieldType::text(QdrantRules::default())
         && declared.is_some_and(|declared| declared.is_same_type(&FieldType::TEXT));
     if declared.is_none() {
@@ -114,7 +117,8 @@ pub(crate) async fn delete(call: RestCall) -> Result<Answer, Failure> {
     Answer::json(&call.written())
 }
 
-/// Returns the member `payload_schema` of a collection with this number of points. Without a backend, each index reports all points.
+/// Returns the member `payload_schema` of a collection with this number of points. Without a backend, each
+/// index reports all points.
 pub(crate) async fn describe_all(
     backend: Option<&Backend>,
     collection: &TargetCollection,
@@ -181,7 +185,8 @@ fn describe(spec: &CollectionSpec, path: &str, kind: &FieldType, points: u64) ->
     shown
 }
 
-/// Returns the type of the field with this dotted path, and the parameters to store. They are null if `schema` is only a type.
+/// Returns the type of the field with this dotted path, and the parameters to store. They are null if
+/// `schema` is only a type.
 fn parse_schema(schema: Value, path: &str) -> Result<(FieldType, Value), Failure> {
     let (parameters, mut given) = match schema {
         Value::String(name) => (IndexParameters::deserialize(json!({"type": name}))?, Value::Null),

@@ -1,5 +1,5 @@
-//! Writes of points. A request, or a list of operations, is read and checked completely before its first part is written. The parts are then
-//! written one after another; each part is atomic for each partition.
+//! Writes of points. A request, or a list of operations, is read and checked completely before its first part
+//! is written. The parts are then written one after another; each part is atomic for each partition.
 
 mod computed_vectors;
 mod encoder;

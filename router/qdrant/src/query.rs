@@ -1,5 +1,5 @@
-//! Queries, and the older searches. The adapter only [translates](translate) them to Flotilla's query tree, and converts the scores of
-//! the result to the form that they have in Qdrant.
+//! Queries, and the older searches. The adapter only [translates](translate) them to Flotilla's query tree,
+//! and converts the scores of the result to the form that they have in Qdrant.
 
 mod admission;
 mod document_examples;
@@ -268,8 +268,8 @@ impl<'a> Batch<'a> {
         Ok(Batch { reader, groups: split_queries(plans).into_iter(), form })
     }
 
-    /// Runs the next queries. All of them end before their first result is written. Otherwise they would keep their permits while a
-    /// slow client reads, and the searches of other clients would wait.
+    /// Runs the next queries. All of them end before their first result is written. Otherwise they would keep
+    /// their permits while a slow client reads, and the searches of other clients would wait.
     async fn next_results(&mut self) -> Result<Option<Vec<QueryResult>>, Failure> {
         let mut running: Vec<BoxFuture<'_, Result<Vec<QueryResult>, Failure>>> = Vec::new();
         for group in self.groups.by_ref().take(GROUPS_AT_ONCE) {
@@ -310,7 +310,8 @@ async fn run_group(
     Ok(results.collect())
 }
 
-/// Splits the queries of a batch into groups. Each group contains simple searches that the router accepts in one call, or one other query.
+/// Splits the queries of a batch into groups. Each group contains simple searches that the router accepts in
+/// one call, or one other query.
 fn split_queries(plans: Vec<QueryPlan<'_>>) -> Vec<Vec<QueryPlan<'_>>> {
     let mut groups: Vec<Vec<QueryPlan<'_>>> = Vec::new();
     let mut hits: u32 = 0;

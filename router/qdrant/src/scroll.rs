@@ -188,8 +188,8 @@ fn invalid_start(start: &Json) -> Failure {
     Failure::invalid("order_by.start_from", format!("value {start} invalid, must be a number or a datetime"))
 }
 
-/// The gRPC API returns integers from 2^63 on as floats. For such a float, returns the first integer that is rounded to it, so that the
-/// next page omits no point.
+/// The gRPC API returns integers from 2^63 on as floats. For such a float, returns the first integer that is
+/// rounded to it, so that the next page omits no point.
 fn float_start(float: f64, is_descending: bool) -> Value {
     /// Half the distance between two floats of this size.
     const ROUNDING_MAX: i128 = 1_024;

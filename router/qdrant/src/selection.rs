@@ -246,7 +246,8 @@ fn scale_to_unit_length(values: &mut [f32]) {
     }
 }
 
-/// Checks the number of paths or names in a member of the request. Each point of the response is compared with all of them.
+/// Checks the number of paths or names in a member of the request. Each point of the response is compared
+/// with all of them.
 fn check_count(member: &str, count: usize) -> Result<(), Failure> {
     match count {
         0..=PROJECTION_MAX => Ok(()),
@@ -312,7 +313,8 @@ pub(crate) struct ShownPoint<'a> {
 }
 
 impl ShownPoint<'_> {
-    /// Returns the record with only the requested parts. Its vectors have their names in Qdrant; `None`: they were not requested.
+    /// Returns the record with only the requested parts. Its vectors have their names in Qdrant; `None`: they
+    /// were not requested.
     pub(crate) fn into_parts(mut self) -> (Record, Option<NamedVectors>) {
         let vectors = std::mem::take(&mut self.record.vectors)
             .into_iter()

@@ -1,7 +1,7 @@
 //! The settings that Flotilla's schema cannot express, stored as annotations of the collection.
 //!
-//! Each setting that a request can change alone has its own annotation with a value in JSON, such as `qdrant.hnsw_config.m`. So an
-//! update needs no read, and concurrent updates do not overwrite each other.
+//! Each setting that a request can change alone has its own annotation with a value in JSON, such as
+//! `qdrant.hnsw_config.m`. So an update needs no read, and concurrent updates do not overwrite each other.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,8 @@ pub(crate) fn key(subject: AnnotationSubject<'_>, path: &str) -> String {
     subject.key(&format!("{PREFIX}{path}"))
 }
 
-/// Converts the members of an object to annotations. Skips null settings, but keeps the null members of a section.
+/// Converts the members of an object to annotations. Skips null settings, but keeps the null members of a
+/// section.
 pub(crate) fn to_annotations(subject: AnnotationSubject<'_>, settings: &Value) -> Annotations {
     let mut annotations = Annotations::new();
     for (name, value) in members(settings) {

@@ -1,5 +1,5 @@
-//! The strict mode of a collection: limits on requests, with the errors of Qdrant. This module contains the checks that need only the
-//! request and the schema. Rates and sizes are in `usage`.
+//! The strict mode of a collection: limits on requests, with the errors of Qdrant. This module contains the
+//! checks that need only the request and the schema. Rates and sizes are in `usage`.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

@@ -60,12 +60,14 @@ impl TargetCollection {
         &self.placement
     }
 
-    /// Returns the vector with this name in Qdrant. Without a name, returns the vector without one, or else the only vector.
+    /// Returns the vector with this name in Qdrant. Without a name, returns the vector without one, or else
+    /// the only vector.
     pub(crate) fn vector(&self, using: &str) -> Result<VectorField<'_>, Failure> {
         vector_field(self, using)
     }
 
-    /// Like [`TargetCollection::vector`], for a document. If no vector fits an empty name, returns the only one with this model.
+    /// Like [`TargetCollection::vector`], for a document. If no vector fits an empty name, returns the only
+    /// one with this model.
     pub(crate) fn document_vector(&self, using: &str, model: &str) -> Result<VectorField<'_>, Failure> {
         let named = self.vector(using);
         let is_plain = named.as_ref().is_ok_and(|field| !self.embeddings.contains_key(field.stored));
@@ -140,7 +142,8 @@ impl VectorField<'_> {
         rows.iter_mut().flatten().for_each(|value| *value = value.clamp(0.0, 255.0).trunc());
     }
 
-    /// Converts a plain vector for a multivector to one row, and checks the shape. `location` is its position in the request.
+    /// Converts a plain vector for a multivector to one row, and checks the shape. `location` is its position
+    /// in the request.
     pub(crate) fn fit(&self, location: impl Display, vector: &mut Vector) -> Result<(), Failure> {
         self.cast(vector);
         let reason = match vector {

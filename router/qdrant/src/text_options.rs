@@ -40,7 +40,8 @@ enum StemmerType {
 }
 
 impl TextOptions {
-    /// Returns the checked rules. `language` selects the stop words and the stemmer, unless the options contain them.
+    /// Returns the checked rules. `language` selects the stop words and the stemmer, unless the options
+    /// contain them.
     pub(crate) fn into_rules(self, language: Option<&str>) -> Result<QdrantRules, Violation> {
         let language = language.map(language_name);
         if let Some(language) = language.as_ref().filter(|language| stop_list(language).is_none()) {

@@ -1,4 +1,5 @@
-//! Members that have a text as their short form. An untagged enum would copy the object, and hide the reason why it is invalid.
+//! Members that have a text as their short form. An untagged enum would copy the object, and hide the reason
+//! why it is invalid.
 
 use std::fmt;
 use std::marker::PhantomData;

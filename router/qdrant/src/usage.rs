@@ -1,5 +1,5 @@
-//! The limits of the strict mode that depend on earlier requests: rates, the size of a collection, and the memory of its nodes. Each
-//! router has its own token buckets.
+//! The limits of the strict mode that depend on earlier requests: rates, the size of a collection, and the
+//! memory of its nodes. Each router has its own token buckets.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -172,7 +172,8 @@ impl<T: Copy> ExpiringMap<T> {
         entries.get(&id).filter(|(_, expiry)| Instant::now() < *expiry).map(|(value, _)| *value)
     }
 
-    /// Changes a value and renews its lifetime. A new entry starts with `initial`, and evicts the expired ones.
+    /// Changes a value and renews its lifetime. A new entry starts with `initial`, and evicts the expired
+    /// ones.
     fn update<R>(
         &self,
         id: CollectionId,

@@ -1,5 +1,5 @@
-//! Vectors in JSON: a list of numbers, a list of such lists, or an object with `indices` and `values`. In a request, also a
-//! text with its model. A point has one vector, or an object with vectors by name.
+//! Vectors in JSON: a list of numbers, a list of such lists, or an object with `indices` and `values`. In a
+//! request, also a text with its model. A point has one vector, or an object with vectors by name.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -344,8 +344,9 @@ impl Serialize for ShownVector<'_> {
     }
 }
 
-/// The vectors of a point in a response: a single vector if it is the one without a name, or else an object with all vectors. A sparse
-/// vector is itself an object, which clients would take for vectors by name, so it is never alone.
+/// The vectors of a point in a response: a single vector if it is the one without a name, or else an object
+/// with all vectors. A sparse vector is itself an object, which clients would take for vectors by name, so it
+/// is never alone.
 pub(crate) struct ShownVectors<'a> {
     /// The vectors by their stored names.
     pub(crate) vectors: &'a BTreeMap<String, Vector>,

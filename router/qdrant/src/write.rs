@@ -1,7 +1,8 @@
 //! Checked writes of points, and how Flotilla's services carry them out.
 //!
-//! Changes of payloads and vectors become patches, and `update_filter` becomes the condition of a write. So the partitions apply them
-//! to the newest state of each record, and concurrent writers neither conflict nor undo each other's changes.
+//! Changes of payloads and vectors become patches, and `update_filter` becomes the condition of a write. So
+//! the partitions apply them to the newest state of each record, and concurrent writers neither conflict nor
+//! undo each other's changes.
 
 use std::collections::BTreeSet;
 
@@ -235,7 +236,8 @@ impl PointWriter<'_> {
                     self.patch(list).await?.into_iter().try_for_each(check_conflict)?;
                 }
             }
-            // A patch by filter has a limited number of matches. The condition skips the points that no longer match.
+            // A patch by filter has a limited number of matches. The condition skips the points that no
+            // longer match.
             Target::Filter(filter) => {
                 let collection = self.collection.name.clone();
                 let scan = v1::ScanRequest { collection, filter: Some(filter.clone()), ..Default::default() };

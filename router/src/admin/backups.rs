@@ -1,8 +1,9 @@
 //! Backups and restores: takes a consistent cut over partitions, and forwards all other calls to their nodes.
 //!
-//! A cut first pins a state of each partition, and then confirms that none has changed. The first attempt does not delay writes. It
-//! succeeds if there are none, and otherwise proves that all partitions have a leader. Further attempts pause the writes between both
-//! phases, with a growing limit. The first two attempts let hibernating partitions sleep: see [`idle`].
+//! A cut first pins a state of each partition, and then confirms that none has changed. The first attempt
+//! does not delay writes. It succeeds if there are none, and otherwise proves that all partitions have a
+//! leader. Further attempts pause the writes between both phases, with a growing limit. The first two
+//! attempts let hibernating partitions sleep: see [`idle`].
 //!
 //! If the caller allows it, the cut omits the collections with an unavailable partition, and lists them.
 
@@ -36,11 +37,13 @@ use crate::nodes::placement::PinnedPlacement;
 const PAUSES_MS: [u64; 7] = [0, 250, 500, 1_000, 2_000, 4_000, 8_000];
 /// Attempts with a longer pause wake the hibernating partitions, so that these can pause too.
 const IDLE_PAUSE_MS_MAX: u64 = PAUSES_MS[1];
-/// The second phase may take this long, plus twice the time of the first. The next attempt avoids a node that has become silent.
+/// The second phase may take this long, plus twice the time of the first. The next attempt avoids a node that
+/// has become silent.
 const CONFIRM_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// Time without a leader after which a cut omits a collection. An election takes about 3 s.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Replaces [`LEADER_TIMEOUT`] for a collection that the previous cut has omitted, so that it does not delay each marker.
+/// Replaces [`LEADER_TIMEOUT`] for a collection that the previous cut has omitted, so that it does not delay
+/// each marker.
 const OMITTED_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -185,7 +188,8 @@ async fn try_cut(
             };
             Box::pin(deadline.enforce(forward(router, pinned.node.0, message, deadline, rpc!(confirm))))
         });
-    // After an error, such as a change of the leader, the next attempt finds the new state or reports the reason.
+    // After an error, such as a change of the leader, the next attempt finds the new state or reports the
+    // reason.
     let (confirmed, are_idle_unchanged) =
         tokio::join!(run_all(confirmations.collect()), idle::confirm(router, &members, &idle_pins, deadline));
     let mut pins = idle_pins;
@@ -281,7 +285,8 @@ fn pin<'a>(
     })
 }
 
-/// Drops a failed attempt on the nodes, which also ends its pauses. A node that does not respond drops it later.
+/// Drops a failed attempt on the nodes, which also ends its pauses. A node that does not respond drops it
+/// later.
 async fn release(router: &Router, cut: u64, nodes: BTreeSet<NodeId>) {
     let deadline = Deadline::after(RELEASE_TIMEOUT);
     let calls = nodes.into_iter().map(|node| -> BoxFuture<'_, _> {

@@ -1,5 +1,5 @@
-//! Operations on collections. The router checks the request, the meta group applies it, and the router waits for the new
-//! placement map before it responds.
+//! Operations on collections. The router checks the request, the meta group applies it, and the router waits
+//! for the new placement map before it responds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,7 +50,8 @@ pub(crate) async fn create(
     Ok(response)
 }
 
-/// Reports requested text options that the resulting collection lacks: a leader of an older version skips unknown message fields.
+/// Reports requested text options that the resulting collection lacks: a leader of an older version skips
+/// unknown message fields.
 fn check_text_options_applied(
     fields: &BTreeMap<String, FieldType>,
     settings: BTreeMap<String, TextSettings>,

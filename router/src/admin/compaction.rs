@@ -1,7 +1,8 @@
 //! Compaction on request: lets all nodes remove the deleted data of a collection from their files.
 //!
-//! The router calls every node, because a node can have data of a replica that has moved away. If no node reports remaining work,
-//! a second round lets them rewrite their logs. It also detects data that a Raft snapshot has copied during the first round.
+//! The router calls every node, because a node can have data of a replica that has moved away. If no node
+//! reports remaining work, a second round lets them rewrite their logs. It also detects data that a Raft
+//! snapshot has copied during the first round.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -29,7 +29,8 @@ pub async fn collection_status(
     deadline: Deadline,
 ) -> Result<v1::GetCollectionResponse, Status> {
     let deadline = deadline.capped(STATUS_TIMEOUT);
-    // Only leaders have the errors of the fill, and a follower can lack records that have just become pending.
+    // Only leaders have the errors of the fill, and a follower can lack records that have just become
+    // pending.
     if !router.placement.pinned(name, deadline).await?.spec.embeddings.is_empty() {
         let timeout = LEADER_TIMEOUT.min(deadline.remaining() / 2);
         if let Ok(response) =
@@ -87,7 +88,8 @@ pub(crate) async fn read_status(
     }
 }
 
-/// Adds the status of a vector in one partition to `total`. The measured recall is weighted by the number of samples.
+/// Adds the status of a vector in one partition to `total`. The measured recall is weighted by the number of
+/// samples.
 fn add_vector_status(total: &mut v1::VectorStatus, part: v1::VectorStatus) {
     if let Some(v1::Recall { measured: Some(measured), samples: samples @ 1.., .. }) = part.recall {
         let recall = total.recall.get_or_insert_default();
@@ -130,7 +132,8 @@ fn sum_status(
                 total.disk_bytes += part.disk_bytes;
                 total.stale_records += part.stale_records;
                 total.stored_bytes += part.stored_bytes;
-                // The slowest partition determines the total. If one partition has no estimate, the total has none.
+                // The slowest partition determines the total. If one partition has no estimate, the total has
+                // none.
                 total.index_eta_ms =
                     total.index_eta_ms.zip(part.index_eta_ms).map(|(longest, more)| longest.max(more));
                 total.indexing.extend(part.indexing);

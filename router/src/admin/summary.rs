@@ -1,7 +1,7 @@
 //! The summary of the cluster, for the console and for `flotilla status`.
 //!
-//! Every part is optional: a node or a meta group that does not answer causes a notice, not an error. Collections
-//! that the caller may not see are removed before anything is counted.
+//! Every part is optional: a node or a meta group that does not answer causes a notice, not an error.
+//! Collections that the caller may not see are removed before anything is counted.
 
 mod history;
 mod notices;

@@ -1,4 +1,5 @@
-//! Usage per tenant, from the placement map, from a replica of each partition, and from the request counters of the meta group.
+//! Usage per tenant, from the placement map, from a replica of each partition, and from the request counters
+//! of the meta group.
 
 use std::collections::BTreeMap;
 
@@ -17,11 +18,12 @@ use crate::request::tenant::rate_limit::LeaseClient;
 /// Collections that are queried at once.
 const CONCURRENT_COLLECTIONS: usize = 8;
 
-/// Returns the usage of the caller's tenant. A caller without a tenant gets the usage of all tenants, or of the one that the
-/// request names.
+/// Returns the usage of the caller's tenant. A caller without a tenant gets the usage of all tenants, or of
+/// the one that the request names.
 ///
 /// # Errors
-/// `PERMISSION_DENIED` for the usage of another tenant. Also fails if the status of a collection is unavailable.
+/// `PERMISSION_DENIED` for the usage of another tenant. Also fails if the status of a collection is
+/// unavailable.
 pub(crate) async fn usage(
     router: &Router,
     request: v1::UsageRequest,

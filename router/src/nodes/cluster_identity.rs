@@ -1,7 +1,8 @@
 //! Identifies the cluster that the router follows, so that the router never uses nodes of another one.
 //!
-//! A node that has lost its data folder can have created a second, empty cluster at its old address. The router therefore compares
-//! the cluster ids of all configured nodes before it follows the first map. Afterwards, it uses only nodes of the same cluster.
+//! A node that has lost its data folder can have created a second, empty cluster at its old address. The
+//! router therefore compares the cluster ids of all configured nodes before it follows the first map.
+//! Afterwards, it uses only nodes of the same cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,8 +42,8 @@ impl ClusterIdentity {
         ClusterIdentity { pool, followed: Mutex::default() }
     }
 
-    /// Selects the cluster of the nodes at these addresses, unless the router follows one. Nodes that do not answer delay this by
-    /// [`RESPONSE_TIMEOUT`] at most.
+    /// Selects the cluster of the nodes at these addresses, unless the router follows one. Nodes that do not
+    /// answer delay this by [`RESPONSE_TIMEOUT`] at most.
     ///
     /// # Errors
     /// If no node answers, or if the nodes belong to different clusters.
@@ -82,8 +83,8 @@ impl ClusterIdentity {
         Ok(())
     }
 
-    /// Returns a failure if more than `members` nodes at these addresses belong to another cluster. They did not answer when the
-    /// router started, and the followed cluster is probably a second, empty one.
+    /// Returns a failure if more than `members` nodes at these addresses belong to another cluster. They did
+    /// not answer when the router started, and the followed cluster is probably a second, empty one.
     pub(crate) async fn find_larger_cluster(
         &self,
         addresses: &[String],
@@ -119,8 +120,8 @@ impl ClusterIdentity {
         if self.accepts(address, &node) { Ok(()) } else { Err(foreign_node(address)) }
     }
 
-    /// Whether the node at this address, which sent this answer, belongs to the followed cluster. Otherwise the router does not
-    /// send requests to this address until a node of the followed cluster answers there.
+    /// Whether the node at this address, which sent this answer, belongs to the followed cluster. Otherwise
+    /// the router does not send requests to this address until a node of the followed cluster answers there.
     pub(crate) fn accepts(&self, address: &str, node: &shard::NodeResponse) -> bool {
         let followed = self.followed.lock().clone();
         let is_foreign =

@@ -1,4 +1,5 @@
-//! The coverage of a response: which partitions answered, from which node and at which log index, and which did not.
+//! The coverage of a response: which partitions answered, from which node and at which log index, and which
+//! did not.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +24,8 @@ pub struct CoverageBuilder {
 }
 
 impl CoverageBuilder {
-    /// Records that `partition` answered from `node` at log index `index`. Of several responses, the lowest index counts.
+    /// Records that `partition` answered from `node` at log index `index`. Of several responses, the lowest
+    /// index counts.
     pub fn record_response(&mut self, partition: PartitionId, index: LogIndex, node: NodeId) {
         let lowest = self.answered.entry(partition).or_insert((index, node));
         if index < lowest.0 {
@@ -31,8 +33,8 @@ impl CoverageBuilder {
         }
     }
 
-    /// Records that `partition` acknowledged a write on `node` at `index`. Of several, the highest index counts: a read at this
-    /// index sees all of them.
+    /// Records that `partition` acknowledged a write on `node` at `index`. Of several, the highest index
+    /// counts: a read at this index sees all of them.
     pub fn record_write(&mut self, partition: PartitionId, index: LogIndex, node: NodeId) {
         let highest = self.answered.entry(partition).or_insert((index, node));
         if index > highest.0 {

@@ -62,7 +62,8 @@ pub fn deadline_exceeded(reason: &str) -> Status {
     ApiError::DeadlineExceeded(reason.to_owned()).into()
 }
 
-/// Adds to the status of a started write that the nodes may still apply it, if the deadline expired or the quorum was lost.
+/// Adds to the status of a started write that the nodes may still apply it, if the deadline expired or the
+/// quorum was lost.
 pub fn with_unknown_outcome(status: Status) -> Status {
     if status.code() != Code::DeadlineExceeded && !api_error::is_quorum_lost(&status) {
         return status;

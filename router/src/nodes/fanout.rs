@@ -1,26 +1,30 @@
-//! One call to one partition: choice of the replica, deadline and retries. Also runs many such calls concurrently.
+//! One call to one partition: choice of the replica, deadline and retries. Also runs many such calls
+//! concurrently.
 //!
-//! A call is a sequence of **attempts**, each to one replica, within the request's deadline. The result of an attempt decides
-//! the next step:
+//! A call is a sequence of **attempts**, each to one replica, within the request's deadline. The result of an
+//! attempt decides the next step:
 //! - Stale placement: the router takes over the newer placement from the refusal, and the whole request
 //!   restarts ([`CallError::StalePlacement`]).
-//! - Not the leader: the router calls the leader named in the refusal, else the next replica. After the last one it pauses
-//!   briefly and starts over.
+//! - Not the leader: the router calls the leader named in the refusal, else the next replica. After the last
+//!   one it pauses briefly and starts over.
 //! - Unavailable, or the connection broke: the same, with the next replica.
 //! - Damaged data: the next replica. The error is returned when no other replica can answer.
-//! - No response within [`Options::attempt_timeout`](crate::Options): the router calls the next replica **as well** and keeps
-//!   the first call open. A frozen node then costs little time, and a slow node can still answer. The further pages of a scan wait
-//!   longer, because other replicas do not have the state of the first page.
+//! - No response within [`Options::attempt_timeout`](crate::Options): the router calls the next replica **as
+//!   well** and keeps the first call open. A frozen node then costs little time, and a slow node can still
+//!   answer. The further pages of a scan wait longer, because other replicas do not have the state of the
+//!   first page.
 //! - A read from any replica that takes longer than most: a hedge ([`hedge`](crate::nodes::hedge)).
 //! - Any other error is returned to the caller.
 //!
-//! If a partition has lost its quorum, the call fails after one round ([`node_monitor`](crate::nodes::node_monitor)).
+//! If a partition has lost its quorum, the call fails after one round
+//! ([`node_monitor`](crate::nodes::node_monitor)).
 //!
-//! The first successful response wins, and the other attempts are dropped. Duplicate calls are harmless: reads change nothing,
-//! and every write carries an id ([`write`](crate::records::write)). Replicas that failed recently are called last
-//! ([`health`](crate::nodes::health)).
+//! The first successful response wins, and the other attempts are dropped. Duplicate calls are harmless:
+//! reads change nothing, and every write carries an id ([`write`](crate::records::write)). Replicas that
+//! failed recently are called last ([`health`](crate::nodes::health)).
 //!
-//! A node's deadline is the remaining time less a margin. Calls run inside the caller's future; dropping it cancels them.
+//! A node's deadline is the remaining time less a margin. Calls run inside the caller's future; dropping it
+//! cancels them.
 
 pub(crate) mod meta;
 mod replica_queue;
@@ -62,8 +66,8 @@ use crate::nodes::pool::Pool;
 use crate::nodes::random::RandomSource;
 use crate::nodes::read_options::{Preference, ReadOptions};
 
-/// Pauses between two rounds over the replicas, first and longest. They are short, because a partition elects a new leader
-/// within seconds.
+/// Pauses between two rounds over the replicas, first and longest. They are short, because a partition elects
+/// a new leader within seconds.
 const ROUND_PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(250));
 /// The next replica is called as well after this fraction (1/n) of the remaining time.
 const ATTEMPT_TIMEOUT_DIVISOR: u32 = 3;
@@ -96,10 +100,11 @@ pub enum ReplicaSelector<'a> {
     Leader,
     /// Any replica that these read options allow.
     AllowedBy(&'a ReadOptions),
-    /// First this node, because it has the view at this log index; then any other replica that has applied this index.
+    /// First this node, because it has the view at this log index; then any other replica that has applied
+    /// this index.
     WithView(NodeId, LogIndex),
-    /// Like `WithView`, for the pages of a scan. The other replicas usually show a newer state, so the router waits longer for this
-    /// node.
+    /// Like `WithView`, for the pages of a scan. The other replicas usually show a newer state, so the router
+    /// waits longer for this node.
     OnlyView(NodeId, LogIndex),
 }
 
@@ -211,8 +216,8 @@ pub struct Fanout {
 }
 
 impl Fanout {
-    /// Creates a fanout over the connections of `pool`. `attempt_timeout_max` limits the wait for one replica before the next one is
-    /// called as well. Reads prefer the replicas in `zone`, unless it is empty.
+    /// Creates a fanout over the connections of `pool`. `attempt_timeout_max` limits the wait for one replica
+    /// before the next one is called as well. Reads prefer the replicas in `zone`, unless it is empty.
     pub(crate) fn new(
         pool: Arc<Pool>,
         placement: Arc<Placement>,
@@ -286,7 +291,8 @@ impl Fanout {
         }
     }
 
-    /// Calls one partition on `node`, without retries. The result does not affect the recorded health of the node.
+    /// Calls one partition on `node`, without retries. The result does not affect the recorded health of the
+    /// node.
     pub(crate) async fn call_node<T, F>(
         &self,
         call: PartitionCall<'_>,
@@ -448,8 +454,9 @@ async fn next_ended<F: Future>(
     }
 }
 
-/// Runs the calls, at most [`CONCURRENT_CALLS_MAX`] at once, and returns their results in the order of the calls. The first
-/// failure ends all of them. With `allows_partial`, the result contains the status of an unavailable partition instead.
+/// Runs the calls, at most [`CONCURRENT_CALLS_MAX`] at once, and returns their results in the order of the
+/// calls. The first failure ends all of them. With `allows_partial`, the result contains the status of an
+/// unavailable partition instead.
 pub async fn run_all_or_fail<T>(
     calls: Vec<BoxFuture<'_, Result<T, CallError>>>,
     allows_partial: bool,
@@ -475,7 +482,8 @@ fn accept<T>(allows_partial: bool, result: Result<T, CallError>) -> Result<Resul
     }
 }
 
-/// Runs all calls to their end, at most [`CONCURRENT_CALLS_MAX`] at once, and returns their results in the order of the calls.
+/// Runs all calls to their end, at most [`CONCURRENT_CALLS_MAX`] at once, and returns their results in the
+/// order of the calls.
 pub async fn run_all<R>(calls: Vec<BoxFuture<'_, R>>) -> Vec<R> {
     let mut results: Vec<Option<R>> = calls.iter().map(|_| None).collect();
     let mut running = BoundedCalls::new(calls);

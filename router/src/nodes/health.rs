@@ -1,11 +1,12 @@
 //! Health and latency of the nodes, as this router measures them.
 //!
-//! After [`FAILURES_MAX`] failures in a row (broken connections or timeouts) a node's **circuit** opens for a short time, with
-//! jitter. The time grows with each further failure. The router calls a node with an open circuit last. When the time is over,
-//! one call at a time may probe the node, and any response closes the circuit. A circuit never causes a refusal: it only orders
-//! the replicas.
+//! After [`FAILURES_MAX`] failures in a row (broken connections or timeouts) a node's **circuit** opens for a
+//! short time, with jitter. The time grows with each further failure. The router calls a node with an open
+//! circuit last. When the time is over, one call at a time may probe the node, and any response closes the
+//! circuit. A circuit never causes a refusal: it only orders the replicas.
 //!
-//! The latency is an exponentially smoothed average. It decays with age, so that the router tries a slow node again later.
+//! The latency is an exponentially smoothed average. It decays with age, so that the router tries a slow node
+//! again later.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -57,7 +58,8 @@ impl Health {
         }
     }
 
-    /// Records a response from `node` after `time`. A refusal has no `time`, because it does not measure the latency.
+    /// Records a response from `node` after `time`. A refusal has no `time`, because it does not measure the
+    /// latency.
     pub(crate) fn record_response(&self, node: NodeId, time: Option<Duration>, now: Instant) {
         self.with(node, |circuit| circuit.on_response(time, now));
     }

@@ -1,5 +1,6 @@
-//! Hedged reads: when to call a second replica although the first may still answer. A hedge is sent after the 95th percentile
-//! of the operation's latency, and only for 5 % of the calls, so that hedges do not overload a slow cluster.
+//! Hedged reads: when to call a second replica although the first may still answer. A hedge is sent after the
+//! 95th percentile of the operation's latency, and only for 5 % of the calls, so that hedges do not overload
+//! a slow cluster.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -69,8 +70,8 @@ const BUCKETS: usize = 48;
 /// After this many calls, all counts are halved, so that recent calls weigh more.
 const CALLS_MAX: u32 = 1_024;
 
-/// A latency histogram. The first bucket ends at 100 µs, each further one at √2 times the end of the bucket before, and the
-/// last one has no upper bound.
+/// A latency histogram. The first bucket ends at 100 µs, each further one at √2 times the end of the bucket
+/// before, and the last one has no upper bound.
 #[derive(Debug)]
 struct LatencyHistogram {
     counts: [u32; BUCKETS],

@@ -1,8 +1,8 @@
 //! gRPC without a network: in-memory pipes between a client and a server in one process.
 //!
 //! [`pair`] returns both ends. The [`Connector`] opens pipes, and the [`Listener`] passes them to tonic's
-//! `serve_with_incoming`. The backlog and the buffer of each pipe are bounded. The encoding is the same as over TCP, so an
-//! embedded database runs the same code as a cluster.
+//! `serve_with_incoming`. The backlog and the buffer of each pipe are bounded. The encoding is the same as
+//! over TCP, so an embedded database runs the same code as a cluster.
 
 use std::io;
 use std::pin::Pin;

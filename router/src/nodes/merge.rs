@@ -1,8 +1,8 @@
 //! Merges the responses of many partitions into one. Pure functions.
 //!
-//! Hits are sorted by distance, then by key. NaN distances are last, and both zeros are equal. Records of a page are sorted by
-//! position. A page ends where the fetched records of a partition end and the partition has more, because the next record may be
-//! one of those.
+//! Hits are sorted by distance, then by key. NaN distances are last, and both zeros are equal. Records of a
+//! page are sorted by position. A page ends where the fetched records of a partition end and the partition
+//! has more, because the next record may be one of those.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};

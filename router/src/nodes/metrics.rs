@@ -1,4 +1,5 @@
-//! The router's metrics. The caller provides the registry, so an embedded node and its router share one metrics page.
+//! The router's metrics. The caller provides the registry, so an embedded node and its router share one
+//! metrics page.
 
 use std::collections::BTreeSet;
 use std::future::Future;

@@ -1,10 +1,11 @@
 //! The transport of a call to a node: a network connection, or the services of this process.
 //!
-//! Both use the same requests and responses with the same encoding, so the layers above run the same code in every deployment.
-//! Within the process a call has no frames, flow control or connections. It runs on its own task, like a call from the network,
-//! and ends when its caller drops it. Most partition calls within the process avoid even the encoding: see
-//! [`NodeClient`](crate::nodes::node_client::NodeClient). The router also shares the placement map of the node: to encode and decode a map
-//! with 1,000 collections took 28 ms (2026-12).
+//! Both use the same requests and responses with the same encoding, so the layers above run the same code in
+//! every deployment. Within the process a call has no frames, flow control or connections. It runs on its own
+//! task, like a call from the network, and ends when its caller drops it. Most partition calls within the
+//! process avoid even the encoding: see [`NodeClient`](crate::nodes::node_client::NodeClient). The router
+//! also shares the placement map of the node: to encode and decode a map with 1,000 collections took 28 ms
+//! (2026-12).
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -58,8 +59,8 @@ impl NodeChannel {
         }
     }
 
-    /// Creates a transport to these services: `all` contains every service of the node, `shard` is its partition service. `maps`
-    /// receives its placement maps.
+    /// Creates a transport to these services: `all` contains every service of the node, `shard` is its
+    /// partition service. `maps` receives its placement maps.
     pub fn local(all: Routes, shard: impl Shard, maps: watch::Receiver<Arc<PlacementMap>>) -> NodeChannel {
         NodeChannel::Local(Services { all, shard: Arc::new(shard), maps })
     }
@@ -175,9 +176,9 @@ const HEADER_BYTES: usize = 5;
 /// Shorter messages fit into the buffer that the reader already has.
 const SPLIT_MIN_BYTES: usize = 4 << 10;
 
-/// Splits long messages in two frames, header first, as a network connection does. The reader reserves memory for the message
-/// when it sees the header. If the whole message arrived in one frame, the reader would reserve twice the memory and copy the
-/// message once more.
+/// Splits long messages in two frames, header first, as a network connection does. The reader reserves memory
+/// for the message when it sees the header. If the whole message arrived in one frame, the reader would
+/// reserve twice the memory and copy the message once more.
 struct SplitFrames {
     body: Body,
     rest: Option<Bytes>,

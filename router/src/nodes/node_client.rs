@@ -1,8 +1,9 @@
 //! A client for the partition service of a node.
 //!
-//! A node in another process is called over its [`NodeChannel`]. The node in this process is called directly, as Rust functions:
-//! nothing is encoded or routed, and the work runs inside the caller's future. (A node runs long work on its own threads in any
-//! case.) A traced call uses the [`NodeChannel`] in both cases, so its trace shows the same hops as in a cluster.
+//! A node in another process is called over its [`NodeChannel`]. The node in this process is called directly,
+//! as Rust functions: nothing is encoded or routed, and the work runs inside the caller's future. (A node
+//! runs long work on its own threads in any case.) A traced call uses the [`NodeChannel`] in both cases, so
+//! its trace shows the same hops as in a cluster.
 //!
 //! Small writes to a node in another process share messages: see [`write_queue`](crate::nodes::write_queue).
 
@@ -30,7 +31,8 @@ pub(crate) use rpc;
 
 /// A client for the partition service of a node; see the module.
 pub enum NodeClient {
-    /// A node in another process, with its queue of small writes. Or a traced call to the node in this process.
+    /// A node in another process, with its queue of small writes. Or a traced call to the node in this
+    /// process.
     Remote(Box<ShardClient<NodeChannel>>, Option<Arc<WriteQueue>>),
     /// The node in this process.
     Local(Arc<dyn Shard>),
@@ -51,7 +53,8 @@ impl NodeClient {
         NodeClient::Remote(Box::new(client), writes)
     }
 
-    /// Returns a client that calls the node in this process directly. Returns `None` for another node, and for a traced call.
+    /// Returns a client that calls the node in this process directly. Returns `None` for another node, and
+    /// for a traced call.
     pub(crate) fn direct(channel: &NodeChannel) -> Option<NodeClient> {
         match channel {
             NodeChannel::Local(services) if !flotilla_trace::is_traced() => {
@@ -61,8 +64,9 @@ impl NodeClient {
         }
     }
 
-    /// Like [`NodeClient::write`], but a small write can share a message with other writes. A write of an exported trace has its
-    /// own call, so that the trace contains the spans of the node. `timeout` is the timeout of the request.
+    /// Like [`NodeClient::write`], but a small write can share a message with other writes. A write of an
+    /// exported trace has its own call, so that the trace contains the spans of the node. `timeout` is the
+    /// timeout of the request.
     ///
     /// # Errors
     /// The node's refusal, or a failure to reach the node.
@@ -82,7 +86,8 @@ impl NodeClient {
     }
 }
 
-/// Reserves the memory of records from another process for as long as they exist. The node in this process does so itself.
+/// Reserves the memory of records from another process for as long as they exist. The node in this process
+/// does so itself.
 fn reserve_records(records: &mut [Bytes]) -> Result<(), Status> {
     let mut memory = Reservation::empty();
     memory.grow_for_records(records.iter().map(Bytes::len).sum())?;
@@ -104,7 +109,8 @@ macro_rules! calls {
                     request: Request<shard::$request>,
                 ) -> Result<Response<shard::$response>, Status> {
                     match self {
-                        // Boxed, so that calls to the node in this process do not reserve space for the larger future.
+                        // Boxed, so that calls to the node in this process do not reserve space for the
+                        // larger future.
                         NodeClient::Remote(client, _) => {
                             let response = Box::pin(client.$verb(request)).await;
                             $(let response = response.and_then(|mut response| {

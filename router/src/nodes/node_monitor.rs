@@ -1,12 +1,14 @@
 //! Polls all nodes: to fail calls early that need a lost quorum, for the readiness, and for `Cluster.Nodes`.
 //!
-//! A node counts as **down** if it has answered no poll for [`DOWN_AFTER`]. An answer of another node at its address, or of a node of
-//! another cluster, does not count. Elections take less time. So if a partition still has no leader then, and a majority of its voting
-//! replicas is down, it has lost its quorum. Calls first try every replica, and only then fail because of a lost quorum. A partition
-//! therefore works again as soon as its nodes do.
+//! A node counts as **down** if it has answered no poll for [`DOWN_AFTER`]. An answer of another node at its
+//! address, or of a node of another cluster, does not count. Elections take less time. So if a partition
+//! still has no leader then, and a majority of its voting replicas is down, it has lost its quorum. Calls
+//! first try every replica, and only then fail because of a lost quorum. A partition therefore works again as
+//! soon as its nodes do.
 //!
-//! If a node does not answer the router but another node, that one relays all calls to it. The polls also carry the latest state of
-//! each data folder that the router has seen, by which the nodes detect old copies of a folder.
+//! If a node does not answer the router but another node, that one relays all calls to it. The polls also
+//! carry the latest state of each data folder that the router has seen, by which the nodes detect old copies
+//! of a folder.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as _;
@@ -57,7 +59,8 @@ pub(crate) struct NodeMonitor {
 struct NodeContact {
     /// Time of the last answer.
     answered_at: Option<Instant>,
-    /// The first poll without an answer since then. After a pause of this process, the last answer is old, but the node may work.
+    /// The first poll without an answer since then. After a pause of this process, the last answer is old,
+    /// but the node may work.
     silent_since: Option<Instant>,
     /// The answer to the latest poll.
     answer: Option<shard::NodeResponse>,
@@ -173,7 +176,8 @@ impl NodeMonitor {
         }
     }
 
-    /// Polls `node` through one of the nodes with a `direct` answer. If it answers, all calls go that way until the next poll.
+    /// Polls `node` through one of the nodes with a `direct` answer. If it answers, all calls go that way
+    /// until the next poll.
     async fn find_relay(
         &self,
         node: &Node,
@@ -233,8 +237,8 @@ impl NodeMonitor {
         }
     }
 
-    /// Records that a replica on this node has answered a call. The node is then no longer down, also before the next poll. Otherwise,
-    /// an election right after its return would count as a lost quorum.
+    /// Records that a replica on this node has answered a call. The node is then no longer down, also before
+    /// the next poll. Otherwise, an election right after its return would count as a lost quorum.
     pub(crate) fn record_replica_answer(&self, node: NodeId) {
         if let Some(contact) = self.nodes.lock().get_mut(&node) {
             contact.silent_since = None;
@@ -274,8 +278,8 @@ impl NodeMonitor {
         self.outage.subscribe()
     }
 
-    /// Returns the error for a call to a partition of `collection` that no replica answers, if the cause is a lost quorum.
-    /// `reads_any` is true if one replica is sufficient and can still answer.
+    /// Returns the error for a call to a partition of `collection` that no replica answers, if the cause is a
+    /// lost quorum. `reads_any` is true if one replica is sufficient and can still answer.
     pub(crate) fn partition_error(
         &self,
         collection: &str,

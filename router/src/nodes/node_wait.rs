@@ -1,5 +1,6 @@
-//! Measures how long a request waits for nodes. The rest of its duration is the time that it spends in the router: in queues, and
-//! to split, merge and convert messages. More routers shorten only this part, so the autoscaler uses it.
+//! Measures how long a request waits for nodes. The rest of its duration is the time that it spends in the
+//! router: in queues, and to split, merge and convert messages. More routers shorten only this part, so the
+//! autoscaler uses it.
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -1,12 +1,13 @@
 //! The router's copy of the placement map.
 //!
-//! One task installs each newer map that a node sends with `Meta.Watch`. If the watch ends, it continues with the next node, with
-//! bounded backoff. The maps of a node in this process arrive without messages. There are two faster ways to a newer placement: a
-//! node that refuses a stale request sends the placement of that collection ([`Placement::install_collection`]), and a caller that
-//! cannot wait for the watch requests the map ([`Placement::refresh`]; concurrent callers share one request).
+//! One task installs each newer map that a node sends with `Meta.Watch`. If the watch ends, it continues with
+//! the next node, with bounded backoff. The maps of a node in this process arrive without messages. There are
+//! two faster ways to a newer placement: a node that refuses a stale request sends the placement of that
+//! collection ([`Placement::install_collection`]), and a caller that cannot wait for the watch requests the
+//! map ([`Placement::refresh`]; concurrent callers share one request).
 //!
-//! Invariants: the epoch of the map and the epoch of each collection never decrease. A [`PinnedPlacement`] is immutable: it shows one
-//! collection at one epoch, whatever map arrives later.
+//! Invariants: the epoch of the map and the epoch of each collection never decrease. A [`PinnedPlacement`] is
+//! immutable: it shows one collection at one epoch, whatever map arrives later.
 
 use std::collections::BTreeSet;
 use std::ops::Deref;
@@ -47,7 +48,8 @@ const STABLE_WATCH: Duration = Duration::from_secs(1);
 const WATCH_LAG: Duration = Duration::from_millis(50);
 /// How long a request waits for the first map.
 const FIRST_MAP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval at which a router with more addresses than its cluster has nodes looks for another cluster at these addresses.
+/// Interval at which a router with more addresses than its cluster has nodes looks for another cluster at
+/// these addresses.
 const CLUSTER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of different reasons that the router logs until it has a connection.
 const LOGGED_REASONS_MAX: usize = 16;
@@ -116,8 +118,8 @@ impl PinnedPlacement {
             .ok_or_else(|| Status::internal(format!("the placement map has no partition for key `{key}`")))
     }
 
-    /// Returns a hash of the assignment of keys to partitions. Placements with the same assignment have the same hash, even if one of
-    /// them has further partitions without keys.
+    /// Returns a hash of the assignment of keys to partitions. Placements with the same assignment have the
+    /// same hash, even if one of them has further partitions without keys.
     pub fn layout(&self) -> u64 {
         let ids =
             self.slots.iter().map(|owner| self.partitions.get(usize::from(*owner)).map_or(0, |p| p.id.0));
@@ -152,8 +154,8 @@ impl PinnedPlacement {
         self.map.node(node).map(|node| &node.zone)
     }
 
-    /// Whether this placement assigns each key to the same partition as the older `other`. It can have new partitions without
-    /// slots.
+    /// Whether this placement assigns each key to the same partition as the older `other`. It can have new
+    /// partitions without slots.
     pub fn has_layout_of(&self, other: &PinnedPlacement) -> bool {
         let ids = self.partitions.iter().take(other.partitions.len()).map(|p| p.id);
         self.id == other.id && self.slots == other.slots && ids.eq(other.partitions.iter().map(|p| p.id))
@@ -161,7 +163,8 @@ impl PinnedPlacement {
 }
 
 impl Placement {
-    /// Creates an empty state. The router uses the addresses in `seeds` at the start and whenever no node of the map responds.
+    /// Creates an empty state. The router uses the addresses in `seeds` at the start and whenever no node of
+    /// the map responds.
     pub(crate) fn new(
         pool: Arc<Pool>,
         cluster: Arc<ClusterIdentity>,
@@ -206,7 +209,8 @@ impl Placement {
         }
     }
 
-    /// Returns the map. Waits a few seconds for the first one, unless the configured nodes belong to different clusters.
+    /// Returns the map. Waits a few seconds for the first one, unless the configured nodes belong to
+    /// different clusters.
     pub async fn wait_for_map(&self, deadline: Deadline) -> Result<Arc<PlacementMap>, Status> {
         // A node in this process is still starting, and the simulator injects only faults that end.
         if is_simulated() || self.seeds.iter().any(|seed| seed == INPROC) {
@@ -401,8 +405,8 @@ impl Placement {
         map_from_wire(map).map_err(invalid)
     }
 
-    /// Follows the placement map of the nodes, unless they turn out to be the wrong cluster. The router aborts this task when it is
-    /// dropped.
+    /// Follows the placement map of the nodes, unless they turn out to be the wrong cluster. The router
+    /// aborts this task when it is dropped.
     pub(crate) async fn follow(self: Arc<Self>) {
         tokio::select! {
             biased;
@@ -535,7 +539,8 @@ fn replace_collection(map: &mut PlacementMap, placement: CopyOnWrite<CollectionP
 #[derive(Debug)]
 pub struct PlacementSequence<'a> {
     placement: &'a Placement,
-    /// The requested name. After the first placement, the name of its collection, so that a request does not follow a changed alias.
+    /// The requested name. After the first placement, the name of its collection, so that a request does not
+    /// follow a changed alias.
     name: std::borrow::Cow<'a, str>,
     deadline: Deadline,
     last: Option<(CollectionId, u64)>,
@@ -543,12 +548,14 @@ pub struct PlacementSequence<'a> {
 }
 
 impl PlacementSequence<'_> {
-    /// Lets the next call return the current placement without waiting for a newer one. It belongs to the same collection.
+    /// Lets the next call return the current placement without waiting for a newer one. It belongs to the
+    /// same collection.
     pub fn restart(&mut self) {
         self.last = None;
     }
 
-    /// Returns the next placement. If no newer one is available, requests the map; from the second time on, also pauses.
+    /// Returns the next placement. If no newer one is available, requests the map; from the second time on,
+    /// also pauses.
     pub async fn next(&mut self) -> Result<PinnedPlacement, Status> {
         let mut placement = self.placement.pinned(&self.name, self.deadline).await?;
         if self.last == Some(placement_version(&placement)) {

@@ -1,7 +1,9 @@
-//! A cache of connections to nodes, by address. Connections are opened at the first call; tonic reopens them when they break.
+//! A cache of connections to nodes, by address. Connections are opened at the first call; tonic reopens them
+//! when they break.
 //!
-//! An address is `host:port`, resolved at each connection attempt, or `inproc` for the node within this process. The calls to
-//! a node that the router does not reach go through another node: see [`Pool::set_relay`].
+//! An address is `host:port`, resolved at each connection attempt, or `inproc` for the node within this
+//! process. The calls to a node that the router does not reach go through another node: see
+//! [`Pool::set_relay`].
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -25,7 +27,8 @@ use tonic::transport::Endpoint;
 use crate::nodes::node_channel::{INPROC, NodeChannel};
 use crate::nodes::node_client::NodeClient;
 
-/// Maximum number of connections in the cache. A full cache is emptied, and connections are reopened when they are needed.
+/// Maximum number of connections in the cache. A full cache is emptied, and connections are reopened when
+/// they are needed.
 const CHANNELS_MAX: usize = 4_096;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -60,8 +63,8 @@ pub struct Pool {
 }
 
 impl Pool {
-    /// Creates a pool. `inproc` connects to the node within this process, if there is one. `trust` contains the credentials and
-    /// TLS settings for the other nodes.
+    /// Creates a pool. `inproc` connects to the node within this process, if there is one. `trust` contains
+    /// the credentials and TLS settings for the other nodes.
     pub fn new(inproc: Option<NodeChannel>, trust: ClusterTrust) -> Pool {
         Pool {
             inproc,

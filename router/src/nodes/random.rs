@@ -1,5 +1,5 @@
-//! Random numbers for jitter, for the distribution of reads over replicas, and for the ids of writes. Each router has one
-//! generator, so a given seed makes its decisions reproducible.
+//! Random numbers for jitter, for the distribution of reads over replicas, and for the ids of writes. Each
+//! router has one generator, so a given seed makes its decisions reproducible.
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};

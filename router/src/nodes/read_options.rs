@@ -12,8 +12,8 @@ use flotilla_proto::{shard, v1};
 
 use crate::nodes::deadline::Deadline;
 
-/// An optional partition must answer before this fraction (1/n) of the time is left, so that a response without it still
-/// arrives in time.
+/// An optional partition must answer before this fraction (1/n) of the time is left, so that a response
+/// without it still arrives in time.
 const PARTIAL_MARGIN_DIVISOR: u32 = 5;
 const PARTIAL_MARGIN_MAX: Duration = Duration::from_millis(250);
 
@@ -110,7 +110,8 @@ impl ReadOptions {
         }
     }
 
-    /// Returns the deadline of a partition: that of the request, or slightly earlier if the response may omit the partition.
+    /// Returns the deadline of a partition: that of the request, or slightly earlier if the response may omit
+    /// the partition.
     pub fn deadline(&self, deadline: Deadline) -> Deadline {
         if !self.allows_partial {
             return deadline;

@@ -103,12 +103,14 @@ impl ReplicationHealth {
         }
     }
 
-    /// Returns why the cluster is not fully replicated. Names no collection, because tenants may read the result.
+    /// Returns why the cluster is not fully replicated. Names no collection, because tenants may read the
+    /// result.
     pub(crate) fn problems(&self) -> Vec<String> {
         self.problems.iter().take(PROBLEMS_MAX).map(|problem| problem.text.clone()).collect()
     }
 
-    /// Returns why `node` must not restart now. A node without votes, or one that does not answer, may always restart.
+    /// Returns why `node` must not restart now. A node without votes, or one that does not answer, may always
+    /// restart.
     pub(crate) fn stop_blocked_by(&self, node: NodeId) -> Option<String> {
         #[cfg(feature = "sim")]
         if crate::planted_bug::are_stops_unchecked() {

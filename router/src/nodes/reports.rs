@@ -105,8 +105,8 @@ impl ReportCollector {
             return survey.clone();
         }
         let partitions: Vec<&Partition> = map.partitions().map(|(_, partition)| partition).collect();
-        // The latest poll can be older than a new partition, and no task polls the node of this process. With a
-        // node that is down, the caller would wait for the timeout of each poll.
+        // The latest poll can be older than a new partition, and no task polls the node of this process. With
+        // a node that is down, the caller would wait for the timeout of each poll.
         let poll = async {
             if down_nodes.is_empty() {
                 self.monitor.poll().await;

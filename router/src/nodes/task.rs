@@ -12,7 +12,8 @@ use tonic::Status;
 /// Time for which a loop computes before its task yields.
 const TIME_SLICE: Duration = Duration::from_millis(2);
 
-/// Interrupts a long loop of a request. A deadline or a closed connection can only end a request while its task yields.
+/// Interrupts a long loop of a request. A deadline or a closed connection can only end a request while its
+/// task yields.
 #[derive(Debug)]
 pub(crate) struct TimeSlice {
     started: Instant,
@@ -33,7 +34,8 @@ impl TimeSlice {
     }
 }
 
-/// Runs a long computation on a thread for blocking work. Dropping the returned future requests its [`cancellation`].
+/// Runs a long computation on a thread for blocking work. Dropping the returned future requests its
+/// [`cancellation`].
 ///
 /// # Errors
 /// `INTERNAL` if the computation panics.
@@ -55,7 +57,8 @@ impl<T> Drop for AbortOnDrop<T> {
     }
 }
 
-/// Runs `work` on its own task, so that another thread can run it. Dropping the returned future cancels the work.
+/// Runs `work` on its own task, so that another thread can run it. Dropping the returned future cancels the
+/// work.
 pub(crate) async fn run_on_task<T: Send + 'static>(
     work: impl Future<Output = Result<T, Status>> + Send + 'static,
 ) -> Result<T, Status> {

@@ -1,7 +1,7 @@
 //! Counts the requests of this router, and sends them to the voters of the meta group.
 //!
-//! The voters add up all routers. A summary therefore shows the same traffic through every router behind a load
-//! balancer, also after the restart of a router or the loss of a node. An idle router sends nothing.
+//! The voters add up all routers. A summary therefore shows the same traffic through every router behind a
+//! load balancer, also after the restart of a router or the loss of a node. An idle router sends nothing.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

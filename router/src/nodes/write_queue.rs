@@ -1,12 +1,13 @@
 //! Sends the small writes of many requests to one node over a single stream.
 //!
-//! A call costs much more than a small write. So all writes that are ready share one message, and so do their results. A single
-//! write is sent immediately, because there is no timer: other writes join its message only if their requests are ready at the
-//! same moment, or arrive while the connection is busy.
+//! A call costs much more than a small write. So all writes that are ready share one message, and so do their
+//! results. A single write is sent immediately, because there is no timer: other writes join its message only
+//! if their requests are ready at the same moment, or arrive while the connection is busy.
 //!
-//! The writes of a message are independent. Each has its own deadline and its own result, and none waits for another one. If a
-//! caller gives up, its write is removed from the queue or stopped on the node. If the stream breaks, all its pending writes
-//! fail. Their callers retry them with the same request ids, and the next write opens a new stream.
+//! The writes of a message are independent. Each has its own deadline and its own result, and none waits for
+//! another one. If a caller gives up, its write is removed from the queue or stopped on the node. If the
+//! stream breaks, all its pending writes fail. Their callers retry them with the same request ids, and the
+//! next write opens a new stream.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -108,7 +109,8 @@ async fn run(channel: AuthenticatedChannel, mut queue: mpsc::Receiver<QueuedWrit
     while let Some(first) = queue.recv().await {
         let mut stream = WriteStream { waiting: vec![first], ..WriteStream::default() };
         let status = stream.run(client.clone(), &mut queue, &abandoned).await;
-        // Without this, each write that arrived during a failed connection attempt would start another attempt.
+        // Without this, each write that arrived during a failed connection attempt would start another
+        // attempt.
         while let Ok(queued) = queue.try_recv() {
             stream.waiting.push(queued);
         }

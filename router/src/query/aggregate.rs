@@ -1,5 +1,5 @@
-//! Aggregations over the records that match a filter. Each partition aggregates its own records, and the router merges the
-//! results.
+//! Aggregations over the records that match a filter. Each partition aggregates its own records, and the
+//! router merges the results.
 
 use flotilla_model::aggregate::{NamedAggregation, PartialResult, ignored_values};
 use flotilla_port::budget::RequestAccount;
@@ -19,7 +19,8 @@ use crate::records::read::check_filter;
 use crate::request::read_context::ReadContext;
 use crate::request::unknown_fields::RequestFields;
 
-/// A partial result, its decoded form and its part of the response together take about this multiple of its encoded size.
+/// A partial result, its decoded form and its part of the response together take about this multiple of its
+/// encoded size.
 pub(super) const RESULT_FACTOR: usize = 4;
 
 /// Computes the aggregations of a request.

@@ -1,14 +1,15 @@
-//! The executor of the [query tree](flotilla_model::query). It runs one attempt of a query, with one placement map. After the models have
-//! [embedded](embed) its texts, the steps are:
+//! The executor of the [query tree](flotilla_model::query). It runs one attempt of a query, with one
+//! placement map. After the models have [embedded](embed) its texts, the steps are:
 //!
-//! 1. The [stages](stage) run from the sources to the root. They exchange keys and scores, but no records. The first call to a
-//!    partition pins its [view](views), and all later calls read that view.
+//! 1. The [stages](stage) run from the sources to the root. They exchange keys and scores, but no records.
+//!    The first call to a partition pins its [view](views), and all later calls read that view.
 //! 2. The [page] selects the hits or [groups] of the response.
 //! 3. The router fetches the [records] of these hits, once. A single partition returns them with its search.
 //! 4. It adds the [highlights], and the total and the aggregations ([`summary`]).
 //!
-//! If a node has lost a view, another replica returns the records, because a record with the same version is the same record. If
-//! a hit has changed in the meantime, the attempt fails. The router never drops a hit silently.
+//! If a node has lost a view, another replica returns the records, because a record with the same version is
+//! the same record. If a hit has changed in the meantime, the attempt fails. The router never drops a hit
+//! silently.
 
 mod diversify;
 mod embed;
@@ -82,7 +83,8 @@ pub(super) async fn execute(attempt: Attempt<'_>) -> Result<passed::SearchRespon
         fetched.retain(|(hit, _)| execution.views.is_available(hit.partition));
     }
     if is_mixed {
-        // A node keeps only its newest views. Under many writes, further attempts of a long query would lose them, too.
+        // A node keeps only its newest views. Under many writes, further attempts of a long query would lose
+        // them, too.
         if attempt.is_first {
             return Err(Interruption::ViewLost);
         }

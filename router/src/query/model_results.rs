@@ -1,5 +1,5 @@
-//! The results of models, which outlive an attempt of a query. A repeated attempt calls a model only for new texts, so it is short
-//! enough to keep its views.
+//! The results of models, which outlive an attempt of a query. A repeated attempt calls a model only for new
+//! texts, so it is short enough to keep its views.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,11 +15,13 @@ use crate::request::embedding;
 use crate::request::read_context::ReadContext;
 
 type OutputsByText<T> = BTreeMap<String, Output<T>>;
-/// Contains the error if the model has failed, so that each search of a batch need not wait for the same failure.
-/// An inner error is the reason for the rejection of one text, and fails only the searches with that text.
+/// Contains the error if the model has failed, so that each search of a batch need not wait for the same
+/// failure. An inner error is the reason for the rejection of one text, and fails only the searches with that
+/// text.
 type EmbeddedTexts = Result<BTreeMap<String, Result<Output<Vec<f32>>, String>>, Status>;
 
-/// The vectors of the texts of a query, or of the searches of a batch with the same collection and vector name.
+/// The vectors of the texts of a query, or of the searches of a batch with the same collection and vector
+/// name.
 #[derive(Debug, Default)]
 pub(crate) struct QueryVectors {
     /// The first search that is authorized and valid embeds all these texts together.
@@ -72,7 +74,8 @@ impl QueryVectors {
 pub(crate) struct RerankScores(tokio::sync::Mutex<BTreeMap<String, OutputsByText<f32>>>);
 
 impl RerankScores {
-    /// Returns the score of each text. The model reads equal texts once. `keys` contains the record of each text.
+    /// Returns the score of each text. The model reads equal texts once. `keys` contains the record of each
+    /// text.
     pub(super) async fn score(
         &self,
         context: ReadContext<'_>,

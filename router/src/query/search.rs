@@ -1,5 +1,5 @@
-//! The entry of `Search` and `Query`: converts the request to a query tree, and [executes](super::execute) it. Repeats the execution
-//! if the placement map is stale, or if a node has lost a view.
+//! The entry of `Search` and `Query`: converts the request to a query tree, and [executes](super::execute)
+//! it. Repeats the execution if the placement map is stale, or if a node has lost a view.
 
 use flotilla_model::Violation;
 use flotilla_model::query::Query;
@@ -91,7 +91,8 @@ impl QueryMessage for v1::QueryRequest {
     }
 }
 
-/// Returns the records that are nearest to a vector or to the given examples, or that match a full-text query, or both.
+/// Returns the records that are nearest to a vector or to the given examples, or that match a full-text
+/// query, or both.
 pub fn search(
     router: &Router,
     request: v1::SearchRequest,
@@ -171,7 +172,8 @@ pub(crate) async fn run(
     Err(ApiError::Aborted(reason).into())
 }
 
-/// Whether a derived vector was dropped during an attempt. A node can apply the drop just after it has accepted the placement.
+/// Whether a derived vector was dropped during an attempt. A node can apply the drop just after it has
+/// accepted the placement.
 async fn has_lost_vector(context: ReadContext<'_>, interruption: Option<&Interruption>) -> bool {
     let ReadContext { router, placement, deadline, .. } = context;
     let newest = match interruption {

@@ -1,8 +1,9 @@
 //! Several searches in one call.
 //!
-//! Each search is a [step](crate::request::steps) of the call, with the caller's rights and its own permits and metrics. All of them have the deadline of the
-//! call. The number of hits is limited for the whole call, so that its response is not larger than that of a single search.
-//! Consecutive searches share their calls to the partitions ([`SharedCalls`]), and all searches those to models ([`QueryVectors`]).
+//! Each search is a [step](crate::request::steps) of the call, with the caller's rights and its own permits
+//! and metrics. All of them have the deadline of the call. The number of hits is limited for the whole call,
+//! so that its response is not larger than that of a single search. Consecutive searches share their calls to
+//! the partitions ([`SharedCalls`]), and all searches those to models ([`QueryVectors`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

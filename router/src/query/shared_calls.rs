@@ -1,9 +1,9 @@
 //! Combines the node calls of searches that run together on one task.
 //!
-//! Each search selects its replicas and handles errors by itself. Before it sends a request, it lets the other searches advance to
-//! theirs. The first one that continues sends all requests for the same node and target in one call. The node then confirms its
-//! leadership once, and searches one view in one pass. If that call fails or is canceled, each search sends its own request, so that
-//! it receives its own error.
+//! Each search selects its replicas and handles errors by itself. Before it sends a request, it lets the
+//! other searches advance to theirs. The first one that continues sends all requests for the same node and
+//! target in one call. The node then confirms its leadership once, and searches one view in one pass. If that
+//! call fails or is canceled, each search sends its own request, so that it receives its own error.
 
 use flotilla_model::ids::NodeId;
 use flotilla_model::limits::PARTITION_SEARCHES_MAX;
@@ -81,8 +81,8 @@ impl SharedCalls {
         (ticket, response_rx)
     }
 
-    /// Removes the search with this ticket, and the others with the same destination. Returns nothing if another search has
-    /// already removed it.
+    /// Removes the search with this ticket, and the others with the same destination. Returns nothing if
+    /// another search has already removed it.
     fn take_batch(&self, ticket: u64, call: &CallContext) -> Vec<WaitingSearch> {
         let searches = &mut self.0.lock().searches;
         searches.retain(|search| !search.response_tx.is_closed());

@@ -1,8 +1,8 @@
 //! Adds the derived vectors to a checked write, before the router sends any part of it.
 //!
-//! The router first reads the stored records, so that it embeds only new texts. An upsert contains both text and vector, so it
-//! is consistent by itself. The text after a patch also depends on the stored record, so the patch contains the hash of the text
-//! that the router has expected.
+//! The router first reads the stored records, so that it embeds only new texts. An upsert contains both text
+//! and vector, so it is consistent by itself. The text after a patch also depends on the stored record, so
+//! the patch contains the hash of the text that the router has expected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +30,8 @@ use crate::request::read_context::ReadContext;
 
 /// Number of records per read. They fit into one message even with the largest payloads.
 const RECORDS_PER_READ: usize = 50;
-/// A vector exists as the output of its model, in its record, and in encoded form. So does a text on its way to the model.
+/// A vector exists as the output of its model, in its record, and in encoded form. So does a text on its way
+/// to the model.
 const COPIES: usize = 3;
 const KEYS_NAMED_MAX: usize = 3;
 /// The beginning of the warning about truncated texts.
@@ -39,11 +40,11 @@ pub(crate) const TRUNCATION: &str = "the texts of these records are too long";
 /// The state of one write. It keeps the memory of the vectors reserved until it is dropped.
 pub(crate) struct Derivation {
     memory: Reservation,
-    /// Whether the vectors in the write are computed already. Otherwise only those of new records count: a caller that has read a
-    /// record can send the vector of any former text.
+    /// Whether the vectors in the write are computed already. Otherwise only those of new records count: a
+    /// caller that has read a record can send the vector of any former text.
     pub(crate) has_computed_vectors: bool,
-    /// Present if a part of the request may be applied already, so that a model must not fail the rest. Texts without a result at
-    /// this time are left to the background fill.
+    /// Present if a part of the request may be applied already, so that a model must not fail the rest. Texts
+    /// without a result at this time are left to the background fill.
     pub(crate) embed_until: Option<Instant>,
     /// The positions of the records that receive a vector later, by the name of that vector.
     pub(crate) skipped: BTreeMap<String, BTreeSet<usize>>,
@@ -376,7 +377,8 @@ fn decode(bytes: &Bytes) -> Result<Record, Status> {
     record_from_encoded(|| "records".to_owned(), bytes).map_err(invalid)
 }
 
-/// Returns the fields of all derived vectors. Returns none, which selects the whole payload, if they exceed the limit of a read.
+/// Returns the fields of all derived vectors. Returns none, which selects the whole payload, if they exceed
+/// the limit of a read.
 fn source_fields(spec: &CollectionSpec) -> Vec<String> {
     let fields: BTreeSet<&String> =
         spec.embeddings.values().flat_map(|embedding| &embedding.fields).collect();

@@ -16,7 +16,8 @@ use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
 use crate::request::read_context::ReadContext;
 
-/// Adds the UUIDs with several records to `response`. Reads all text keys of a collection with [`KeyRule::AnyNotation`].
+/// Adds the UUIDs with several records to `response`. Reads all text keys of a collection with
+/// [`KeyRule::AnyNotation`].
 pub(crate) async fn find_duplicates(
     router: &Router,
     placement: &PinnedPlacement,

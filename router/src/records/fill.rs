@@ -1,8 +1,8 @@
 //! The background fill: computes the derived vectors that records lack.
 //!
-//! The process of each node fills the partitions that the node leads. So one worker embeds each text, Raft handles the
-//! failover, and an idle cluster sends no messages. A former leader can repeat a batch, which is harmless: a vector
-//! applies only if the record still has its text.
+//! The process of each node fills the partitions that the node leads. So one worker embeds each text, Raft
+//! handles the failover, and an idle cluster sends no messages. A former leader can repeat a batch, which is
+//! harmless: a vector applies only if the record still has its text.
 //!
 //! Each derived vector has a [`VectorFill`], which sleeps until one of its partitions changes.
 

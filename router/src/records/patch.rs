@@ -1,7 +1,8 @@
-//! Patches: the router checks the whole request and sends it like any other write ([`crate::records::write`]).
+//! Patches: the router checks the whole request and sends it like any other write
+//! ([`crate::records::write`]).
 //!
-//! The router rejects a batch with an invalid patch as a whole. Some errors depend on the patched record; the partition detects
-//! them record by record and returns them as conflicts.
+//! The router rejects a batch with an invalid patch as a whole. Some errors depend on the patched record; the
+//! partition detects them record by record and returns them as conflicts.
 
 use flotilla_model::Violation;
 use flotilla_model::limits::{BATCH_MAX, CONFLICTS_MAX};

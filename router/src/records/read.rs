@@ -31,7 +31,8 @@ use crate::nodes::read_options::ReadOptions;
 use crate::request::read_context::ReadContext;
 use crate::request::unknown_fields::RequestFields;
 
-/// Returns how many records to request from a node at once, so that they fit into one message with their vectors.
+/// Returns how many records to request from a node at once, so that they fit into one message with their
+/// vectors.
 pub(crate) fn records_per_call(placement: &PinnedPlacement, with_vectors: bool) -> usize {
     if !with_vectors {
         return BATCH_MAX;
@@ -72,8 +73,8 @@ pub async fn get(
     }
 }
 
-/// Makes one attempt, with one pinned placement. Requires a checked request with checked keys; ignores its collection
-/// name and read options.
+/// Makes one attempt, with one pinned placement. Requires a checked request with checked keys; ignores its
+/// collection name and read options.
 pub(crate) async fn get_once(
     context: ReadContext<'_>,
     request: &v1::GetRequest,

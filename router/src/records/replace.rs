@@ -1,20 +1,22 @@
-//! Atomic replacement: all records that match a filter are replaced by a new set, in one step for every reader.
+//! Atomic replacement: all records that match a filter are replaced by a new set, in one step for every
+//! reader.
 //!
 //! ```text
 //! open at the meta group -> Begin in every partition -> Stage, as the set streams in
 //!   -> commit at the meta group: a new epoch -> Settle in every partition -> the response
 //! ```
 //!
-//! Readers see no change before the commit. If a step before it fails, nothing changes: the router closes the replacement at
-//! the meta group, and the partitions drop the staged records. After the commit the replacement is final, whichever process
-//! fails: partitions apply it before they answer at the new epoch.
+//! Readers see no change before the commit. If a step before it fails, nothing changes: the router closes the
+//! replacement at the meta group, and the partitions drop the staged records. After the commit the
+//! replacement is final, whichever process fails: partitions apply it before they answer at the new epoch.
 //!
-//! **Retries.** Each attempt of a request is a replacement of its own, with an id of the router. The meta group stores the request
-//! id and a hash of the content with the committed replacement. A retry of a committed request returns the first result. The
-//! router reads the whole stream before, and rejects another set with the same request id.
+//! **Retries.** Each attempt of a request is a replacement of its own, with an id of the router. The meta
+//! group stores the request id and a hash of the content with the committed replacement. A retry of a
+//! committed request returns the first result. The router reads the whole stream before, and rejects another
+//! set with the same request id.
 //!
-//! The partitions stage the records on disk. The router buffers at most one batch per partition, and a client that sends faster
-//! than the partitions write has to wait.
+//! The partitions stage the records on disk. The router buffers at most one batch per partition, and a client
+//! that sends faster than the partitions write has to wait.
 
 mod registration;
 
@@ -59,7 +61,8 @@ use crate::request::write_origin::WriteOrigin;
 
 /// A part is sent when it has reached this size in bytes, even with fewer than [`BATCH_MAX`] records.
 const PART_BYTES: usize = 1 << 20;
-/// Interval at which each partition receives a part, if necessary an empty one, as a sign that the replacement is still active.
+/// Interval at which each partition receives a part, if necessary an empty one, as a sign that the
+/// replacement is still active.
 const PART_INTERVAL: Duration = Duration::from_secs(15);
 /// Number of records that a model must embed within the default deadline.
 const EMBEDDED_RECORDS_MAX: usize = 128;
@@ -105,8 +108,8 @@ struct Replacement {
 /// Replaces all records that match the filter by the streamed records.
 ///
 /// # Errors
-/// The error of the first invalid message or record, or of the partition that failed. Nothing has changed then, unless the
-/// status reports an unknown outcome.
+/// The error of the first invalid message or record, or of the partition that failed. Nothing has changed
+/// then, unless the status reports an unknown outcome.
 pub async fn replace<S>(router: &Arc<Router>, mut messages: S) -> Result<v1::ReplaceResponse, Status>
 where
     S: Stream<Item = Result<passed::ReplaceRequest, Status>> + Unpin,
@@ -184,7 +187,8 @@ where
 }
 
 impl Replacement {
-    /// Opens the replacement. If the request was committed before, continues with that replacement and returns its hash.
+    /// Opens the replacement. If the request was committed before, continues with that replacement and
+    /// returns its hash.
     async fn open(&mut self) -> Result<Option<u64>, Status> {
         let opened = self.registration.open(&self.placement.spec.name).await?;
         self.epoch = opened.epoch;
@@ -197,7 +201,8 @@ impl Replacement {
         Ok(Some(opened.content_hash))
     }
 
-    /// Reads the stream of a repeated request, and rejects another set than the committed one. Returns the number of records.
+    /// Reads the stream of a repeated request, and rejects another set than the committed one. Returns the
+    /// number of records.
     async fn check_retry<S>(
         &self,
         committed_hash: u64,
@@ -508,7 +513,8 @@ impl Replacement {
             match sent.await {
                 Ok(response) => return Ok(response),
                 Err(CallError::StalePlacement) => placement = placements.next().await?,
-                // The client cannot repeat a single part, so the router waits while the partition is overloaded.
+                // The client cannot repeat a single part, so the router waits while the partition is
+                // overloaded.
                 Err(CallError::Failed(status)) => match overload_delay(&status) {
                     Some(delay) if delay < deadline.remaining() / 2 => tokio::time::sleep(delay).await,
                     _ => return Err(status),

@@ -12,8 +12,8 @@ use crate::nodes::coverage::PartitionResponse;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::{CallError, PartitionCall, ReplicaSelector, run_all};
 
-/// Compares the replicas of each partition, one collection after another. All collections share the caller's deadline, because
-/// a deep comparison reads every record.
+/// Compares the replicas of each partition, one collection after another. All collections share the caller's
+/// deadline, because a deep comparison reads every record.
 pub(crate) async fn verify(
     router: Arc<Router>,
     request: v1::VerifyRequest,

@@ -1,16 +1,17 @@
 //! Writes: check the whole batch, split it by partition, and send the parts concurrently.
 //!
-//! The router sends nothing before the whole batch is checked, so a batch with an invalid record writes nothing. It forwards
-//! the encoded records without encoding them again.
+//! The router sends nothing before the whole batch is checked, so a batch with an invalid record writes
+//! nothing. It forwards the encoded records without encoding them again.
 //!
-//! **Retries.** Each part carries the request id, and each partition answers a duplicate from its memory of the first. Requests
-//! without an id get one from the router ([`request_ids`](crate::request::request_ids)). So every write can be retried and is applied
-//! once. If a node rejects a part because the placement changed or its slots are moving, the router sends the part again with
-//! the newer placement, and splits it again if the layout changed. Acknowledged parts are not sent again. Partitions remember
-//! requests by slot, so they recognize duplicates of records that moved to them since.
+//! **Retries.** Each part carries the request id, and each partition answers a duplicate from its memory of
+//! the first. Requests without an id get one from the router ([`request_ids`](crate::request::request_ids)).
+//! So every write can be retried and is applied once. If a node rejects a part because the placement changed
+//! or its slots are moving, the router sends the part again with the newer placement, and splits it again if
+//! the layout changed. Acknowledged parts are not sent again. Partitions remember requests by slot, so they
+//! recognize duplicates of records that moved to them since.
 //!
-//! Conflicts (records that a partition did not change) contain their position in the request. A deletion by filter has no keys
-//! to split by: a retry goes to every partition, and those that are done report so.
+//! Conflicts (records that a partition did not change) contain their position in the request. A deletion by
+//! filter has no keys to split by: a retry goes to every partition, and those that are done report so.
 
 use std::collections::BTreeMap;
 
@@ -62,8 +63,8 @@ pub(crate) struct WriteResult {
 }
 
 impl WriteResult {
-    /// Adds the response of a partition. Responses to parts with keys are added up. The second response to a write with a
-    /// filter includes the first and replaces it (`replaces_previous`).
+    /// Adds the response of a partition. Responses to parts with keys are added up. The second response to a
+    /// write with a filter includes the first and replaces it (`replaces_previous`).
     fn take(
         &mut self,
         partition: PartitionId,
@@ -238,7 +239,8 @@ where
         response.conflict_count += batch_response.conflicts.len() as u64;
         response.batches += 1;
         let coverage = batch_response.coverage.unwrap_or_default();
-        // A stream can have any number of batches, so the response contains only the first warnings, and the first truncation.
+        // A stream can have any number of batches, so the response contains only the first warnings, and the
+        // first truncation.
         if warnings.is_empty() {
             warnings = coverage.warnings;
         } else if !warnings.iter().any(|warning| warning.starts_with(derived_vectors::TRUNCATION)) {
@@ -312,8 +314,8 @@ pub async fn delete(
     Ok(v1::DeleteResponse { deleted, coverage: Some(coverage) })
 }
 
-/// Returns a warning for each unknown field in the filter of a write. Called before the write, which may remove the last record
-/// with the field.
+/// Returns a warning for each unknown field in the filter of a write. Called before the write, which may
+/// remove the last record with the field.
 pub(crate) async fn filter_warnings(
     router: &Router,
     placement: &PinnedPlacement,
@@ -379,7 +381,8 @@ impl<'a> WriteContext<'a> {
             if request_id.is_from_client() { content_hash(&command).map_err(invalid)? } else { 0 };
         let context = WriteContext { id: Some(request_id.id), content_hash, ..self };
         let mut result = WriteResult::default();
-        // After the hash, because converted keys and computed vectors can differ between a write and its retry.
+        // After the hash, because converted keys and computed vectors can differ between a write and its
+        // retry.
         let read_context = ReadContext { router, placement, options: &ReadOptions::default(), deadline };
         if !self.has_stored_keys {
             result.warnings = keys::convert(read_context, &mut command).await?;
@@ -491,7 +494,8 @@ impl<'a> WriteContext<'a> {
         failure.map_or(Ok(stale), Err)
     }
 
-    /// Whether a node has rejected a derived vector that was dropped just after the node had accepted the placement.
+    /// Whether a node has rejected a derived vector that was dropped just after the node had accepted the
+    /// placement.
     async fn is_caused_by_drop(&self, placement: &PinnedPlacement, status: &Status) -> bool {
         if status.code() != Code::InvalidArgument || placement.spec.embeddings.is_empty() {
             return false;

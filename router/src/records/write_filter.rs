@@ -1,5 +1,5 @@
-//! Checks the filters of writes. Each replica evaluates them while it applies its log, and cannot cancel that. So they have a lower limit
-//! than the filters of reads.
+//! Checks the filters of writes. Each replica evaluates them while it applies its log, and cannot cancel
+//! that. So they have a lower limit than the filters of reads.
 
 use flotilla_model::Violation;
 use flotilla_model::filter::{CompiledFilter, Filter};

@@ -1,13 +1,14 @@
 //! Admission: how many requests run at once, in which order they start, and their deadlines.
 //!
-//! Every request has a [`Class`]. It runs if a permit is free, else it waits in the bounded queue of its class. If the queue is
-//! full, the request is rejected with `RESOURCE_EXHAUSTED` and a retry delay. A released permit goes to the highest waiting
-//! class that uses less than its core share of permits, or else to the highest waiting class. So a flood of one class cannot
-//! starve the others. Within a class the order is first in, first out. Background work never exceeds its core share: each part
-//! holds a page of records until the caller reads it, so hundreds of new streams would hold hundreds of pages in memory.
+//! Every request has a [`Class`]. It runs if a permit is free, else it waits in the bounded queue of its
+//! class. If the queue is full, the request is rejected with `RESOURCE_EXHAUSTED` and a retry delay. A
+//! released permit goes to the highest waiting class that uses less than its core share of permits, or else
+//! to the highest waiting class. So a flood of one class cannot starve the others. Within a class the order
+//! is first in, first out. Background work never exceeds its core share: each part holds a page of records
+//! until the caller reads it, so hundreds of new streams would hold hundreds of pages in memory.
 //!
-//! The deadline is the caller's (`grpc-timeout`) less a margin for the response, or the default. It is checked before the work
-//! starts, so a request that timed out in the queue costs no work.
+//! The deadline is the caller's (`grpc-timeout`) less a margin for the response, or the default. It is
+//! checked before the work starts, so a request that timed out in the queue costs no work.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -59,16 +60,16 @@ impl Class {
 pub(crate) enum Arrival {
     /// A new request.
     New,
-    /// A further step of an admitted request. It also waits in a full queue. This queue rejects new requests, which bounds the number
-    /// of steps.
+    /// A further step of an admitted request. It also waits in a full queue. This queue rejects new requests,
+    /// which bounds the number of steps.
     Admitted,
 }
 
 /// Limits on the number of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Core share: permits that other classes cannot keep from a class for long. Also the maximum number of background tasks
-    /// that run at once. Default 128, at least 1.
+    /// Core share: permits that other classes cannot keep from a class for long. Also the maximum number of
+    /// background tasks that run at once. Default 128, at least 1.
     pub core: usize,
     /// Maximum number of requests that run at once. Default 512, at least 1.
     pub running_max: usize,
@@ -138,12 +139,14 @@ impl Admission {
     /// Waits for a permit until the deadline.
     ///
     /// # Errors
-    /// `RESOURCE_EXHAUSTED` if the queue or the caller's share of it is full, `DEADLINE_EXCEEDED` if no permit is released in time.
+    /// `RESOURCE_EXHAUSTED` if the queue or the caller's share of it is full, `DEADLINE_EXCEEDED` if no
+    /// permit is released in time.
     pub async fn acquire(&self, class: Class, deadline: Deadline) -> Result<Permit<'_>, Status> {
         self.acquire_as(Arrival::New, class, deadline).await
     }
 
-    /// Lets one more request run while the caller waits for a model, so that a slow model blocks no other request.
+    /// Lets one more request run while the caller waits for a model, so that a slow model blocks no other
+    /// request.
     ///
     /// # Errors
     /// `RESOURCE_EXHAUSTED` if as many requests wait for models as may run and wait together.
@@ -211,7 +214,8 @@ impl Drop for Permit<'_> {
     }
 }
 
-/// See [`Admission::lend_permit`]. After it is dropped, new requests wait until the running ones are within the limit again.
+/// See [`Admission::lend_permit`]. After it is dropped, new requests wait until the running ones are within
+/// the limit again.
 pub(crate) struct LentPermit<'a>(&'a Admission);
 
 impl Drop for LentPermit<'_> {

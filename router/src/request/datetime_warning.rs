@@ -1,4 +1,5 @@
-//! Warns about an integer for a datetime that is probably not a number of milliseconds, in conditions and in writes.
+//! Warns about an integer for a datetime that is probably not a number of milliseconds, in conditions and in
+//! writes.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Calls of models. A derived vector uses a model only if it is still the one that the collection has recorded.
+//! Calls of models. A derived vector uses a model only if it is still the one that the collection has
+//! recorded.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,8 +18,8 @@ use crate::nodes::deadline::Deadline;
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Waits for a model, while another request may use the permit of this one. `call` receives a slightly earlier deadline, so that
-/// a timeout names the model.
+/// Waits for a model, while another request may use the permit of this one. `call` receives a slightly
+/// earlier deadline, so that a timeout names the model.
 pub(crate) async fn call_model<T, F>(
     router: &Router,
     deadline: Deadline,
@@ -40,7 +41,8 @@ pub(crate) fn model_status(error: Error) -> Status {
     }
 }
 
-/// Returns valid vectors for the texts, by the model of the derived vector `name`. [`Priority::Search`] selects the query prefix.
+/// Returns valid vectors for the texts, by the model of the derived vector `name`. [`Priority::Search`]
+/// selects the query prefix.
 pub(crate) async fn embed(
     router: &Router,
     spec: &CollectionSpec,
@@ -84,7 +86,8 @@ pub(crate) async fn embed(
     Ok(outcome)
 }
 
-/// Completes the new derived vectors with the properties of their models. `location` is the name of the vectors in the request.
+/// Completes the new derived vectors with the properties of their models. `location` is the name of the
+/// vectors in the request.
 pub(crate) async fn record_models(
     router: &Router,
     location: &str,

@@ -1,4 +1,5 @@
-//! Warns about a pattern that is probably written for SQL's `LIKE` or as a regular expression. It is valid, but matches other texts.
+//! Warns about a pattern that is probably written for SQL's `LIKE` or as a regular expression. It is valid,
+//! but matches other texts.
 
 use flotilla_proto::v1;
 use flotilla_proto::v1::filter::Kind;

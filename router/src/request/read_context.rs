@@ -25,7 +25,8 @@ pub(crate) struct ReadContext<'a> {
 }
 
 impl<'a> ReadContext<'a> {
-    /// Calls `partition` on any replica that the options allow. The call starts when the future is first polled.
+    /// Calls `partition` on any replica that the options allow. The call starts when the future is first
+    /// polled.
     pub(crate) fn call<T, F>(
         self,
         operation: &'static str,
@@ -39,8 +40,8 @@ impl<'a> ReadContext<'a> {
         self.call_by(operation, partition, ReplicaSelector::AllowedBy(self.options), send)
     }
 
-    /// Calls `partition` on the replicas that `replicas` selects. If the response may omit the partition, the call ends slightly
-    /// before the request's deadline.
+    /// Calls `partition` on the replicas that `replicas` selects. If the response may omit the partition, the
+    /// call ends slightly before the request's deadline.
     pub(crate) fn call_by<T, F>(
         self,
         operation: &'static str,
@@ -58,7 +59,8 @@ impl<'a> ReadContext<'a> {
         Box::pin(self.router.fanout.call(partition_call, send))
     }
 
-    /// Adds a warning to `coverage` for each unknown field of the request. If partitions are missing, there are no warnings.
+    /// Adds a warning to `coverage` for each unknown field of the request. If partitions are missing, there
+    /// are no warnings.
     pub(crate) async fn add_warnings(self, coverage: &mut Option<v1::Coverage>, fields: RequestFields<'_>) {
         let ReadContext { router, placement, options, deadline } = self;
         if let Some(coverage) = coverage.as_mut().filter(|coverage| coverage.missing.is_empty()) {

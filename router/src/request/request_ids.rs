@@ -1,8 +1,9 @@
 //! Ids for writes that clients send without an id, so that every write can be retried and is applied once.
 //!
-//! Nodes store a bounded number of serials per client and reject a serial that arrives long after its successors. Therefore the
-//! writes of one client id must not overtake each other: each running write holds a client id of its own and returns it at its
-//! end. The router creates as many client ids as it has concurrent writes, and reuses the most recent one first.
+//! Nodes store a bounded number of serials per client and reject a serial that arrives long after its
+//! successors. Therefore the writes of one client id must not overtake each other: each running write holds a
+//! client id of its own and returns it at its end. The router creates as many client ids as it has concurrent
+//! writes, and reuses the most recent one first.
 
 use std::sync::Arc;
 
@@ -34,8 +35,8 @@ impl RequestIds {
         RequestIds { random, free: Mutex::default() }
     }
 
-    /// Returns the id that the client sent, or else one that no other write holds. Rejects an id without a serial, because the
-    /// next write of the client would have the same id.
+    /// Returns the id that the client sent, or else one that no other write holds. Rejects an id without a
+    /// serial, because the next write of the client would have the same id.
     pub(crate) fn acquire(&self, given: Option<RequestId>) -> Result<PooledRequestId<'_>, Violation> {
         if let Some(id) = given.filter(|id| id.client != 0) {
             if id.serial == 0 {

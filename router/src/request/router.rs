@@ -77,8 +77,8 @@ impl Operation {
 /// Settings of a [`Router`].
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Addresses that the router asks for the placement map until the map contains nodes: `host:port`, or `inproc`. Default:
-    /// `inproc`.
+    /// Addresses that the router asks for the placement map until the map contains nodes: `host:port`, or
+    /// `inproc`. Default: `inproc`.
     pub nodes: Vec<String>,
     /// Deadline of a request that does not set one. Default 30 s.
     pub deadline_default: Duration,
@@ -90,13 +90,13 @@ pub struct Options {
     pub bounds: PortLimits,
     /// Memory limit of the process in bytes. Requests and responses may use half of it. Default 0: no limit.
     pub memory_bytes: u64,
-    /// How long the router waits for one replica before it also calls the next one; at most a third of the remaining time.
-    /// Default 1 s.
+    /// How long the router waits for one replica before it also calls the next one; at most a third of the
+    /// remaining time. Default 1 s.
     pub attempt_timeout: Duration,
     /// Zone of the router. Reads that several replicas may answer prefer those in this zone. Default: none.
     pub zone: String,
-    /// Seed for jitter, for the choice of replicas and for the ids of writes. The same seed gives the same sequence. Default: a
-    /// random seed.
+    /// Seed for jitter, for the choice of replicas and for the ids of writes. The same seed gives the same
+    /// sequence. Default: a random seed.
     pub seed: Option<u64>,
     /// Credentials and TLS settings for calls to nodes. Default: none.
     pub trust: ClusterTrust,
@@ -134,7 +134,8 @@ impl Default for Options {
     }
 }
 
-/// The router. [`crate::service::server::serve`] serves it on a port, [`crate::service::server::in_process`] within this process.
+/// The router. [`crate::service::server::serve`] serves it on a port, [`crate::service::server::in_process`]
+/// within this process.
 #[derive(Debug)]
 pub struct Router {
     pub(crate) placement: Arc<Placement>,
@@ -163,9 +164,9 @@ pub struct Router {
 }
 
 impl Router {
-    /// Creates a router and starts the task that follows the placement map. The router is ready when the first node has sent a
-    /// map. Must be called within a tokio runtime. `inproc` connects to the node of this process; the metrics are registered in
-    /// `page`.
+    /// Creates a router and starts the task that follows the placement map. The router is ready when the
+    /// first node has sent a map. Must be called within a tokio runtime. `inproc` connects to the node of
+    /// this process; the metrics are registered in `page`.
     ///
     /// # Errors
     /// If `page` already contains a router's metrics.
@@ -264,8 +265,8 @@ impl Router {
         Scope::from_request(request, self.tenants.hub())
     }
 
-    /// Counts a request against the rate limit of its tenant and takes a concurrency permit. Returns `None` for callers without
-    /// a tenant.
+    /// Counts a request against the rate limit of its tenant and takes a concurrency permit. Returns `None`
+    /// for callers without a tenant.
     pub(crate) async fn enter_tenant(
         &self,
         scope: &Scope,
@@ -275,8 +276,8 @@ impl Router {
         self.acquire_tenant_permit(scope, deadline).await
     }
 
-    /// Counts a call against the rate limit of its tenant, and waits for its permits. Limits reject only a new request, not its
-    /// further steps.
+    /// Counts a call against the rate limit of its tenant, and waits for its permits. Limits reject only a
+    /// new request, not its further steps.
     async fn admit(
         &self,
         scope: &Scope,
@@ -306,7 +307,8 @@ impl Router {
         permits
     }
 
-    /// Binds a step to the collection that its name had at the start of the request. Does nothing for a single call.
+    /// Binds a step to the collection that its name had at the start of the request. Does nothing for a
+    /// single call.
     pub(crate) async fn bind<M: ScopedRequest>(
         &self,
         scope: &Scope,
@@ -330,7 +332,8 @@ impl Router {
         self.tenants.acquire_permit(Arrival::New, scope.member(), deadline).await
     }
 
-    /// Rewrites a status for the caller (collection names without the tenant) and counts refusals caused by a tenant's limit.
+    /// Rewrites a status for the caller (collection names without the tenant) and counts refusals caused by a
+    /// tenant's limit.
     pub(crate) fn status_for_caller(&self, scope: &Scope, status: Status) -> Status {
         self.tenants.record_rejection(scope.member(), &status);
         scope.localize_status(status)
@@ -350,7 +353,8 @@ impl Router {
         self.metrics.finish_coverage(operation, coverage)
     }
 
-    /// Returns a warning for each of `fields` that neither the schema nor any record has, and for implausible conditions.
+    /// Returns a warning for each of `fields` that neither the schema nor any record has, and for implausible
+    /// conditions.
     pub(crate) async fn field_warnings(
         &self,
         placement: &PinnedPlacement,
@@ -369,7 +373,8 @@ impl Router {
         warnings
     }
 
-    /// Counts one message of a stream as a request of its tenant. The rate limit can reject the first message, and delays the others.
+    /// Counts one message of a stream as a request of its tenant. The rate limit can reject the first
+    /// message, and delays the others.
     pub(crate) async fn count_message(&self, scope: &Scope, arrival: Arrival) -> Result<(), Status> {
         match arrival {
             Arrival::New => {
@@ -382,7 +387,8 @@ impl Router {
         }
     }
 
-    /// Runs one request: checks the caller's rights, waits for admission, enforces the deadline and records metrics.
+    /// Runs one request: checks the caller's rights, waits for admission, enforces the deadline and records
+    /// metrics.
     pub(crate) async fn run<M: ScopedRequest, T, F>(
         &self,
         operation: Operation,
@@ -481,8 +487,8 @@ impl Router {
         deadline.enforce(work(deadline)).await
     }
 
-    /// Runs a whole stream of writes and records its metrics. Enforces the caller's deadline, if there is one. The parts of the
-    /// stream are admitted one by one.
+    /// Runs a whole stream of writes and records its metrics. Enforces the caller's deadline, if there is
+    /// one. The parts of the stream are admitted one by one.
     pub(crate) async fn run_stream<T>(
         &self,
         operation: &'static str,
@@ -499,7 +505,8 @@ impl Router {
         measured.await.map(Response::new)
     }
 
-    /// Returns the error of a write for the caller. Before the first placement map, the router has sent no write to a node.
+    /// Returns the error of a write for the caller. Before the first placement map, the router has sent no
+    /// write to a node.
     fn write_error(&self, status: Status) -> Status {
         if self.placement.map().is_some() { with_unknown_outcome(status) } else { status }
     }

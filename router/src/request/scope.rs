@@ -1,11 +1,13 @@
 //! The access scope of a caller: which collections it may see, and under which names.
 //!
-//! The access gate in front of the port checks only the method, because the collection is part of the message. So every public
-//! request implements [`ScopedRequest`], and the router passes it through a [`Scope`] before any work. Without authentication every
-//! caller sees everything. A refusal does not reveal whether the collection exists.
+//! The access gate in front of the port checks only the method, because the collection is part of the
+//! message. So every public request implements [`ScopedRequest`], and the router passes it through a
+//! [`Scope`] before any work. Without authentication every caller sees everything. A refusal does not reveal
+//! whether the collection exists.
 //!
-//! A tenant with its own namespace uses collection names without the tenant prefix, and its rights refer to these names.
-//! [`Scope::authorize`] converts them to the names of the cluster, and responses contain the caller's names again.
+//! A tenant with its own namespace uses collection names without the tenant prefix, and its rights refer to
+//! these names. [`Scope::authorize`] converts them to the names of the cluster, and responses contain the
+//! caller's names again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,7 +50,8 @@ pub(crate) trait ScopedRequest {
         None
     }
 
-    /// Calls `visit` with each filter of the request, including conditions and the filters of nested searches.
+    /// Calls `visit` with each filter of the request, including conditions and the filters of nested
+    /// searches.
     fn visit_filters(&mut self, _visit: &mut dyn FnMut(&mut v1::Filter)) {}
 
     /// The flag that requests the execution plan, in a search.
@@ -406,7 +409,8 @@ impl Scope {
         Ok(Scope { call, member, steps: request.extensions().get().cloned() })
     }
 
-    /// Returns the scope for the steps of a call. If the call is a step itself, they belong to the same request.
+    /// Returns the scope for the steps of a call. If the call is a step itself, they belong to the same
+    /// request.
     pub(crate) fn for_steps(&self) -> Scope {
         Scope { steps: Some(self.steps.clone().unwrap_or_default()), ..self.clone() }
     }
@@ -430,8 +434,8 @@ impl Scope {
     /// Checks the caller's rights and converts the collection name of the request to the name in the cluster.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED` if the caller lacks the right. `INVALID_ARGUMENT` if a tenant's caller uses a name that already
-    /// contains a tenant.
+    /// `PERMISSION_DENIED` if the caller lacks the right. `INVALID_ARGUMENT` if a tenant's caller uses a name
+    /// that already contains a tenant.
     pub(crate) fn authorize(&self, message: &mut impl ScopedRequest) -> Result<(), Status> {
         self.check(message)?;
         if self.member.is_none() || !matches!(message.target(), RequestTarget::Collection(_)) {
@@ -541,7 +545,8 @@ impl Scope {
         }
     }
 
-    /// Writes the outcome of an administrative call to the audit log. Denied calls are already logged at the check.
+    /// Writes the outcome of an administrative call to the audit log. Denied calls are already logged at the
+    /// check.
     pub(crate) fn audit_outcome(&self, collection: Option<&str>, outcome: Code) {
         if let Some(call) = self.call.as_ref().filter(|_| outcome != Code::PermissionDenied) {
             call.record_outcome(collection, outcome);

@@ -14,8 +14,8 @@ pub struct ServerFiles {
     pub settings: String,
     /// The file with the hashes of the API keys.
     pub api_keys_file: Option<PathBuf>,
-    /// On a shard node: the folder with the files that the routers have sent. Their keys replace those of the node, which only
-    /// protect its metrics.
+    /// On a shard node: the folder with the files that the routers have sent. Their keys replace those of the
+    /// node, which only protect its metrics.
     pub routers_folder: Option<PathBuf>,
 }
 

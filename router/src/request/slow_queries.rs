@@ -1,8 +1,8 @@
 //! The slow-query log: one line for each read, and for each write with a filter, that exceeds a time limit.
 //!
-//! A line contains the filter, which can contain personal data. It contains no vectors, records or credentials. In each
-//! [`INTERVAL`], the first [`LINES_MAX`] slow requests are logged. A last line then contains the number of the others.
-//! The logged requests also appear in the summary of the cluster.
+//! A line contains the filter, which can contain personal data. It contains no vectors, records or
+//! credentials. In each [`INTERVAL`], the first [`LINES_MAX`] slow requests are logged. A last line then
+//! contains the number of the others. The logged requests also appear in the summary of the cluster.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -63,8 +63,8 @@ impl SlowQueries {
         self.threshold.store(millis(threshold), Ordering::Relaxed);
     }
 
-    /// Prepares the log line of a request. Requests the execution plan of a search. Returns `None` if the log is disabled, and for
-    /// writes without a filter.
+    /// Prepares the log line of a request. Requests the execution plan of a search. Returns `None` if the log
+    /// is disabled, and for writes without a filter.
     pub(crate) fn observe(
         &self,
         operation: &'static str,
@@ -82,7 +82,8 @@ impl SlowQueries {
         Some(ObservedQuery { operation, collection, filter, threshold, hides_plan })
     }
 
-    /// Logs the request if it was slow. Removes the execution plan from the response if the caller did not request it.
+    /// Logs the request if it was slow. Removes the execution plan from the response if the caller did not
+    /// request it.
     pub(crate) fn finish<T: ScopedResponse>(
         &self,
         query: ObservedQuery,
@@ -97,8 +98,8 @@ impl SlowQueries {
         }
     }
 
-    /// Returns whether the log may contain another line now. Otherwise, the request is counted for the line at the end of the
-    /// interval.
+    /// Returns whether the log may contain another line now. Otherwise, the request is counted for the line
+    /// at the end of the interval.
     fn admit_line(&self) -> bool {
         let admission = self.lines.lock().admit(Instant::now());
         if let LineAdmission::FirstOmitted(interval_end) = admission {

@@ -1,8 +1,10 @@
-//! Requests that consist of several calls of the services: batches, streams of writes, and the requests of other APIs.
+//! Requests that consist of several calls of the services: batches, streams of writes, and the requests of
+//! other APIs.
 //!
-//! Such a request is admitted once, with its first step. Further steps count against the tenant's rate limit, but no limit rejects
-//! them, because a request that stops halfway could never succeed. And all steps use the collections that the names had at the start,
-//! so that a switch of an alias cannot move values from one collection to another.
+//! Such a request is admitted once, with its first step. Further steps count against the tenant's rate limit,
+//! but no limit rejects them, because a request that stops halfway could never succeed. And all steps use the
+//! collections that the names had at the start, so that a switch of an alias cannot move values from one
+//! collection to another.
 
 use std::sync::{Arc, OnceLock};
 
@@ -11,7 +13,8 @@ use flotilla_proto::api_error::ApiError;
 use tokio::sync::{Mutex, MutexGuard};
 use tonic::Status;
 
-/// The state that the steps of one request share. A call is a step if its extensions contain an `Arc<RequestSteps>`.
+/// The state that the steps of one request share. A call is a step if its extensions contain an
+/// `Arc<RequestSteps>`.
 #[derive(Debug, Default)]
 pub struct RequestSteps {
     /// The result of the admission; `None` before the first step has one.
@@ -43,8 +46,8 @@ impl RequestSteps {
         }
     }
 
-    /// Replaces an alias by the name of the collection that it had at the first step. `map` is the current placement map. A name
-    /// that did not exist at the first step stays unchanged.
+    /// Replaces an alias by the name of the collection that it had at the first step. `map` is the current
+    /// placement map. A name that did not exist at the first step stays unchanged.
     ///
     /// # Errors
     /// `NOT_FOUND` if that collection was deleted, or `ABORTED` if another collection has its name now.

@@ -1,12 +1,13 @@
 //! Multi-tenancy at the router.
 //!
-//! A caller's credentials name its tenant ([`TenantIdentity`]). The router counts the tenant's requests ([`rate_limit`]),
-//! limits how many of them run at once ([`TenantPermit`]), and restricts them to the tenant's collections.
-//! [`Scope`](crate::request::scope::Scope) adds the tenant to each collection name of a request and removes it from each response; no
-//! other code does.
+//! A caller's credentials name its tenant ([`TenantIdentity`]). The router counts the tenant's requests
+//! ([`rate_limit`]), limits how many of them run at once ([`TenantPermit`]), and restricts them to the
+//! tenant's collections. [`Scope`](crate::request::scope::Scope) adds the tenant to each collection name of a
+//! request and removes it from each response; no other code does.
 //!
-//! The meta group keeps the request limits and leases requests to the routers in advance. The nodes enforce the storage limits.
-//! The router only reports both, in [`tenant_metrics`] and [`usage`](crate::admin::usage).
+//! The meta group keeps the request limits and leases requests to the routers in advance. The nodes enforce
+//! the storage limits. The router only reports both, in [`tenant_metrics`] and
+//! [`usage`](crate::admin::usage).
 
 pub(crate) mod rate_limit;
 pub(crate) mod tenant_metrics;
@@ -33,14 +34,15 @@ use crate::request::admission::{Arrival, Limits};
 /// Retry delay for a tenant with too many waiting requests.
 const CONCURRENCY_RETRY_AFTER: Duration = Duration::from_millis(250);
 
-/// Maximum number of tenants with stored state. Above it, the router drops the state of tenants without running requests.
+/// Maximum number of tenants with stored state. Above it, the router drops the state of tenants without
+/// running requests.
 const TENANTS_MAX: usize = 10_000;
 /// Each tenant gets this fraction (1/n) of the permits and of the queue.
 const SHARE_DIVISOR: usize = 4;
 
-/// Delay before the router rejects a request over the rate limit. Callers that retry in a loop would otherwise keep the router
-/// busy with refusals and slow down other tenants (measured 2026-11: 16 callers in a loop, each refused about 500 times a
-/// second).
+/// Delay before the router rejects a request over the rate limit. Callers that retry in a loop would
+/// otherwise keep the router busy with refusals and slow down other tenants (measured 2026-11: 16 callers in
+/// a loop, each refused about 500 times a second).
 const REFUSAL_DELAY: Duration = Duration::from_millis(100);
 /// Maximum number of delayed refusals per tenant; further refusals are sent at once.
 const DELAYED_REFUSALS_MAX: usize = 256;
@@ -164,8 +166,8 @@ impl Tenants {
     /// Counts a request of a tenant; does nothing for callers without a tenant.
     ///
     /// # Errors
-    /// `RESOURCE_EXHAUSTED` if a new request exceeds the rate limit. This error is returned after a delay. A step of an admitted
-    /// request overdraws the allowance instead.
+    /// `RESOURCE_EXHAUSTED` if a new request exceeds the rate limit. This error is returned after a delay. A
+    /// step of an admitted request overdraws the allowance instead.
     pub async fn count_request(
         &self,
         arrival: Arrival,
@@ -192,8 +194,9 @@ impl Tenants {
         Ok(())
     }
 
-    /// Counts a further message of an admitted stream as a request, and waits until the rate limit allows it. A stream can be
-    /// endless, so it must not overdraw the allowance. `timeout` applies to each call to the meta group.
+    /// Counts a further message of an admitted stream as a request, and waits until the rate limit allows it.
+    /// A stream can be endless, so it must not overdraw the allowance. `timeout` applies to each call to the
+    /// meta group.
     pub async fn count_message(
         &self,
         member: Option<&TenantIdentity>,
@@ -214,8 +217,8 @@ impl Tenants {
         Ok(())
     }
 
-    /// Takes a concurrency permit of the tenant; returns `None` for callers without a tenant. Call this before requesting an
-    /// admission permit: then a waiting request does not block other tenants.
+    /// Takes a concurrency permit of the tenant; returns `None` for callers without a tenant. Call this
+    /// before requesting an admission permit: then a waiting request does not block other tenants.
     ///
     /// # Errors
     /// `RESOURCE_EXHAUSTED` if too many requests of the tenant are waiting, `DEADLINE_EXCEEDED`.

@@ -1,10 +1,10 @@
-//! Warnings about fields that neither the schema nor any record has. Such a name is usually misspelled. A condition on it
-//! silently matches no record, or every record if it is negated.
+//! Warnings about fields that neither the schema nor any record has. Such a name is usually misspelled. A
+//! condition on it silently matches no record, or every record if it is negated.
 //!
-//! Only undeclared fields need a search in the partitions. The router caches the names that a record has, so most requests need no
-//! search. An unknown name needs a new search each time, because a write can add it. If many requests use such a name, the router
-//! pauses between the searches, and repeats the last result in the meantime. Warnings are best effort: if a partition does not
-//! answer in time, the response contains none.
+//! Only undeclared fields need a search in the partitions. The router caches the names that a record has, so
+//! most requests need no search. An unknown name needs a new search each time, because a write can add it. If
+//! many requests use such a name, the router pauses between the searches, and repeats the last result in the
+//! meantime. Warnings are best effort: if a partition does not answer in time, the response contains none.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -223,8 +223,8 @@ impl FieldChecker {
         UncheckedFields { to_search, warnings }
     }
 
-    /// Searches for the fields. Returns a warning for each that no record has; none if the collection has no records. Calls the
-    /// replicas that `options` allows.
+    /// Searches for the fields. Returns a warning for each that no record has; none if the collection has no
+    /// records. Calls the replicas that `options` allows.
     pub(crate) async fn search(
         &self,
         fanout: &Fanout,

@@ -16,8 +16,8 @@ pub enum WriteOrigin {
     OwnApi,
     /// Can store zero vectors, and has already computed its derived vectors.
     QdrantApi {
-        /// Present if earlier writes of the same request are applied. The write then leaves a text to the background fill if its
-        /// model has failed, or has no result at this time.
+        /// Present if earlier writes of the same request are applied. The write then leaves a text to the
+        /// background fill if its model has failed, or has no result at this time.
         embed_until: Option<Instant>,
     },
 }
@@ -27,8 +27,9 @@ impl WriteOrigin {
         request.extensions().get().copied().unwrap_or(WriteOrigin::OwnApi)
     }
 
-    /// In Flotilla's own API, rejects zero vectors with the distance cosine and empty sparse vectors, because they usually result
-    /// from a failed embedding. `location` is the path of their record or patch in the request.
+    /// In Flotilla's own API, rejects zero vectors with the distance cosine and empty sparse vectors, because
+    /// they usually result from a failed embedding. `location` is the path of their record or patch in the
+    /// request.
     pub(crate) fn check_directions(
         self,
         location: impl Display,

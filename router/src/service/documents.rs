@@ -1,4 +1,5 @@
-//! Embeds texts for other APIs, before their searches and writes. These are no methods of the public services.
+//! Embeds texts for other APIs, before their searches and writes. These are no methods of the public
+//! services.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,7 +59,8 @@ pub struct DeriveRequest {
     pub collection: String,
     /// Encoded.
     pub records: Vec<Bytes>,
-    /// The positions of the records for which the caller computes a vector itself, by the name of that vector.
+    /// The positions of the records for which the caller computes a vector itself, by the name of that
+    /// vector.
     pub skipped: BTreeMap<String, BTreeSet<usize>>,
 }
 
@@ -99,7 +101,8 @@ impl PublicApi {
     /// Computes vectors, after the authorization and the admission of the caller.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` if the model is not allowed or does not fit the vector, and the errors of the model.
+    /// `INVALID_ARGUMENT` if the model is not allowed or does not fit the vector, and the errors of the
+    /// model.
     pub async fn embed(&self, request: Request<EmbedRequest>) -> Result<EmbedResponse, Status> {
         let response = self.0.run(Operation::read("embed"), request, |message, deadline| async move {
             let model = configured_name(&self.0, &message.model);

@@ -1,8 +1,8 @@
 //! Many reads on one stream: a read costs one message instead of one call.
 //!
-//! Each read runs like a call of its own, with the caller's rights, admission, metrics and its own deadline. The responses have
-//! the order of the requests. At most [`CONCURRENT_READS_MAX`] reads run at once. Each search has its own task, so that the
-//! searches of a stream use several threads.
+//! Each read runs like a call of its own, with the caller's rights, admission, metrics and its own deadline.
+//! The responses have the order of the requests. At most [`CONCURRENT_READS_MAX`] reads run at once. Each
+//! search has its own task, so that the searches of a stream use several threads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,10 +27,12 @@ use crate::request::scope::Scope;
 
 /// Maximum number of reads of one stream that run at once.
 const CONCURRENT_READS_MAX: usize = 16;
-/// How long a stream accepts requests. The caller then opens a new one, with credentials that are valid at that time.
+/// How long a stream accepts requests. The caller then opens a new one, with credentials that are valid at
+/// that time.
 const AGE_MAX: Duration = Duration::from_secs(60);
 
-/// Returns the responses to `requests`, until the stream of requests ends, reaches its maximum age, or the router shuts down.
+/// Returns the responses to `requests`, until the stream of requests ends, reaches its maximum age, or the
+/// router shuts down.
 pub(crate) fn responses(
     router: Arc<Router>,
     scope: Scope,

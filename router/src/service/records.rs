@@ -167,8 +167,8 @@ enum ScopeCheck {
     FirstMessage,
 }
 
-/// The messages of a stream. Checks the caller's rights, adds the tenant to collection names, and counts each message as a
-/// request of its tenant.
+/// The messages of a stream. Checks the caller's rights, adds the tenant to collection names, and counts each
+/// message as a request of its tenant.
 fn scoped_messages<'a, M: ScopedRequest + Send + 'a>(
     router: &'a Router,
     scope: &'a Scope,

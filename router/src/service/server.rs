@@ -1,10 +1,11 @@
-//! The router's port: gRPC with health and reflection, the same calls with JSON, and the pages `/`, `/metrics`, `/livez` and `/readyz`.
+//! The router's port: gRPC with health and reflection, the same calls with JSON, and the pages `/`,
+//! `/metrics`, `/livez` and `/readyz`.
 //!
-//! The router is ready when it has a placement map, a node answered recently, and at least one partition has a quorum; gRPC health
-//! reports the same. Liveness does not depend on other processes.
+//! The router is ready when it has a placement map, a node answered recently, and at least one partition has
+//! a quorum; gRPC health reports the same. Liveness does not depend on other processes.
 //!
-//! Shutdown: health reports `NOT_SERVING`. After [`Options::lame_duck`] the port accepts no new connections and calls. Running
-//! calls have [`Options::drain_max`] to finish.
+//! Shutdown: health reports `NOT_SERVING`. After [`Options::lame_duck`] the port accepts no new connections
+//! and calls. Running calls have [`Options::drain_max`] to finish.
 
 use std::future::Future;
 use std::io;
@@ -48,8 +49,8 @@ pub trait HttpApi: std::fmt::Debug + Send + Sync {
     /// The version of the API, for the page `/`.
     fn version(&self) -> &'static str;
 
-    /// Returns the routes of the API. They must identify their callers with `authenticator`, if there is one, and pass them on to
-    /// `api`.
+    /// Returns the routes of the API. They must identify their callers with `authenticator`, if there is one,
+    /// and pass them on to `api`.
     fn routes(&self, api: PublicApi, authenticator: Option<Arc<dyn Authenticator>>) -> axum::Router;
 }
 
@@ -59,7 +60,8 @@ pub type McpRoutes = fn(axum::Router, Option<Arc<dyn Authenticator>>) -> axum::R
 /// Settings of a server.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// How long the server still accepts calls after health reports `NOT_SERVING`. Default 0; use a few seconds in a cluster.
+    /// How long the server still accepts calls after health reports `NOT_SERVING`. Default 0; use a few
+    /// seconds in a cluster.
     pub lame_duck: Duration,
     /// How long running calls may continue after that. Default 25 s.
     pub drain_max: Duration,
@@ -160,8 +162,8 @@ where
 /// Serves the routes until the future completes.
 type Serving = Box<dyn FnOnce(axum::Router, BoxFuture<'static, ()>) -> BoxFuture<'static, ()> + Send>;
 
-/// Serves until `shutdown` completes, then drains for at most [`Options::drain_max`]. Not generic, so that only this crate
-/// compiles all the services.
+/// Serves until `shutdown` completes, then drains for at most [`Options::drain_max`]. Not generic, so that
+/// only this crate compiles all the services.
 fn serve_and_drain(
     router: Arc<Router>,
     options: Options,
@@ -339,8 +341,8 @@ fn not_ready(reason: &str) -> (StatusCode, String) {
     (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))
 }
 
-/// Checks that an HTTP request may change the cluster: the caller must be an administrator of all collections, without a
-/// tenant.
+/// Checks that an HTTP request may change the cluster: the caller must be an administrator of all
+/// collections, without a tenant.
 ///
 /// # Errors
 /// The reason for the refusal.
@@ -351,8 +353,8 @@ pub fn check_admin_access(
     check_access(authenticator, request, Right::Admin)
 }
 
-/// Checks that an HTTP request may read the metrics, which name collections, tenants and nodes: the caller must have the right for
-/// all collections, and no tenant.
+/// Checks that an HTTP request may read the metrics, which name collections, tenants and nodes: the caller
+/// must have the right for all collections, and no tenant.
 ///
 /// # Errors
 /// The reason for the refusal.
@@ -385,12 +387,14 @@ impl PublicApi {
     }
 }
 
-/// Serves `router` within this process only and returns a channel to it. The server stops when the last channel is dropped.
+/// Serves `router` within this process only and returns a channel to it. The server stops when the last
+/// channel is dropped.
 pub fn in_process(router: Arc<Router>, options: Options) -> Channel {
     in_process_until(router, options, std::future::pending()).0
 }
 
-/// Like [`in_process`], but stops when `shutdown` completes. Also returns the server's task, which ends after the drain.
+/// Like [`in_process`], but stops when `shutdown` completes. Also returns the server's task, which ends after
+/// the drain.
 pub fn in_process_until(
     router: Arc<Router>,
     options: Options,

@@ -1,4 +1,5 @@
-//! Replica selection with several nodes: unresponsive, slow, damaged and disconnected nodes, and the coverage of the responses.
+//! Replica selection with several nodes: unresponsive, slow, damaged and disconnected nodes, and the coverage
+//! of the responses.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! A fake shard node for tests: the services `Shard` and `Meta` over a simple store in memory, with injected faults. Several
-//! fakes can share one store, like replicas without lag.
+//! A fake shard node for tests: the services `Shard` and `Meta` over a simple store in memory, with injected
+//! faults. Several fakes can share one store, like replicas without lag.
 
 mod groups;
 mod hits;

@@ -20,7 +20,8 @@ fn unavailable() -> Fault {
     Fault::Refuse(ApiError::Unavailable("not now".into()))
 }
 
-/// Moves every slot of `vms` to its first partition, at a new epoch that the node does not send to the router.
+/// Moves every slot of `vms` to its first partition, at a new epoch that the node does not send to the
+/// router.
 fn concentrate(fake: &FakeNode) {
     fake.change(false, |map| {
         map.epoch.0 += 1;
@@ -266,7 +267,8 @@ fn has_retry_info(status: &tonic::Status) -> bool {
     String::from_utf8_lossy(status.details()).contains("google.rpc.RetryInfo")
 }
 
-/// Returns two nodes over TCP, and a client of a router that uses them. Both nodes have a replica of the only partition of `vms`.
+/// Returns two nodes over TCP, and a client of a router that uses them. Both nodes have a replica of the only
+/// partition of `vms`.
 async fn two_nodes() -> ([FakeNode; 2], RecordsClient<Channel>) {
     let listeners = [
         tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap(),

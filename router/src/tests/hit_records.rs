@@ -1,4 +1,5 @@
-//! The records of hits: a single partition returns them with the search. The responses equal those of several partitions.
+//! The records of hits: a single partition returns them with the search. The responses equal those of several
+//! partitions.
 
 use flotilla_proto::v1::aggregation::{Kind, Metric};
 

@@ -20,7 +20,8 @@ fn segment(file: usize, segment: usize) -> String {
     format!("file-{file:02}/{segment:03}")
 }
 
-/// Creates `vms` with this placement strategy, with records for the segments of some files and records with numeric keys.
+/// Creates `vms` with this placement strategy, with records for the segments of some files and records with
+/// numeric keys.
 async fn new_harness(strategy: Strategy) -> TestRouter {
     let mut harness = TestRouter::new().await;
     let spec = CollectionSpec { strategy, ..spec("vms") };

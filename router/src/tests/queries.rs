@@ -1,4 +1,5 @@
-//! Queries of several stages. The records are those of [`new_harness`]: their vectors lie on a line, at the position of their key.
+//! Queries of several stages. The records are those of [`new_harness`]: their vectors lie on a line, at the
+//! position of their key.
 
 use std::time::Duration;
 
@@ -430,7 +431,8 @@ async fn invalid_tree_is_rejected_with_its_path_before_any_call() {
     }
 }
 
-/// All records from 2,001 on have the score 0, so more candidates add smaller keys at the start of the ranking.
+/// All records from 2,001 on have the score 0, so more candidates add smaller keys at the start of the
+/// ranking.
 #[tokio::test]
 async fn pages_groups_and_total_of_examples_agree() {
     let mut harness = new_harness(2, 1).await;

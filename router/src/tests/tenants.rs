@@ -10,8 +10,8 @@ use super::*;
 use crate::TenantSettings;
 use crate::tests::fake_node::Fault;
 
-/// Reads the caller's name from the `user` header. `ops` is a cluster administrator, `guest` is a reader without a tenant, and
-/// every other name is an administrator of the tenant with this name.
+/// Reads the caller's name from the `user` header. `ops` is a cluster administrator, `guest` is a reader
+/// without a tenant, and every other name is an administrator of the tenant with this name.
 #[derive(Debug)]
 struct HeaderAuthenticator;
 

@@ -1,4 +1,5 @@
-//! Full-text search in several fields, with stop words, synonyms, typing errors, the syntax of a search box, and older nodes.
+//! Full-text search in several fields, with stop words, synonyms, typing errors, the syntax of a search box,
+//! and older nodes.
 
 use flotilla_model::Violation;
 use flotilla_model::fulltext::Language;

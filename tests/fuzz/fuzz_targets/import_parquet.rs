@@ -1,5 +1,5 @@
-//! See `flotilla_formats::fuzz::import_parquet`. The Parquet reader panics for some damaged files, and the import converts this
-//! to an error. Only uncaught panics end the run.
+//! See `flotilla_formats::fuzz::import_parquet`. The Parquet reader panics for some damaged files, and the
+//! import converts this to an error. Only uncaught panics end the run.
 #![no_main]
 
 static QUIET: std::sync::Once = std::sync::Once::new();

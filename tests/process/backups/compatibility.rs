@@ -1,7 +1,8 @@
 //! Newer versions open the data folders of earlier releases, and restore their backups.
 //!
-//! `tests/compat/servers/<version>` contains a data folder, and an encrypted repository with a backup and markers. They are written once
-//! per release, by `cargo test --test process -- --ignored write_fixtures`, and never changed.
+//! `tests/compat/servers/<version>` contains a data folder, and an encrypted repository with a backup and
+//! markers. They are written once per release, by `cargo test --test process -- --ignored write_fixtures`,
+//! and never changed.
 
 use super::*;
 
@@ -15,7 +16,8 @@ async fn change(client: &Client) {
     client.upsert("docs", (900..905).map(record).collect()).await.unwrap();
 }
 
-/// Returns the record with the default vector that version 0.1.0 returns. It has not chosen a length that restores the input.
+/// Returns the record with the default vector that version 0.1.0 returns. It has not chosen a length that
+/// restores the input.
 fn rounded_like_first_release(stored: Record) -> Record {
     let flotilla_client::Key::Number(n) = stored.key else { panic!("{stored:?}") };
     let written = record(n);

@@ -1,4 +1,5 @@
-//! Kills the command or the server during a backup and a restore. A rate limit keeps the command in the middle of its transfer.
+//! Kills the command or the server during a backup and a restore. A rate limit keeps the command in the
+//! middle of its transfer.
 
 use flotilla_tests::process::Service;
 
@@ -10,7 +11,8 @@ fn file_count(folder: &Path) -> usize {
     entries.map(|entry| if entry.path().is_dir() { file_count(&entry.path()) } else { 1 }).sum()
 }
 
-/// Starts a command with a rate at which all its transfers take 20 s, and waits until `has_begun` returns true.
+/// Starts a command with a rate at which all its transfers take 20 s, and waits until `has_begun` returns
+/// true.
 async fn start_slowly(
     repository: &TestRepository,
     url: &str,

@@ -24,7 +24,8 @@ async fn cut_keeps_the_order_of_writes_across_partitions() {
         .await
         .unwrap();
     let load = test.load().await;
-    // Each key is written after the previous one was acknowledged, so each state of the collection contains the first n keys.
+    // Each key is written after the previous one was acknowledged, so each state of the collection contains
+    // the first n keys.
     let acknowledged = Arc::new(AtomicU64::new(0));
     let is_stopped = Arc::new(AtomicBool::new(false));
     let writer = tokio::spawn({

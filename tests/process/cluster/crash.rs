@@ -82,7 +82,8 @@ async fn created_collection_survives_node_crash() {
     let mut test = ClusterTest::start("cluster::crash::created", ClusterOptions::with_members(3, 0, 2)).await;
     let leader = test.cluster.leaders().await.get(&META_GROUP.0).copied();
     let victim = (0..3).find(|index| Some(test.cluster.node(*index).id()) != leader).unwrap();
-    // Some of the new groups bootstrap on the victim's replica, and the other replicas have not received anything yet.
+    // Some of the new groups bootstrap on the victim's replica, and the other replicas have not received
+    // anything yet.
     let client = test.cluster.client().await.unwrap();
     let spec = Some(load::collection("later", 24));
     client.create(v1::CreateCollectionRequest { spec }).await.unwrap();

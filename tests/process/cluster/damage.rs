@@ -1,5 +1,5 @@
-//! Bit rot on one node's disk, in each class of files: the node detects it, the other nodes keep serving, and the node is
-//! repaired.
+//! Bit rot on one node's disk, in each class of files: the node detects it, the other nodes keep serving, and
+//! the node is repaired.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -55,7 +55,8 @@ fn list_files(folder: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// Flips one bit in the middle of the used part of one file of the class. Skips files without data. Returns the path.
+/// Flips one bit in the middle of the used part of one file of the class. Skips files without data. Returns
+/// the path.
 fn flip_bit(folder: &Path, class: FileClass) -> PathBuf {
     let mut all = Vec::new();
     list_files(folder, &mut all);
@@ -72,8 +73,8 @@ fn flip_bit(folder: &Path, class: FileClass) -> PathBuf {
     path
 }
 
-/// Returns whether the file belonged to a segment that was not in the manifest when the node was killed. No node reads such
-/// files.
+/// Returns whether the file belonged to a segment that was not in the manifest when the node was killed. No
+/// node reads such files.
 fn is_orphaned(log: &str, path: &Path) -> bool {
     let is_segment =
         |folder: &&Path| folder.file_name().is_some_and(|name| name.to_string_lossy().starts_with("seg-"));

@@ -1,5 +1,5 @@
-//! Replication factors: each partition gets the requested number of equal replicas on different nodes. With five replicas the
-//! collection stays available while two of five nodes are dead.
+//! Replication factors: each partition gets the requested number of equal replicas on different nodes. With
+//! five replicas the collection stays available while two of five nodes are dead.
 
 use flotilla_proto::v1;
 use flotilla_tests::api::Api;

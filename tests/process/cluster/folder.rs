@@ -1,5 +1,5 @@
-//! Growth from one process to a cluster: the data folder of `flotilla up` becomes the first node, and its data gets
-//! replicas on the other nodes.
+//! Growth from one process to a cluster: the data folder of `flotilla up` becomes the first node, and its
+//! data gets replicas on the other nodes.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Faulty links that delay, hold, half-close or reset connections without an error: between clients and routers, between
-//! routers and nodes, and between nodes.
+//! Faulty links that delay, hold, half-close or reset connections without an error: between clients and
+//! routers, between routers and nodes, and between nodes.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -37,8 +37,8 @@ async fn nodes_stay_consistent_with_faulty_links() {
         BOTH.iter().for_each(|direction| link.half_close(*direction));
         test.wait_for_calls(&load, 60).await;
     }
-    // Tries three faults: no traffic at all, no requests to the leader, and no responses from it. The leader still reaches
-    // the other nodes.
+    // Tries three faults: no traffic at all, no requests to the leader, and no responses from it. The leader
+    // still reaches the other nodes.
     for directions in [&BOTH[..], &[Direction::ToServer], &[Direction::ToClient]] {
         links.peers.hold(directions);
         test.wait_for_calls(&load, 60).await;

@@ -1,5 +1,5 @@
-//! A node loses its data folder and is restarted at once with the same command. It joins with a new id, while the placement map
-//! still contains its address for the old one. The cluster then rebuilds its replicas.
+//! A node loses its data folder and is restarted at once with the same command. It joins with a new id, while
+//! the placement map still contains its address for the old one. The cluster then rebuilds its replicas.
 
 use std::time::Duration;
 
@@ -28,7 +28,8 @@ async fn node_without_its_data_replaces_its_former_self() {
     assert_ne!(test.cluster.node(index).id(), lost);
     test.wait_for_calls(&load, 200).await;
 
-    // A new router does not know the leaders. It first calls the preferred ones, and so also the lost replicas.
+    // A new router does not know the leaders. It first calls the preferred ones, and so also the lost
+    // replicas.
     let router = test.cluster.add_router().await.unwrap();
     let client = Api::connect(&test.cluster.router(router).url()).await.unwrap().with_deadline(DEADLINE);
     assert!(!client.scan_all(COLLECTION, None).await.unwrap().is_empty());

@@ -18,7 +18,8 @@ const INITIAL_HEADROOM_BYTES: u64 = 24 << 20;
 /// Percentage of the limit that remains after each batch.
 const SHRINK_PERCENT: u64 = 85;
 const BATCHES_MAX: u64 = 60;
-/// A limit in the configuration that is far too high. With the real limit, the node would refuse writes and survive.
+/// A limit in the configuration that is far too high. With the real limit, the node would refuse writes and
+/// survive.
 const SETTINGS: &str = "memory:\n  max_heap_mb: 1048576\n";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,4 +1,5 @@
-//! Administrative operations: moving replicas, draining and removing nodes, and adding partitions to a collection.
+//! Administrative operations: moving replicas, draining and removing nodes, and adding partitions to a
+//! collection.
 
 use flotilla_proto::v1;
 use flotilla_proto::v1::plan_request::Goal;
@@ -118,8 +119,8 @@ async fn grow_collection_under_load() {
     assert_eq!(placement.partitions.len(), partitions as usize);
     test.wait_for_calls(&load, 300).await;
     let history = test.finish(load).await;
-    // A client may get back a batch if some of its keys moved to another partition during the call. No other error is
-    // allowed.
+    // A client may get back a batch if some of its keys moved to another partition during the call. No other
+    // error is allowed.
     let is_aborted =
         |error: &Option<String>| error.as_ref().is_some_and(|error| error.starts_with("Aborted"));
     let other: Vec<String> = history

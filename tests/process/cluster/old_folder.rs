@@ -46,7 +46,8 @@ impl ClusterTest {
         std::fs::rename(self.snapshot_path(index), self.cluster.node(index).data()).unwrap();
     }
 
-    /// Asserts that the first successful linearizable count returns `batches`, and that the replicas become equal.
+    /// Asserts that the first successful linearizable count returns `batches`, and that the replicas become
+    /// equal.
     async fn assert_batches(&self, batches: u64) {
         let client = self.cluster.client().await.unwrap().with_deadline(Duration::from_secs(5));
         let count = eventually("a count", PROGRESS_TIMEOUT, async || {

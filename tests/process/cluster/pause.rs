@@ -1,4 +1,5 @@
-//! A paused process keeps its connections, its lease and its state, and then continues as if no time had passed.
+//! A paused process keeps its connections, its lease and its state, and then continues as if no time had
+//! passed.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Power cuts, dead disks and full disks: acknowledged writes survive, and nodes acknowledge nothing else.
 //!
-//! Each disk is a separate file system (`flotilla_tests::cluster::disk`). If the machine does not support this, the tests
-//! print a message and are skipped.
+//! Each disk is a separate file system (`flotilla_tests::cluster::disk`). If the machine does not support
+//! this, the tests print a message and are skipped.
 
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ use flotilla_tests::wait::eventually;
 use super::{COLLECTION, ClusterTest, PARTITIONS, PROGRESS_TIMEOUT, assert_no_failures, rounds};
 
 const DISK_MIB: u64 = 1_024;
-/// Small log files fill the disk early, and small segments are sealed during the test. Without a reserve the disk can fill
-/// completely.
+/// Small log files fill the disk early, and small segments are sealed during the test. Without a reserve the
+/// disk can fill completely.
 const SETTINGS: &str =
     "storage:\n  seal_rows: 200\n  reserve_bytes: 0\nlog:\n  lanes: 2\n  segment_bytes: 262144\n";
 const VICTIM: usize = 2;
@@ -65,7 +65,8 @@ async fn all_nodes_keep_acknowledged_writes_after_power_cut() {
     test.finish(load).await;
 }
 
-/// The process keeps running. It must not acknowledge writes that it cannot sync, and the other nodes must not wait for it.
+/// The process keeps running. It must not acknowledge writes that it cannot sync, and the other nodes must
+/// not wait for it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn dead_disk_fails_no_call() {
@@ -96,7 +97,8 @@ async fn full_disk_refuses_writes_until_space_is_free() {
     for _ in 0..6 {
         test.wait_for_calls(&load, 500).await;
     }
-    // Leadership moves to nodes with free space, so every partition accepts writes although one disk is still full.
+    // Leadership moves to nodes with free space, so every partition accepts writes although one disk is still
+    // full.
     let client = test.cluster.client().await.unwrap();
     eventually("every partition accepts writes", PROGRESS_TIMEOUT, async || {
         client

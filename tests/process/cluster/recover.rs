@@ -49,8 +49,8 @@ pub(super) fn recover(test: &ClusterTest, index: usize, lost: &str, options: &[&
     process::run(process::command(crate::binary(), &args)).unwrap()
 }
 
-/// Removes the log and the files of a replica from a stopped node, as if it had not received an entry yet. The folder stays, so the
-/// node opens the replica at its start, before the map lacks the lost nodes.
+/// Removes the log and the files of a replica from a stopped node, as if it had not received an entry yet.
+/// The folder stays, so the node opens the replica at its start, before the map lacks the lost nodes.
 async fn erase_replica(test: &ClusterTest, index: usize, partition: u64) {
     let data = test.cluster.node(index).data();
     let (lanes, _) = log::Lanes::open(&data.join("log"), log::Options::default()).unwrap();

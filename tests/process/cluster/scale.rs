@@ -1,4 +1,5 @@
-//! Scale-in: the shard node with the highest ordinal is drained under load, reported as safe to stop, and may rejoin.
+//! Scale-in: the shard node with the highest ordinal is drained under load, reported as safe to stop, and may
+//! rejoin.
 
 use flotilla_proto::v1;
 use flotilla_tests::cluster::{Cluster, ClusterOptions};

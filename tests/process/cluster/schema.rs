@@ -1,4 +1,5 @@
-//! Changes of the vectors and fields of a collection while nodes fail and records move, and reads that combine all partitions.
+//! Changes of the vectors and fields of a collection while nodes fail and records move, and reads that
+//! combine all partitions.
 
 use flotilla_client::{
     AliasChange, Client, CollectionChange, CollectionSpec, Count, Distance, FieldType, Get, IndexKind, Key,

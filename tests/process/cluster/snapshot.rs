@@ -1,4 +1,5 @@
-//! A node that is down while the others purge their logs recovers through a Raft snapshot and then votes again.
+//! A node that is down while the others purge their logs recovers through a Raft snapshot and then votes
+//! again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +16,8 @@ use super::{COLLECTION, ClusterTest, assert_no_failures};
 const BULK: &str = "bulk";
 const DIMS: usize = 16;
 const BATCH: u64 = 100;
-/// Maximum number of records written while the node is down. The test stops earlier, as soon as the required log is purged.
+/// Maximum number of records written while the node is down. The test stops earlier, as soon as the required
+/// log is purged.
 const RECORDS_MAX: u64 = 40_000;
 /// Settings under which a few hundred records cause seals and a few thousand cause purges.
 const SETTINGS: &str =

@@ -1,7 +1,8 @@
-//! Network partitions: a leader in a minority that clients can still reach, one-way cuts, and a disconnected node.
+//! Network partitions: a leader in a minority that clients can still reach, one-way cuts, and a disconnected
+//! node.
 //!
-//! Each test runs inside its own network namespaces. If the machine does not support them, the test prints a message and is
-//! skipped.
+//! Each test runs inside its own network namespaces. If the machine does not support them, the test prints a
+//! message and is skipped.
 
 use std::time::Duration;
 
@@ -14,8 +15,8 @@ use super::{COLLECTION, ClusterTest, assert_duration};
 
 const FAILOVER_MAX: Duration = Duration::from_secs(12);
 
-/// Returns the network in the process that runs inside the namespace. Returns `None` in the outer process, or if the machine
-/// does not support namespaces.
+/// Returns the network in the process that runs inside the namespace. Returns `None` in the outer process, or
+/// if the machine does not support namespaces.
 fn network(test: &str) -> Option<Network> {
     let help = run(command(crate::binary(), &["node", "--help"])).unwrap();
     if !help.stdout.contains("--bind") {

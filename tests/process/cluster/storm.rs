@@ -1,7 +1,7 @@
 //! Random faults: `FLOTILLA_TEST_STORM=200` injects 200 faults that follow from the seed. The default is 6.
 //!
-//! Afterwards all processes run again and the cluster must make progress, because a valid history without operations proves
-//! nothing.
+//! Afterwards all processes run again and the cluster must make progress, because a valid history without
+//! operations proves nothing.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! Failing and slow syncs: nodes acknowledge nothing that is not on disk, and a slow disk delays calls without unbounded
-//! memory.
+//! Failing and slow syncs: nodes acknowledge nothing that is not on disk, and a slow disk delays calls
+//! without unbounded memory.
 //!
-//! `strace` injects the faults into running nodes (`flotilla_tests::cluster::tracer`). If the machine does not support this,
-//! the tests print a message and are skipped.
+//! `strace` injects the faults into running nodes (`flotilla_tests::cluster::tracer`). If the machine does
+//! not support this, the tests print a message and are skipped.
 
 use std::time::Duration;
 
@@ -48,8 +48,8 @@ async fn leader_with_failed_sync_steps_down() {
     wait_for_injection(&tracer).await;
     test.cluster.wait_for_leaders(COLLECTION, &[victim]).await.unwrap();
     println!("{} calls of the leader failed, and other nodes lead", tracer.detach().unwrap());
-    // Later syncs succeed. They do not prove that the earlier data is on disk, so the node must not lead again before it has
-    // verified its log.
+    // Later syncs succeed. They do not prove that the earlier data is on disk, so the node must not lead
+    // again before it has verified its log.
     test.wait_for_calls(&load, 300).await;
     let is_leader =
         test.cluster.leaders().await.into_values().any(|node| node == test.cluster.node(victim).id());

@@ -15,7 +15,8 @@ pub struct Activity {
 }
 
 impl Activity {
-    /// `probe` returns whether the feature is still in progress. `ending` completes the feature and checks its result.
+    /// `probe` returns whether the feature is still in progress. `ending` completes the feature and checks
+    /// its result.
     pub fn new(
         probe: impl AsyncFn(&Run) -> bool + 'static,
         ending: impl AsyncFnOnce(&mut Run) + 'static,

@@ -1,6 +1,7 @@
 //! Deterministic models behind OpenAI's API for embeddings.
 //!
-//! A [`Gate`] holds one request. This stops a write or a fill after it has read the stored records, and before it changes them.
+//! A [`Gate`] holds one request. This stops a write or a fill after it has read the stored records, and
+//! before it changes them.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::net::SocketAddr;
@@ -13,7 +14,8 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 pub const DIMS: usize = 4;
-/// A node fills one batch per model at a time. With enough models, a held fill does not stop that of another vector.
+/// A node fills one batch per model at a time. With enough models, a held fill does not stop that of another
+/// vector.
 const MODELS: u64 = 32;
 
 /// A derived vector. Each one has a new number, which selects its model.
@@ -93,7 +95,8 @@ impl ModelEndpoint {
         ModelEndpoint { address, traps, task }
     }
 
-    /// Returns the setting `models.endpoints`. The server must not repeat a held request, which would pass its gate.
+    /// Returns the setting `models.endpoints`. The server must not repeat a held request, which would pass
+    /// its gate.
     pub fn setting(&self) -> String {
         let url = format!("http://{}", self.address);
         let config = json!({"url": url, "dims": DIMS, "concurrency": 64, "timeout_ms": 600_000});

@@ -1,4 +1,5 @@
-//! The list of features. A new one needs a line here, and a function that begins it and returns its [`Activity`].
+//! The list of features. A new one needs a line here, and a function that begins it and returns its
+//! [`Activity`].
 
 use super::activity::Activity;
 use super::deployment::Topology;
@@ -62,7 +63,8 @@ impl Feature {
         matches!(self, Feature::Replacement | Feature::SecondReplacement | Feature::AbortedReplacement)
     }
 
-    /// Whether the beginning of this feature can cancel `other`. The plan then pairs `other` with further features elsewhere.
+    /// Whether the beginning of this feature can cancel `other`. The plan then pairs `other` with further
+    /// features elsewhere.
     pub fn interrupts(self, other: Feature) -> bool {
         match self {
             Feature::ModelChange | Feature::SchemaChange => other.is_replacement(),
@@ -74,7 +76,8 @@ impl Feature {
     /// Whether this feature can begin while these are open, without a long wait.
     pub fn can_begin_during(self, open: &[Feature]) -> bool {
         let has_replacement = open.iter().any(|other| other.is_replacement());
-        // A replacement waits for a slot move, which waits for older replacements. After a kill, this includes its own first attempt.
+        // A replacement waits for a slot move, which waits for older replacements. After a kill, this
+        // includes its own first attempt.
         match self {
             Feature::Kill => !(has_replacement && open.contains(&Feature::Growth)),
             Feature::Growth => !(has_replacement && open.contains(&Feature::Kill)),

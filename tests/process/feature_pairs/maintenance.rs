@@ -1,4 +1,5 @@
-//! The features in which the server or its operator works on the data. None of them counts as a write of a user.
+//! The features in which the server or its operator works on the data. None of them counts as a write of a
+//! user.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -78,7 +79,8 @@ pub async fn model_change(run: &mut Run) -> Activity {
     hold_fill(run, gate, vector, true).await
 }
 
-/// Declares or drops the field `n`, and replaces the vector `extra` by an empty one. At the end, some records receive this vector.
+/// Declares or drops the field `n`, and replaces the vector `extra` by an empty one. At the end, some records
+/// receive this vector.
 pub async fn schema_change(run: &mut Run) -> Activity {
     let mut change = v1::UpdateCollectionRequest {
         drop_vectors: vec!["extra".to_owned()],
@@ -105,7 +107,8 @@ pub async fn schema_change(run: &mut Run) -> Activity {
     })
 }
 
-/// Changes the collection once. An update has no request id, so an annotation shows whether a failed call was applied.
+/// Changes the collection once. An update has no request id, so an annotation shows whether a failed call was
+/// applied.
 async fn update(run: &mut Run, mut change: v1::UpdateCollectionRequest) {
     run.interruptions += 1;
     let serial = run.next_serial().to_string();
@@ -218,7 +221,8 @@ pub async fn compaction(run: &mut Run) -> Activity {
     )
 }
 
-/// Runs a command for backups slowly. Repeats it at the end if a kill has interrupted it, and then calls `ending`.
+/// Runs a command for backups slowly. Repeats it at the end if a kill has interrupted it, and then calls
+/// `ending`.
 fn transfer(run: &mut Run, line: String, ending: impl AsyncFnOnce(&mut Run) + 'static) -> Activity {
     run.log(format_args!("flotilla {line}"));
     let slow_line = format!("{line} --bytes-per-second {TRANSFER_BYTES_PER_SECOND}");

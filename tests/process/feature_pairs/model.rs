@@ -1,6 +1,7 @@
 //! The expected state of a collection, and the effect of each write on it. No I/O, and no code of the server.
 //!
-//! Each write is a function of one key and its row. Two cases have two possible results, and the next scan selects one:
+//! Each write is a function of one key and its row. Two cases have two possible results, and the next scan
+//! selects one:
 //!
 //! - A record that is due may or may not exist.
 //! - A replacement may write an equal record that was pending or different when the replacement began.
@@ -320,7 +321,8 @@ impl Model {
         }
     }
 
-    /// Compares the records of a key. Returns the row with the version and the derived vectors that the server has shown.
+    /// Compares the records of a key. Returns the row with the version and the derived vectors that the
+    /// server has shown.
     pub fn explain(
         &self,
         key: u64,

@@ -1,7 +1,7 @@
 //! Chooses rounds that contain every pair of features in both orders.
 //!
-//! The features of a planned round end in the order in which they began. So if A precedes B, B begins during A, and A ends
-//! during B. With both orders, each step of a feature occurs during each other feature.
+//! The features of a planned round end in the order in which they began. So if A precedes B, B begins during
+//! A, and A ends during B. With both orders, each step of a feature occurs during each other feature.
 
 use rand::Rng as _;
 use rand::rngs::SmallRng;
@@ -36,7 +36,8 @@ fn ordered_pairs(features: &[Feature]) -> impl Iterator<Item = (Feature, Feature
     features.iter().flat_map(|a| features.iter().map(|b| (*a, *b))).filter(|(a, b)| a != b)
 }
 
-/// Searches greedily: each round starts with a missing pair, and receives the features that add the most missing pairs.
+/// Searches greedily: each round starts with a missing pair, and receives the features that add the most
+/// missing pairs.
 pub fn rounds(features: &[Feature], rng: &mut SmallRng) -> Vec<Vec<Feature>> {
     let mut is_covered = [[false; Feature::ALL.len()]; Feature::ALL.len()];
     let mut rounds = Vec::new();

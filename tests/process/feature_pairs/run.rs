@@ -111,7 +111,8 @@ impl Run {
         self.history.push(format!("{:8.3} {event}", self.started.elapsed().as_secs_f64()));
     }
 
-    /// Each round has its own random numbers, so that the timing of one round does not change the requests of the next.
+    /// Each round has its own random numbers, so that the timing of one round does not change the requests of
+    /// the next.
     pub fn begin_round(&mut self, description: fmt::Arguments<'_>) {
         self.round += 1;
         self.rng = seed::generator(self.seed ^ (self.round << 40));
@@ -310,7 +311,8 @@ impl Run {
 
         self.log(format_args!("compare the replicas"));
         if let Some(cluster) = self.deployment.cluster() {
-            // A deep comparison keeps a view for 30 s, which would delay each compaction. So only the last one is deep.
+            // A deep comparison keeps a view for 30 s, which would delay each compaction. So only the last
+            // one is deep.
             let compare = async || {
                 let responses = self.client.verify(&self.collection, false).await?;
                 assert!(responses.iter().all(|response| response.divergent == 0), "{responses:?}");

@@ -1,7 +1,8 @@
 //! The features that are writes of users. Each one stays open in a way that real calls do:
 //!
 //! - A write with new texts waits for the model, and takes effect at its end.
-//! - Another write takes effect at its beginning. Its end is a retry with the same request id, which must change nothing.
+//! - Another write takes effect at its beginning. Its end is a retry with the same request id, which must
+//!   change nothing.
 //! - A replacement keeps its stream open.
 //! - A write with a condition on versions reads them at its beginning.
 
@@ -26,7 +27,8 @@ const BATCH_RECORDS: usize = 8;
 /// Half of all keys in writes are below this number, so that the writes of a round meet in the same records.
 const HOT_KEYS: u64 = 16;
 
-/// Creates the random contents of one write. All of them contain its stamp, so the write always changes a record.
+/// Creates the random contents of one write. All of them contain its stamp, so the write always changes a
+/// record.
 pub struct Author<'a> {
     run: &'a mut Run,
     stamp: u64,
@@ -127,7 +129,8 @@ impl Author<'_> {
         Predicate::All(vec![Predicate::Between("group", group..group + 1), self.run.random_filter()])
     }
 
-    /// Replaces half of the groups. The new set contains unchanged, changed and new records. The first one has a new text.
+    /// Replaces half of the groups. The new set contains unchanged, changed and new records. The first one
+    /// has a new text.
     fn replacement(&mut self) -> Write {
         let first = self.run.rng.random_range(0..=GROUPS / 2);
         let groups = first..first + GROUPS / 2;
@@ -246,7 +249,8 @@ async fn send_twice(run: &mut Run, create: impl FnOnce(&mut Author) -> Write) ->
 async fn repeat(run: &mut Run, request: &WriteRequest, mut first: Counts) {
     run.log(format_args!("repeat request {}", request.id.serial));
     let mut second = with_retries("retry", async || request.send(&run.client).await).await;
-    // A partition that has received slots has only an upper bound for the inserted and removed records of a former request.
+    // A partition that has received slots has only an upper bound for the inserted and removed records of a
+    // former request.
     if run.has_grown && matches!(request.write, Write::Upsert { .. } | Write::Delete(_)) {
         for counts in [&mut first, &mut second] {
             counts.retain(|name, _| name != "inserted" && name != "removed");
@@ -309,7 +313,8 @@ pub async fn retry(run: &mut Run) -> Activity {
     send_twice(run, |author| author.any_write()).await
 }
 
-/// Reads the versions now, and ends with an upsert and a patch that require them. Some conditions have still older versions.
+/// Reads the versions now, and ends with an upsert and a patch that require them. Some conditions have still
+/// older versions.
 pub async fn if_version(run: &mut Run) -> Activity {
     let read: BTreeMap<u64, u64> =
         run.model.rows.iter().map(|(key, row)| (*key, row.version.unwrap())).collect();

@@ -1,4 +1,5 @@
-//! Invalid patches. Each one follows a valid patch, because a batch with an invalid patch must have no effect.
+//! Invalid patches. Each one follows a valid patch, because a batch with an invalid patch must have no
+//! effect.
 
 use std::collections::BTreeMap;
 

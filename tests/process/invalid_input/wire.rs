@@ -1,5 +1,5 @@
-//! Input that is not a valid request: messages above the size limit, nesting above the decoder's limit, and bytes that are
-//! not gRPC.
+//! Input that is not a valid request: messages above the size limit, nesting above the decoder's limit, and
+//! bytes that are not gRPC.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

@@ -1,4 +1,5 @@
-//! Invalid writes. Each invalid record follows a valid one, because a batch is written completely or not at all.
+//! Invalid writes. Each invalid record follows a valid one, because a batch is written completely or not at
+//! all.
 
 use flotilla_proto::v1;
 use flotilla_tests::api::{self, Api};
@@ -36,7 +37,8 @@ fn upsert_vector(name: &str, vector: v1::Vector) -> Request {
     upsert_after_valid(OPEN, record)
 }
 
-/// Returns vectors that are invalid for narrow datatypes, sparse vectors or multi vectors, with the name of the vector field.
+/// Returns vectors that are invalid for narrow datatypes, sparse vectors or multi vectors, with the name of
+/// the vector field.
 pub(super) fn invalid_vectors() -> Vec<(&'static str, &'static str, v1::Vector, Vec<&'static str>)> {
     let sparse = |indices: Vec<u32>, values: Vec<f32>| v1::Vector { values, indices, ..Default::default() };
     let multi = |members: Vec<Vec<f32>>| v1::Vector {

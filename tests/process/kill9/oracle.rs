@@ -49,7 +49,8 @@ pub(crate) async fn check(
     Ok(scanned)
 }
 
-/// Scans the collection: every record must be complete, written by a client and unique, and no record may be missing.
+/// Scans the collection: every record must be complete, written by a client and unique, and no record may be
+/// missing.
 async fn check_scan(client: &Api, oracle: &Oracle) -> Result<BTreeMap<u64, u64>, String> {
     let records = client.scan_all(COLLECTION, None).await.map_err(|e| format!("scan: {e}"))?;
     let keys: Vec<_> = records.iter().map(|r| sort_key(r.key.as_ref().unwrap())).collect();
@@ -134,8 +135,8 @@ async fn check_gets(client: &Api, oracle: &Oracle, scanned: &BTreeMap<u64, u64>)
     Ok(())
 }
 
-/// Compares exact searches with a brute-force evaluation of the scanned records. Vectors of deleted records must not be
-/// found.
+/// Compares exact searches with a brute-force evaluation of the scanned records. Vectors of deleted records
+/// must not be found.
 async fn check_searches(
     client: &Api,
     oracle: &Oracle,
@@ -176,8 +177,8 @@ async fn exact(client: &Api, value: u64, chosen_bucket: Option<u64>) -> Result<V
     Ok(hits.into_iter().map(|hit| (sort_key(&hit.record.unwrap().key.unwrap()), hit.score)).collect())
 }
 
-/// Compares the score of each rank and of each key with the brute-force result. Keys may change places only if their scores
-/// are equal.
+/// Compares the score of each rank and of each key with the brute-force result. Keys may change places only
+/// if their scores are equal.
 fn compare_hits(
     hits: &[ScoredKey],
     vectors: &[(u64, Vec<f32>)],

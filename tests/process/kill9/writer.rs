@@ -1,4 +1,5 @@
-//! One client that writes to its own keys, one call at a time, and stores the state that the server may have for each key.
+//! One client that writes to its own keys, one call at a time, and stores the state that the server may have
+//! for each key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,7 +42,8 @@ pub(crate) fn bucket(key: u64) -> u64 {
     key % BUCKETS
 }
 
-/// Returns the record that a write of this value to this key creates. Each part of the record depends on the value.
+/// Returns the record that a write of this value to this key creates. Each part of the record depends on the
+/// value.
 pub(crate) fn record(key: u64, value: u64) -> v1::Record {
     let payload = vec![
         ("value", api::int(value as i64)),

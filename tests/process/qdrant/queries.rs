@@ -7,8 +7,9 @@ use serde_json::{Value, json};
 
 use super::{Rest, without_versions};
 
-/// Creates the collection that the queries below use. The points 1 to 6 have a vector without a name, which points in the direction of
-/// 0, 10, 20, 30, 90 and 180 degrees, and the vectors `e` (distance Euclid), `m` (a multivector) and `s` (sparse).
+/// Creates the collection that the queries below use. The points 1 to 6 have a vector without a name, which
+/// points in the direction of 0, 10, 20, 30, 90 and 180 degrees, and the vectors `e` (distance Euclid), `m`
+/// (a multivector) and `s` (sparse).
 fn create_directions(rest: &Rest) {
     let spec = json!({
         "vectors": {

@@ -1,4 +1,5 @@
-//! The limit on decoding holds for the densest messages of all gRPC methods. The test generates them from the descriptors.
+//! The limit on decoding holds for the densest messages of all gRPC methods. The test generates them from the
+//! descriptors.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::LazyLock;
@@ -106,7 +107,8 @@ struct DenseRequest<'a> {
     density: usize,
 }
 
-/// Returns a request for each list of a method. The elements are empty or contain one further element, whichever is denser.
+/// Returns a request for each list of a method. The elements are empty or contain one further element,
+/// whichever is denser.
 fn dense_requests<'a>(
     schema: &'a Schema,
     method: &str,
@@ -126,7 +128,8 @@ fn dense_requests<'a>(
     schema.lists(request).into_iter().filter_map(densest).collect()
 }
 
-/// Sends the densest request of each method, and one request for each list. Halves each until the server decodes it.
+/// Sends the densest request of each method, and one request for each list. Halves each until the server
+/// decodes it.
 async fn check_methods(descriptors: &[u8], package: &str, layouts: &'static ServiceLayouts) -> usize {
     let files = FileDescriptorSet::decode(descriptors).unwrap().file;
     let mut schema = Schema::default();

@@ -1,4 +1,5 @@
-//! Unread responses and unfinished requests stay within the budget, and those of one key do not block other keys.
+//! Unread responses and unfinished requests stay within the budget, and those of one key do not block other
+//! keys.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};

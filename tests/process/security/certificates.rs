@@ -23,7 +23,8 @@ impl Authority {
         Authority { issuer: Issuer::new(params, key), file }
     }
 
-    /// Creates a certificate with an optional URI as subject alternative name. Writes `NAME.pem` and `NAME.key`.
+    /// Creates a certificate with an optional URI as subject alternative name. Writes `NAME.pem` and
+    /// `NAME.key`.
     pub(super) fn sign(&self, folder: &Path, name: &str, uri: Option<&str>) -> (PathBuf, PathBuf) {
         let mut params = loopback_params();
         params.subject_alt_names.extend(uri.map(|uri| SanType::URI(uri.try_into().unwrap())));

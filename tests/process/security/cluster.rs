@@ -1,5 +1,5 @@
-//! Mutual authentication inside a cluster: members present certificates and the cluster key, and all other callers are
-//! refused.
+//! Mutual authentication inside a cluster: members present certificates and the cluster key, and all other
+//! callers are refused.
 
 use std::net::{IpAddr, Ipv4Addr};
 

@@ -1,5 +1,5 @@
-//! API keys and tokens: access of every kind of caller to every public method, reloading of keys, and secrets in logs and
-//! files.
+//! API keys and tokens: access of every kind of caller to every public method, reloading of keys, and secrets
+//! in logs and files.
 
 use std::collections::BTreeMap;
 
@@ -68,8 +68,8 @@ const ALL: [bool; 3] = [true, true, true];
 const WRITERS: [bool; 3] = [false, true, true];
 const ADMIN: [bool; 3] = [false, false, true];
 
-/// Methods that concern no single collection. Callers with access to any collection may call them, and the response contains
-/// only the data that they may access.
+/// Methods that concern no single collection. Callers with access to any collection may call them, and the
+/// response contains only the data that they may access.
 const FILTERED_METHODS: &[&str] = &[
     "flotilla.v1.Collections/ListModels",
     "flotilla.v1.Cluster/Describe",

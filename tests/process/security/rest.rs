@@ -27,7 +27,8 @@ fn rest_api_requires_the_same_rights() {
     let vectors = r#"{"vectors": {"size": 2, "distance": "Cosine"}}"#;
     assert_eq!(code("PUT /collections/docs", &write, vectors), FORBIDDEN);
     assert_eq!(code("PUT /collections/docs", &admin, vectors), 200);
-    // Clients can also send a bearer token. Collections without access are not listed, and probes need no key.
+    // Clients can also send a bearer token. Collections without access are not listed, and probes need no
+    // key.
     let page = send("GET /collections", &format!("Authorization: Bearer {other}\r\n"), "");
     assert!(page.status == 200 && page.body.contains(r#"{"collections":[]}"#), "{page:?}");
     let page = send("GET /collections", "", "");

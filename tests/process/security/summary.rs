@@ -13,7 +13,8 @@ fn call(server: &Process, key: &str, method: &str, request: Value) -> (u16, Valu
     (page.status, serde_json::from_str(&page.body).unwrap())
 }
 
-/// Creates a collection with 1,000 records, and waits until the summary contains a slow query with its filter.
+/// Creates a collection with 1,000 records, and waits until the summary contains a slow query with its
+/// filter.
 async fn run_slow_query(server: &Process, key: &str, name: &str) {
     assert_eq!(call(server, key, "collections/create", json!({"spec": {"name": name}})).0, 200);
     let records: Value =

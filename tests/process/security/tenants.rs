@@ -1,4 +1,5 @@
-//! Tenants of a real server: separate names, limits and folders, and isolation from the load of other tenants.
+//! Tenants of a real server: separate names, limits and folders, and isolation from the load of other
+//! tenants.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -170,7 +171,8 @@ async fn tenants_have_separate_names_limits_and_folders() {
     a.upsert("docs", 0..1).await.unwrap();
     assert_eq!(a.count("docs").await.unwrap(), 40);
     l.upsert("docs", 0..100).await.unwrap();
-    // The server updates the storage usage periodically. Once the limit is reached, it refuses writes but accepts deletes.
+    // The server updates the storage usage periodically. Once the limit is reached, it refuses writes but
+    // accepts deletes.
     let mut next = 100;
     let fill_storage = async || {
         let result = l.upsert("docs", next..next + 100).await;
@@ -236,8 +238,8 @@ async fn tenants_have_separate_names_limits_and_folders() {
     server.terminate();
     server.wait_for_drain();
 
-    // After a restart with another isolation mode, existing partitions stay in their folders, and new ones use the new
-    // location.
+    // After a restart with another isolation mode, existing partitions stay in their folders, and new ones
+    // use the new location.
     let server = Process::up(dir.path(), &settings(&keys, "collection", 100_000));
     let [a, b] = [&acme, &beta].map(|key| Caller::new(&server, key));
     assert_eq!((a.count("docs").await.unwrap(), b.count("docs").await.unwrap()), (40, 0));
@@ -385,7 +387,8 @@ const FLOOD_DURATION: Duration = Duration::from_secs(12);
 async fn two_routers_enforce_one_request_limit() {
     /// Requests per minute. Large enough for several requests per second.
     const PER_MINUTE: u64 = 3_000;
-    /// Callers per router. Enough to use the whole limit through one router, although refused calls are delayed.
+    /// Callers per router. Enough to use the whole limit through one router, although refused calls are
+    /// delayed.
     const CALLERS: usize = 16;
     let dir = crate::folder();
     let keys = dir.path().join("keys.json");

@@ -1,8 +1,8 @@
 //! Switches an alias between two collections while clients send requests of several steps through it.
 //!
-//! **The oracle: no value crosses collections.** Each record contains the number of its collection twice, as its vector and in a field.
-//! The numbers must agree after all changes. All hits of a batch of searches have the same number, and all records of a stream of
-//! upserts are in the same collection.
+//! **The oracle: no value crosses collections.** Each record contains the number of its collection twice, as
+//! its vector and in a field. The numbers must agree after all changes. All hits of a batch of searches have
+//! the same number, and all records of a stream of upserts are in the same collection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

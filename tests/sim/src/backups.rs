@@ -1,7 +1,7 @@
 //! An operator that takes backups and markers during the faults, and restores them under other names.
 //!
-//! Any attempt may fail during the faults. Afterwards new backups must succeed, and earlier ones must be restorable.
-//! `flotilla_tests::checker::cuts` checks the restored records.
+//! Any attempt may fail during the faults. Afterwards new backups must succeed, and earlier ones must be
+//! restorable. `flotilla_tests::checker::cuts` checks the restored records.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,7 +56,8 @@ pub struct BackupHistory {
     pub counts: BTreeMap<&'static str, u64>,
 }
 
-/// A backup or a marker that is not restored yet. All attempts use the same settings, so that they continue each other.
+/// A backup or a marker that is not restored yet. All attempts use the same settings, so that they continue
+/// each other.
 #[derive(Debug)]
 struct PendingRestore {
     point: RestorePoint,
@@ -106,8 +107,8 @@ impl<'a> BackupOperator<'a> {
         Ok(BackupOperator { plan, state, recorder, router, reader, server, repository, pending, rng })
     }
 
-    /// Takes and restores cuts until `clients` ends. Then cancels the running attempts, like a killed process, and deletes the
-    /// restored collections: their only replica may be on a damaged disk.
+    /// Takes and restores cuts until `clients` ends. Then cancels the running attempts, like a killed
+    /// process, and deletes the restored collections: their only replica may be on a damaged disk.
     pub async fn run_during<T>(&self, clients: impl Future<Output = T>) -> T {
         let work = join(self.with_sequence(self.take_cuts()), self.restore_cuts());
         let result = run_beside(clients, work).await;
@@ -115,7 +116,8 @@ impl<'a> BackupOperator<'a> {
         result
     }
 
-    /// Takes a backup and a marker, and restores them and some earlier cuts. Returns only after all of this has succeeded.
+    /// Takes a backup and a marker, and restores them and some earlier cuts. Returns only after all of this
+    /// has succeeded.
     pub async fn finish(&self) {
         let mut restores: Vec<_> =
             std::iter::from_fn(|| self.take_pending()).take(LATE_RESTORES_MAX).collect();
@@ -240,7 +242,8 @@ impl<'a> BackupOperator<'a> {
         Ok((chain, self.plan_restore(Timeline::read(&self.repository).await?.backup(&backup.id)?, call)))
     }
 
-    /// Continues after the newest state, like a new leader of the schedule. One node loses that cut, as after a restart.
+    /// Continues after the newest state, like a new leader of the schedule. One node loses that cut, as after
+    /// a restart.
     async fn resume_chain(&self) -> anyhow::Result<MarkerChain> {
         let last =
             Timeline::read(&self.repository).await?.at(u64::MAX, &[])?.manifest(&self.repository).await?;
@@ -310,8 +313,8 @@ impl<'a> BackupOperator<'a> {
         }
     }
 
-    /// Restores all collections of a cut and records their content. They stay until the next restore, so that cuts and moves
-    /// include them.
+    /// Restores all collections of a cut and records their content. They stay until the next restore, so that
+    /// cuts and moves include them.
     async fn restore(&self, pending: &PendingRestore) -> anyhow::Result<()> {
         self.delete_restored().await?;
         let contents =

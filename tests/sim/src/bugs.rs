@@ -90,8 +90,8 @@ pub fn find(bug: PlantedBug, jobs: usize) -> bool {
     found.is_some()
 }
 
-/// Activates each bug and prints a table with a seed that finds it. Returns whether all were found. With parallel jobs, the
-/// seed is not always the first one.
+/// Activates each bug and prints a table with a seed that finds it. Returns whether all were found. With
+/// parallel jobs, the seed is not always the first one.
 pub fn print_table(jobs: usize) -> bool {
     println!("| bug | found by seed | as |\n|---|---|---|");
     let mut all = true;

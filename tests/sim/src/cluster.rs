@@ -1,4 +1,5 @@
-//! A cluster on simulated hosts with its clients, before its first step. Fault storms and crash points share this code.
+//! A cluster on simulated hosts with its clients, before its first step. Fault storms and crash points share
+//! this code.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,13 +1,14 @@
-//! Crash points of moves. In a cluster without other faults and with few writes, a replica moves to another node, or a
-//! collection grows and slots move. The power of one node is cut exactly at its N-th persist step since the start of the
-//! move. A persist step is a sync of a file or a folder, without which no data is durable.
+//! Crash points of moves. In a cluster without other faults and with few writes, a replica moves to another
+//! node, or a collection grows and slots move. The power of one node is cut exactly at its N-th persist step
+//! since the start of the move. A persist step is a sync of a file or a folder, without which no data is
+//! durable.
 //!
-//! [`SurvivingData`] defines which data of the interrupted step survives. In all cases the node sends nothing after the cut. After
-//! its restart the same checks apply as after a fault storm. In addition, the move must complete without leftovers. An
-//! operator requests the move again if no node had accepted it.
+//! [`SurvivingData`] defines which data of the interrupted step survives. In all cases the node sends nothing
+//! after the cut. After its restart the same checks apply as after a fault storm. In addition, the move must
+//! complete without leftovers. An operator requests the move again if no node had accepted it.
 //!
-//! Until the cut, all runs of a scenario are identical. A run without a cut therefore reveals the number of steps of each
-//! node, and which nodes take part. [`sweep`] then cuts each of these nodes at each step.
+//! Until the cut, all runs of a scenario are identical. A run without a cut therefore reveals the number of
+//! steps of each node, and which nodes take part. [`sweep`] then cuts each of these nodes at each step.
 
 pub mod sweep;
 
@@ -38,8 +39,8 @@ use crate::plan::Plan;
 use crate::workload::{AdminRequest, COLLECTION, RunState};
 use crate::{bugs, conditions, net};
 
-/// Candidate seeds. The sweep uses the first one under which giver, taker and leader of the meta group are three different
-/// nodes. The behavior of a seed changes with the product.
+/// Candidate seeds. The sweep uses the first one under which giver, taker and leader of the meta group are
+/// three different nodes. The behavior of a seed changes with the product.
 pub const SEEDS: std::ops::Range<u64> = 118..138;
 /// The default seed of a single crash point.
 pub const SEED: u64 = SEEDS.start;
@@ -47,8 +48,8 @@ pub const SEED: u64 = SEEDS.start;
 const WARM_UP: Duration = Duration::from_secs(2);
 /// Interval of the checks for the end of the move, in milliseconds.
 const CHECK_INTERVAL_MS: u128 = 20;
-/// Duration of the power cut at even and at odd steps. The node returns before or after other nodes take over its
-/// leaderships.
+/// Duration of the power cut at even and at odd steps. The node returns before or after other nodes take over
+/// its leaderships.
 const POWER_OFF: [Duration; 2] = [Duration::from_millis(200), Duration::from_millis(1_500)];
 
 /// The kind of move.
@@ -138,7 +139,8 @@ pub struct RunDetails {
     healed: Duration,
     /// Time from the start of the move to the power cut, and the path that was being synced.
     cut: Option<(Duration, String)>,
-    /// In runs without a cut: the role of each node, its name, and its number of steps until the end of the move.
+    /// In runs without a cut: the role of each node, its name, and its number of steps until the end of the
+    /// move.
     steps: Vec<(&'static str, String, u64)>,
 }
 
@@ -152,7 +154,8 @@ impl fmt::Display for RunDetails {
     }
 }
 
-/// Runs a scenario with or without a power cut. May be called only once per process, because it sets global state.
+/// Runs a scenario with or without a power cut. May be called only once per process, because it sets global
+/// state.
 pub fn run(setting: &ScenarioRun, point: Option<&CrashPoint>) -> CrashPointReport {
     let ScenarioRun { scenario, seed, bug } = *setting;
     bugs::activate(bug);
@@ -318,7 +321,8 @@ impl CrashPointRun<'_> {
         Ok(())
     }
 
-    /// Returns whether the move and its cleanup are complete. Requests the move again if no node has accepted it.
+    /// Returns whether the move and its cleanup are complete. Requests the move again if no node has accepted
+    /// it.
     fn is_complete(&mut self, move_goal: &MoveGoal) -> bool {
         let Some(reason) = self.unfinished_work(move_goal) else { return true };
         let is_idle =

@@ -47,17 +47,18 @@ pub struct FaultInjector<'a> {
     is_down: Vec<bool>,
     /// Whether a host does not exist at present. It is down, and the end of a fault does not start it.
     is_absent: Vec<bool>,
-    /// The directions of links that lose or hold messages. As in turmoil, the end of one fault also ends an overlapping one.
+    /// The directions of links that lose or hold messages. As in turmoil, the end of one fault also ends an
+    /// overlapping one.
     broken_links: BTreeSet<(usize, usize)>,
     /// Whether the faults that are due must wait.
     is_paused: bool,
     /// The members with a disk that was replaced since the last check of the invariants.
     replaced_disks: Vec<&'a str>,
-    /// The error count of each disk at the start of the current process. After an error, a log refuses writes until the
-    /// process restarts.
+    /// The error count of each disk at the start of the current process. After an error, a log refuses writes
+    /// until the process restarts.
     errors_at_start: Vec<u64>,
-    /// The only member with a damaged disk. If two replicas of a partition were damaged in one run, the cluster could not
-    /// repair them.
+    /// The only member with a damaged disk. If two replicas of a partition were damaged in one run, the
+    /// cluster could not repair them.
     bad_disk: Option<usize>,
     has_bit_rot: bool,
     rng: SmallRng,
@@ -455,8 +456,9 @@ impl<'a> FaultInjector<'a> {
         self.pending_ends.push((until, FaultEnd::RepairLink(a, b)));
     }
 
-    /// Flips a bit in a file of the log or of a partition, and restarts the process, which then detects it. Excludes the log
-    /// lane of the meta group: a node with a damaged copy of that log refuses to start, and an operator has to replace it.
+    /// Flips a bit in a file of the log or of a partition, and restarts the process, which then detects it.
+    /// Excludes the log lane of the meta group: a node with a damaged copy of that log refuses to start, and
+    /// an operator has to replace it.
     fn flip_bit(&mut self, sim: &mut Sim<'_>, index: usize, selector: usize, until: Duration) -> bool {
         let index = *self.bad_disk.get_or_insert(index);
         let files = self.disks[index].files();

@@ -1,4 +1,5 @@
-//! The programs on the simulated hosts: the product's own node and router, on simulated disks and connections.
+//! The programs on the simulated hosts: the product's own node and router, on simulated disks and
+//! connections.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
-//! Invariants over several nodes or process starts, checked after every step (`node/raft/src/invariants.rs` lists all
-//! invariants).
+//! Invariants over several nodes or process starts, checked after every step (`node/raft/src/invariants.rs`
+//! lists all invariants).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -32,8 +32,8 @@ pub struct InvariantChecker {
 #[derive(Clone, Copy, Debug)]
 struct SyncedState {
     process: u64,
-    /// The highest committed and synced log index, and the previous value. A bit flip in the last batch of a log looks like
-    /// an interrupted write, so the replica may lose this batch.
+    /// The highest committed and synced log index, and the previous value. A bit flip in the last batch of a
+    /// log looks like an interrupted write, so the replica may lose this batch.
     log: u64,
     log_before: u64,
     voted: u64,

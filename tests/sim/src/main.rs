@@ -1,7 +1,8 @@
-//! The simulator runs whole clusters of the product's own code in one process and one thread, deterministically from a seed.
+//! The simulator runs whole clusters of the product's own code in one process and one thread,
+//! deterministically from a seed.
 //!
-//! `sim --seed N` runs one seed, with the same result each time. `sim --seeds COUNT` runs many seeds, each in its own
-//! process. A failed run prints the command that repeats it. See `tests/sim/README.md`.
+//! `sim --seed N` runs one seed, with the same result each time. `sim --seeds COUNT` runs many seeds, each in
+//! its own process. A failed run prints the command that repeats it. See `tests/sim/README.md`.
 
 mod aliases;
 mod backups;
@@ -55,7 +56,8 @@ struct Arguments {
     /// With --bug: exits with success as soon as one of 200 seeds finds the bug
     #[arg(long, requires = "bug", conflicts_with_all = ["seed", "seeds"])]
     find: bool,
-    /// Cuts the power of a node at each of its persist steps during this kind of move, each in its own process
+    /// Cuts the power of a node at each of its persist steps during this kind of move, each in its own
+    /// process
     #[arg(long, value_enum, conflicts_with_all = ["seeds", "bugs", "find"])]
     crash_points: Option<Scenario>,
     /// Only cuts this node, for example `node2`
@@ -75,8 +77,8 @@ struct Arguments {
     log: String,
 }
 
-/// Returns the seed for a run in this process. This reads the raw command line, because the first hash table already needs
-/// random numbers, before clap has parsed the arguments.
+/// Returns the seed for a run in this process. This reads the raw command line, because the first hash table
+/// already needs random numbers, before clap has parsed the arguments.
 fn seed_argument() -> Option<u64> {
     let args: Vec<String> = std::env::args().collect();
     let after = |name: &str| args.iter().position(|word| word == name).and_then(|i| args.get(i + 1));

@@ -1,7 +1,8 @@
 //! Connections over turmoil's network, and functions that break them.
 //!
-//! turmoil's TCP does not retransmit, so a connection that has lost a segment stays silent forever. After a link was cut and
-//! repaired, its connections are therefore [reset](reset), like real connections that time out.
+//! turmoil's TCP does not retransmit, so a connection that has lost a segment stays silent forever. After a
+//! link was cut and repaired, its connections are therefore [reset](reset), like real connections that time
+//! out.
 
 use std::io;
 use std::pin::Pin;
@@ -37,7 +38,8 @@ pub fn ends_created() -> u64 {
     CONNECTIONS.load(Ordering::Relaxed)
 }
 
-/// Resets the connections between two hosts, or all connections of one host. Returns the number of affected connection ends.
+/// Resets the connections between two hosts, or all connections of one host. Returns the number of affected
+/// connection ends.
 pub fn reset(a: &str, b: Option<&str>) -> usize {
     let is_affected = |connection: &Connection| {
         let has_end = |name: &str| connection.from == name || connection.to == name;
@@ -55,8 +57,8 @@ pub fn reset(a: &str, b: Option<&str>) -> usize {
     affected.len()
 }
 
-/// Stops all traffic from a host at the moment when its disk stops, instead of at the end of the tick. Data sent before still
-/// arrives.
+/// Stops all traffic from a host at the moment when its disk stops, instead of at the end of the tick. Data
+/// sent before still arrives.
 pub fn silence_with(host: &str, disk: &Arc<Disk>) {
     *SILENCED.lock() = Some((host.to_owned(), disk.clone()));
 }

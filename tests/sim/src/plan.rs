@@ -1,7 +1,8 @@
-//! Derives everything about a run from its seed: the cluster, its settings, the workload, and each fault with its time.
+//! Derives everything about a run from its seed: the cluster, its settings, the workload, and each fault with
+//! its time.
 //!
-//! Each seed uses its own subset of faults and rates (A. Groce et al., "Swarm Testing", ISSTA 2012), because runs with all
-//! faults at once hide bugs that appear only without some of them.
+//! Each seed uses its own subset of faults and rates (A. Groce et al., "Swarm Testing", ISSTA 2012), because
+//! runs with all faults at once hide bugs that appear only without some of them.
 
 use std::time::Duration;
 
@@ -105,7 +106,8 @@ const SINGLE_NODE_KINDS: [FaultKind; 9] = [
     FaultKind::AddPartitions,
 ];
 
-/// The faults of a self-running cluster. It loses whole disks, so no other disk may be damaged. Nobody requests its moves.
+/// The faults of a self-running cluster. It loses whole disks, so no other disk may be damaged. Nobody
+/// requests its moves.
 const SELF_RUNNING_KINDS: [FaultKind; 17] = [
     FaultKind::Kill,
     FaultKind::KillDuringRecovery,
@@ -134,8 +136,8 @@ pub const SKEW_STEP: Duration = Duration::from_secs(1_200);
 /// Maximum number of steps, forwards or backwards.
 pub const SKEW_STEPS_MAX: u32 = 3;
 
-/// All of these seeds take and restore backups, and every seventh seed above them. Lower seeds never do, because tests depend on
-/// their runs.
+/// All of these seeds take and restore backups, and every seventh seed above them. Lower seeds never do,
+/// because tests depend on their runs.
 pub const BACKUP_SEEDS: std::ops::Range<u64> = 100_000..200_000;
 
 /// All of these seeds switch an alias, and every fifth seed above the seeds with backups.
@@ -184,8 +186,8 @@ impl NodeSettings {
         }
     }
 
-    /// Settings so small that 1 s of writes causes a log purge, a sealed segment and a Raft snapshot, and that slots move in
-    /// many steps.
+    /// Settings so small that 1 s of writes causes a log purge, a sealed segment and a Raft snapshot, and
+    /// that slots move in many steps.
     fn small() -> NodeSettings {
         NodeSettings {
             heartbeat_ms: 100,
@@ -337,8 +339,8 @@ impl Plan {
         if self.self_running.is_some() { NODES_MAX as usize } else { self.nodes }
     }
 
-    /// A node that runs alone opens its replicas on first use, and closes idle ones without records. It has many partitions and few
-    /// keys here, so that this happens often.
+    /// A node that runs alone opens its replicas on first use, and closes idle ones without records. It has
+    /// many partitions and few keys here, so that this happens often.
     fn of_single_node(seed: u64, rng: &mut SmallRng, storm: Duration) -> Plan {
         Plan {
             partitions: rng.random_range(4..=12),

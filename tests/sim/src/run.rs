@@ -28,7 +28,8 @@ pub struct Report {
     pub verdict: Result<checker::CheckSummary, String>,
     /// A hash that is equal for two runs of the same seed.
     pub trace: u64,
-    /// How often each kind of fault was injected. For a self-running cluster, also its operations and decisions.
+    /// How often each kind of fault was injected. For a self-running cluster, also its operations and
+    /// decisions.
     pub injected: BTreeMap<String, u64>,
     /// The largest number of replicas that hibernated at the same time during the faults.
     pub hibernating_max: u64,
@@ -169,7 +170,8 @@ impl Storm<'_> {
             if calls >= CALLS_AFTER_FAULTS {
                 state.must_stop_clients.store(true, Ordering::SeqCst);
             }
-            // A self-running cluster must serve calls as early as any other, but its moves and rollouts take longer.
+            // A self-running cluster must serve calls as early as any other, but its moves and rollouts take
+            // longer.
             let is_converging = self.self_running.is_some() && calls >= CALLS_AFTER_FAULTS;
             let timeout = if is_converging { CONVERGENCE_TIMEOUT } else { RECOVERY_TIMEOUT };
             if *healed > timeout {

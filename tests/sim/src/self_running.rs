@@ -1,7 +1,8 @@
 //! Runs in which the cluster heals, balances and scales itself, in addition to ordinary faults.
 //!
-//! [`operations`] loses nodes and disks and changes the goals. In half of the runs, the [`operator`] manages the shard nodes as
-//! the pods of a [`stateful_set`]. [`quorum`] checks each decision, and [`convergence`] the final state.
+//! [`operations`] loses nodes and disks and changes the goals. In half of the runs, the [`operator`] manages
+//! the shard nodes as the pods of a [`stateful_set`]. [`quorum`] checks each decision, and [`convergence`]
+//! the final state.
 
 mod convergence;
 mod old_copy;

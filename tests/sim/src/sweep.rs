@@ -91,8 +91,8 @@ pub fn run(arguments: &[String]) -> RunOutput {
     result
 }
 
-/// Runs the program with each list of arguments, and passes each output with its index to the callback, in the order of
-/// completion. Stops when the callback returns `false`.
+/// Runs the program with each list of arguments, and passes each output with its index to the callback, in
+/// the order of completion. Stops when the callback returns `false`.
 pub fn run_each(runs: &[Vec<String>], jobs: usize, each: impl FnMut(usize, RunOutput) -> bool + Send) {
     let next = AtomicUsize::new(0);
     let each = Mutex::new((each, true));
@@ -160,8 +160,9 @@ fn required_kinds(from: u64) -> Vec<String> {
     }
 }
 
-/// Runs seeds and prints the failed ones, the injected faults and the acknowledged calls per verb. Returns whether all seeds
-/// succeeded and, unless they are few, each fault and verb occurred at least once per 100 seeds.
+/// Runs seeds and prints the failed ones, the injected faults and the acknowledged calls per verb. Returns
+/// whether all seeds succeeded and, unless they are few, each fault and verb occurred at least once per 100
+/// seeds.
 pub fn sweep(from: u64, count: u64, jobs: usize, bug: Option<PlantedBug>) -> bool {
     let start = Instant::now();
     let mut failed = Vec::new();
@@ -197,8 +198,8 @@ pub fn sweep(from: u64, count: u64, jobs: usize, bug: Option<PlantedBug>) -> boo
     failed.is_empty() && is_covered
 }
 
-/// Returns a seed that finds the bug, and the first line of its error. Prefers errors other than a failed recovery, which may
-/// have another cause.
+/// Returns a seed that finds the bug, and the first line of its error. Prefers errors other than a failed
+/// recovery, which may have another cause.
 pub fn first_failing(from: u64, count: u64, jobs: usize, bug: PlantedBug) -> Option<(u64, String)> {
     let mut found = None;
     let mut not_healed = None;

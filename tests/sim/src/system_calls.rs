@@ -1,8 +1,8 @@
 //! Simulated time and randomness for the whole process, by replacing functions of the C library.
 //!
-//! Libraries get both from the operating system in different ways, and a seed cannot control them otherwise. After [`enter`],
-//! all random numbers come from one generator, and both clocks change only through [`set_time`]. Before that, and on other
-//! systems than Linux, the operating system answers.
+//! Libraries get both from the operating system in different ways, and a seed cannot control them otherwise.
+//! After [`enter`], all random numbers come from one generator, and both clocks change only through
+//! [`set_time`]. Before that, and on other systems than Linux, the operating system answers.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -13,7 +13,8 @@ const WALL_BASE: u64 = 1_790_000_000;
 
 static IS_ON: AtomicBool = AtomicBool::new(false);
 static NANOS: AtomicU64 = AtomicU64::new(0);
-/// The state of SplitMix64 (Steele, Lea, Flood: "Fast Splittable Pseudorandom Number Generators", OOPSLA 2014).
+/// The state of SplitMix64 (Steele, Lea, Flood: "Fast Splittable Pseudorandom Number Generators", OOPSLA
+/// 2014).
 static STATE: AtomicU64 = AtomicU64::new(0);
 static DRAWN: AtomicU64 = AtomicU64::new(0);
 
@@ -147,8 +148,8 @@ mod direct {
     pub unsafe fn call(number: i64, arguments: [i64; 6]) -> i64 {
         let [a, b, c, d, e, f] = arguments;
         let result: i64;
-        // SAFETY: follows the calling convention: the number is in rax, the arguments are in these registers, and rcx and r11
-        // are overwritten.
+        // SAFETY: follows the calling convention: the number is in rax, the arguments are in these registers,
+        // and rcx and r11 are overwritten.
         unsafe {
             asm!("syscall", inlateout("rax") number => result, in("rdi") a, in("rsi") b, in("rdx") c, in("r10") d,
                 in("r8") e, in("r9") f, lateout("rcx") _, lateout("r11") _, options(nostack));

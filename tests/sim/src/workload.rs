@@ -1,4 +1,5 @@
-//! The host of the clients: creates the collections, runs the workload during the faults, and checks the final state.
+//! The host of the clients: creates the collections, runs the workload during the faults, and checks the
+//! final state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -206,7 +207,8 @@ async fn create_collections(plan: &Plan, router: &Api) -> Result<(), Status> {
     Ok(())
 }
 
-/// Sets each new replication factor. Compares it with the map, because a call that has timed out can take effect later.
+/// Sets each new replication factor. Compares it with the map, because a call that has timed out can take
+/// effect later.
 async fn follow_replication_factor(router: Api, state: Arc<RunState>) {
     let initial = state.replication_factor.load(Ordering::SeqCst);
     while state.replication_factor.load(Ordering::SeqCst) == initial {
@@ -262,8 +264,8 @@ async fn execute(router: &Api, admin_request: &AdminRequest) -> Result<String, S
     }
 }
 
-/// Checks the cluster after the faults: replicas are equal, the meta group accepts a change, expired records are deleted, and every key
-/// can be read.
+/// Checks the cluster after the faults: replicas are equal, the meta group accepts a change, expired records
+/// are deleted, and every key can be read.
 async fn check_final_state(
     plan: &Plan,
     state: &RunState,

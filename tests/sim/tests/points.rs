@@ -1,4 +1,5 @@
-//! Crash points of moves, spread evenly over all steps. `cargo sim --crash-points move` and `slots` run every step.
+//! Crash points of moves, spread evenly over all steps. `cargo sim --crash-points move` and `slots` run every
+//! step.
 
 use std::process::{Command, Stdio};
 

@@ -18,7 +18,8 @@ const BACKUP_SEEDS: SeedCount = SeedCount { default: 8, long: 16 };
 /// The first seed with switches of an alias: see `ALIAS_SEEDS` in `src/plan.rs`.
 const ALIAS_SEEDS_START: u64 = 90_000;
 const ALIAS_SEEDS: SeedCount = SeedCount { default: 4, long: 12 };
-/// Planted bugs that every run must find, with a part of the expected error. `cargo sim --bugs` tests all sixteen.
+/// Planted bugs that every run must find, with a part of the expected error. `cargo sim --bugs` tests all
+/// sixteen.
 const PLANTED: [(&str, &str); 5] = [
     ("ack-before-commit", ""),
     ("tombstones-dropped", ""),
@@ -148,7 +149,8 @@ fn single_node_closes_and_reopens_idle_replicas() {
 #[ignore = "slow"]
 fn backups_contain_consistent_cuts() {
     let reports = BACKUP_SEEDS.reports(BACKUP_SEEDS_START);
-    // Each run ends with two backups, one marker and two restores. Higher numbers prove that others succeed during the faults.
+    // Each run ends with two backups, one marker and two restores. Higher numbers prove that others succeed
+    // during the faults.
     for (name, mean_min) in [
         ("backups", 2.5),
         ("markers", 1.5),

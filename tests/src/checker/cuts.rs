@@ -1,11 +1,13 @@
 //! Checks restored backups: all collections of a backup contain the state of one instant during its cut.
 //!
-//! The restored records narrow down this instant. It is not before the start of any write that they contain. One client also writes
-//! a *sequence* of new keys to several partitions, each key after the acknowledgement of the previous one. A backup must contain a
-//! prefix of the sequence, and its instant is not after the acknowledgement of the first missing key.
+//! The restored records narrow down this instant. It is not before the start of any write that they contain.
+//! One client also writes a *sequence* of new keys to several partitions, each key after the acknowledgement
+//! of the previous one. A backup must contain a prefix of the sequence, and its instant is not after the
+//! acknowledgement of the first missing key.
 //!
-//! Each restored key then counts as a linearizable read in the remaining interval, and the other checkers verify these reads. So if a
-//! backup contains a write, it contains every write that was acknowledged before this one began, in any partition.
+//! Each restored key then counts as a linearizable read in the remaining interval, and the other checkers
+//! verify these reads. So if a backup contains a write, it contains every write that was acknowledged before
+//! this one began, in any partition.
 
 use std::collections::BTreeSet;
 
@@ -44,7 +46,8 @@ pub struct RestoredCut {
     pub keys: Vec<RestoredKey>,
 }
 
-/// Checks restored cuts against a history that has passed [`super::check`], and against the writes of the sequence.
+/// Checks restored cuts against a history that has passed [`super::check`], and against the writes of the
+/// sequence.
 ///
 /// # Errors
 /// Returns the first violation and the cut or the operations that show it.

@@ -1,7 +1,7 @@
 //! Checks that no acknowledged write is lost, no deleted record comes back, and every value read was written.
 //!
-//! These are necessary conditions with simple evidence: the read, the write of the value that it returned, and an
-//! acknowledged write that certainly happened between the two, or that should be visible and is not.
+//! These are necessary conditions with simple evidence: the read, the write of the value that it returned,
+//! and an acknowledged write that certainly happened between the two, or that should be visible and is not.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,8 @@ fn written_value(operation: &Operation) -> Option<u64> {
     operation.kind.written_value()
 }
 
-/// Checks a read that returned a value: the value was written, and no acknowledged write has certainly replaced it.
+/// Checks a read that returned a value: the value was written, and no acknowledged write has certainly
+/// replaced it.
 fn check_value(
     read: &Operation,
     value: u64,
@@ -67,8 +68,8 @@ fn check_value(
     Err(format!("{violation}: key {}:{}", read.key, format_operations([write, replacement, read])))
 }
 
-/// Checks the base of a patched record: an upsert wrote it, and no later upsert or delete has certainly replaced it. An
-/// unpatched record is its own base.
+/// Checks the base of a patched record: an upsert wrote it, and no later upsert or delete has certainly
+/// replaced it. An unpatched record is its own base.
 fn check_base(
     read: &Operation,
     value: u64,
@@ -100,8 +101,8 @@ fn check_base(
     ))
 }
 
-/// Returns the newest acknowledged write that passes the filter, certainly follows `write`, and returned before the time
-/// `before`.
+/// Returns the newest acknowledged write that passes the filter, certainly follows `write`, and returned
+/// before the time `before`.
 fn certain_replacement<'a>(
     write: &Operation,
     before: u64,

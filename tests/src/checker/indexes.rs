@@ -1,11 +1,12 @@
 //! Checks that answers are consistent with the log indexes that they name.
 //!
-//! The log index orders the writes of one key in one partition, so this check does not depend on clocks. A read that names
-//! index j must return the last write at or below j, on the leader and on every replica, however stale. If a write was not
-//! acknowledged, its index is the version of a record that a read returned. A write that was applied twice has two indexes.
+//! The log index orders the writes of one key in one partition, so this check does not depend on clocks. A
+//! read that names index j must return the last write at or below j, on the leader and on every replica,
+//! however stale. If a write was not acknowledged, its index is the version of a record that a read returned.
+//! A write that was applied twice has two indexes.
 //!
-//! An index in an answer is committed. A later linearizable read must therefore not be below it, and a later write must be
-//! above it.
+//! An index in an answer is committed. A later linearizable read must therefore not be below it, and a later
+//! write must be above it.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +16,8 @@ use crate::history::{Freshness, History, Operation, OperationKind, Outcome, Posi
 /// Checks the log positions of every call: the log of a partition only grows, for all clients together.
 ///
 /// # Errors
-/// Returns the first read below one of its tokens, the first linearizable read below an index that was acknowledged or
-/// returned earlier, or the first write that is not above all earlier indexes.
+/// Returns the first read below one of its tokens, the first linearizable read below an index that was
+/// acknowledged or returned earlier, or the first write that is not above all earlier indexes.
 pub fn check_calls(history: &History) -> Result<(), String> {
     let mut by_partition: BTreeMap<u64, Vec<(u64, u64)>> = BTreeMap::new();
     for call in history.calls.iter().filter(|c| c.outcome == Outcome::Done) {
@@ -68,8 +69,8 @@ fn running_maximum(observed: &mut Vec<(u64, u64)>) {
 /// Checks the reads of one key.
 ///
 /// # Errors
-/// Returns the first read that does not match its log index. Skips keys that were seen in two partitions, because indexes of
-/// different logs cannot be compared.
+/// Returns the first read that does not match its log index. Skips keys that were seen in two partitions,
+/// because indexes of different logs cannot be compared.
 pub fn check_key(operations: &[Operation]) -> Result<(), String> {
     let done = || operations.iter().filter(|o| o.outcome == Outcome::Done);
     let mut partitions: Vec<u64> = done().filter_map(|o| Some(o.position?.partition)).collect();

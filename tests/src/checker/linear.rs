@@ -1,21 +1,23 @@
-//! Checks linearizability: whether some order of a key's operations explains every answer, with each operation taking effect
-//! within its interval.
+//! Checks linearizability: whether some order of a key's operations explains every answer, with each
+//! operation taking effect within its interval.
 //!
-//! The search follows J. M. Wing and C. Gong ("Testing and verifying concurrent objects", 1993), with the cache of
-//! configurations of G. Lowe ("Testing for linearizability", Concurrency and Computation 29(4), 2017). It chooses an
-//! operation that no other one must precede, applies it to the register and continues. A configuration (the set of applied
-//! operations and the state of the register) that has failed is not tried again. Each key is checked separately, because a
-//! history is linearizable if and only if its restriction to each object is (Herlihy and Wing).
+//! The search follows J. M. Wing and C. Gong ("Testing and verifying concurrent objects", 1993), with the
+//! cache of configurations of G. Lowe ("Testing for linearizability", Concurrency and Computation 29(4),
+//! 2017). It chooses an operation that no other one must precede, applies it to the register and continues. A
+//! configuration (the set of applied operations and the state of the register) that has failed is not tried
+//! again. Each key is checked separately, because a history is linearizable if and only if its restriction to
+//! each object is (Herlihy and Wing).
 //!
-//! The register contains the value of the last write and the base below it. A patch changes the value and keeps the base. An
-//! acknowledged conditional write is applied only if its condition holds, and a refused one acts as a read that proves the
-//! opposite. A record can expire only while its upsert is the last one.
+//! The register contains the value of the last write and the base below it. A patch changes the value and
+//! keeps the base. An acknowledged conditional write is applied only if its condition holds, and a refused
+//! one acts as a read that proves the opposite. A record can expire only while its upsert is the last one.
 //!
 //! Four rules keep the search small:
-//! - An operation that only reads and matches the register is applied immediately, because it changes nothing.
-//! - A write of unknown outcome may stay out of the order. The search applies it only if another possible next operation
-//!   requires it. Applied earlier, it would be overwritten or observed before. If no operation refers to the values of
-//!   several such writes, the search tries only one write of each kind.
+//! - An operation that only reads and matches the register is applied immediately, because it changes
+//!   nothing.
+//! - A write of unknown outcome may stay out of the order. The search applies it only if another possible
+//!   next operation requires it. Applied earlier, it would be overwritten or observed before. If no operation
+//!   refers to the values of several such writes, the search tries only one write of each kind.
 //! - Values are unique, so a value that a pending read must return must not be overwritten.
 //! - The search ends when all operations of known outcome are applied.
 
@@ -175,7 +177,8 @@ impl LinearizationSearch {
             if tried.len() > CONFIGURATIONS_MAX {
                 return Verdict::Undecided;
             }
-            // Depth first. Tries the write that returned first before the others, because that is most often the real order.
+            // Depth first. Tries the write that returned first before the others, because that is most often
+            // the real order.
             let mut next = self.next_writes(&configuration, frontier);
             next.sort_by_key(|(n, _)| std::cmp::Reverse((self.entries[*n].end, self.entries[*n].begin)));
             open.extend(next.into_iter().map(|(n, state)| configuration.with(n, state)));
@@ -231,8 +234,8 @@ impl LinearizationSearch {
         fits.then_some(after)
     }
 
-    /// Returns the first return time among the operations that must be applied and are not. Operations that begin later
-    /// cannot be next.
+    /// Returns the first return time among the operations that must be applied and are not. Operations that
+    /// begin later cannot be next.
     fn frontier(&self, configuration: &Configuration) -> Option<u64> {
         let mut first = None;
         for n in configuration.remaining(self.entries.len()) {
@@ -283,7 +286,8 @@ impl LinearizationSearch {
         writes
     }
 
-    /// Returns whether a write matters to operation `n`: `n` matches the state only after it, or patches another base after it.
+    /// Returns whether a write matters to operation `n`: `n` matches the state only after it, or patches
+    /// another base after it.
     fn requires_write(&self, n: usize, before: RegisterState, after: RegisterState) -> bool {
         let is_below = matches!(self.entries[n].operation.kind, OperationKind::Patch(..))
             && before.base != after.base
@@ -291,7 +295,8 @@ impl LinearizationSearch {
         self.apply(n, after).is_some() && (is_below || self.apply(n, before).is_none())
     }
 
-    /// Returns whether a pending read must still return the current value. Any next write would then overwrite it for good.
+    /// Returns whether a pending read must still return the current value. Any next write would then
+    /// overwrite it for good.
     fn is_dead_end(&self, configuration: &Configuration) -> bool {
         let reads = configuration.state.value.and_then(|value| self.reads.get(&value));
         reads.is_some_and(|reads| reads.iter().any(|n| !configuration.contains(*n)))

@@ -1,9 +1,10 @@
-//! Checks session guarantees: a client that passes on its commit tokens reads its own writes, and its reads never go back,
-//! whichever replica answers.
+//! Checks session guarantees: a client that passes on its commit tokens reads its own writes, and its reads
+//! never go back, whichever replica answers.
 //!
-//! This check compares values instead of log indexes, so it also works while keys move between partitions. Each write that a
-//! client made or observed sets a lower bound for its later session reads of that key. A value that was certainly written
-//! before the lower bound is too old. Concurrent writes may be in either order.
+//! This check compares values instead of log indexes, so it also works while keys move between partitions.
+//! Each write that a client made or observed sets a lower bound for its later session reads of that key. A
+//! value that was certainly written before the lower bound is too old. Concurrent writes may be in either
+//! order.
 
 use std::collections::BTreeMap;
 

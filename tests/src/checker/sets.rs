@@ -1,17 +1,19 @@
 //! Checks answers over the whole collection: acknowledged ⊆ returned ⊆ possibly written, and no key twice.
 //!
-//! The check covers scans, exact searches for all keys, aggregations by key and counts. It treats each key separately: an
-//! answer shows each key at some moment of the answer's interval, not all keys at the same moment.
+//! The check covers scans, exact searches for all keys, aggregations by key and counts. It treats each key
+//! separately: an answer shows each key at some moment of the answer's interval, not all keys at the same
+//! moment.
 //!
-//! - A key **must** be in the answer if an earlier operation proves that it existed (an acknowledged write or a read), and no
-//!   delete can have removed it since.
-//! - A key **must not** be in the answer if no write can have created it yet, or if an earlier operation proves that it was
-//!   absent and no upsert can have created it since. Patches and updates do not create records.
+//! - A key **must** be in the answer if an earlier operation proves that it existed (an acknowledged write or
+//!   a read), and no delete can have removed it since.
+//! - A key **must not** be in the answer if no write can have created it yet, or if an earlier operation
+//!   proves that it was absent and no upsert can have created it since. Patches and updates do not create
+//!   records.
 //! - In all other cases both results are legal.
 //! - A count must be between the number of keys that must exist and the number of keys that may exist.
 //!
-//! The check is sound for any timing. A write of unknown outcome counts as possible forever, until a read proves that it has
-//! taken effect.
+//! The check is sound for any timing. A write of unknown outcome counts as possible forever, until a read
+//! proves that it has taken effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -102,7 +104,8 @@ struct Interval {
     end: u64,
 }
 
-/// The known history of a key: when it certainly existed or was absent, and the writes that may have changed this.
+/// The known history of a key: when it certainly existed or was absent, and the writes that may have changed
+/// this.
 struct KeyLifetime<'a> {
     present: Observations<'a>,
     absent: Observations<'a>,
@@ -157,8 +160,8 @@ impl<'a> KeyLifetime<'a> {
     }
 }
 
-/// Returns the earliest time at which each value was certainly written. A write of unknown outcome took effect no later than
-/// that.
+/// Returns the earliest time at which each value was certainly written. A write of unknown outcome took
+/// effect no later than that.
 fn first_seen(operations: &[Operation]) -> BTreeMap<u64, u64> {
     let mut first = BTreeMap::new();
     for operation in operations.iter().filter(|o| o.outcome == Outcome::Done) {
@@ -170,8 +173,8 @@ fn first_seen(operations: &[Operation]) -> BTreeMap<u64, u64> {
     first
 }
 
-/// Observations of one kind, sorted by end. Each entry contains the observation with the latest begin so far, because that
-/// one excludes most.
+/// Observations of one kind, sorted by end. Each entry contains the observation with the latest begin so far,
+/// because that one excludes most.
 struct Observations<'a>(Vec<(u64, Interval, &'a Operation)>);
 
 impl<'a> Observations<'a> {

@@ -1,5 +1,6 @@
-//! Tests of the checkers: valid histories pass, and each kind of violation is detected. For small random histories the search
-//! agrees with a test of every order, and for larger ones with a checker from another project.
+//! Tests of the checkers: valid histories pass, and each kind of violation is detected. For small random
+//! histories the search agrees with a test of every order, and for larger ones with a checker from another
+//! project.
 
 mod cuts;
 mod differential;

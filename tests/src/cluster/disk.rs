@@ -1,8 +1,8 @@
 //! A disk with a power switch: an ext4 file system in a file, mounted through a loop device.
 //!
-//! A power cut is ext4's shutdown request (`EXT4_IOC_SHUTDOWN` without flushing the journal). From then on every call fails,
-//! and all data that was not synced is lost after the next mount. A real disk that honors syncs behaves the same way in a
-//! power cut. This requires root, `mkfs.ext4`, `mount` and `python3`.
+//! A power cut is ext4's shutdown request (`EXT4_IOC_SHUTDOWN` without flushing the journal). From then on
+//! every call fails, and all data that was not synced is lost after the next mount. A real disk that honors
+//! syncs behaves the same way in a power cut. This requires root, `mkfs.ext4`, `mount` and `python3`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,8 +11,8 @@ use anyhow::{Context as _, ensure};
 
 use crate::process::{Finished, run};
 
-/// Python script that shuts down the file system of its argument. The request number is `_IOR('X', 125, __u32)`, the flag
-/// `EXT4_GOING_FLAGS_NOLOGFLUSH`.
+/// Python script that shuts down the file system of its argument. The request number is
+/// `_IOR('X', 125, __u32)`, the flag `EXT4_GOING_FLAGS_NOLOGFLUSH`.
 const SHUTDOWN_SCRIPT: &str = "import fcntl, os, struct, sys\n\
                    fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587d, struct.pack('I', 2))\n";
 
@@ -85,7 +85,8 @@ impl Disk {
     /// Returns an error if the disk cannot be unmounted or mounted.
     pub fn restore_power(&self) -> anyhow::Result<()> {
         run_command("umount", &[], &[&self.path()])?;
-        // A mount namespace of another process can keep the failed file system alive. A mount of the same image would return it.
+        // A mount namespace of another process can keep the failed file system alive. A mount of the same
+        // image would return it.
         let copy = self.dir.path().join("copy");
         run_command("cp", &["--sparse=always"], &[&self.image(), &copy])?;
         std::fs::rename(copy, self.image()).context("cannot replace the image")?;

@@ -53,8 +53,8 @@ pub(super) struct LaunchOptions {
     pub has_ordinals: bool,
 }
 
-/// The proxies through which other members reach a node. They listen on a loopback address of this node, on the ports of the
-/// node.
+/// The proxies through which other members reach a node. They listen on a loopback address of this node, on
+/// the ports of the node.
 #[derive(Debug)]
 pub struct Links {
     host: IpAddr,
@@ -257,7 +257,8 @@ impl Member {
         self.parse_ready_line(&line).with_context(|| format!("{} printed {line:?}", self.name()))
     }
 
-    /// Parses a line like `flotilla node 3 ready on http://127.0.0.1:15002, peers on 127.0.0.1:15003, data in DIR`.
+    /// Parses a line like `flotilla node 3 ready on http://127.0.0.1:15002, peers on 127.0.0.1:15003, data in
+    /// DIR`.
     fn parse_ready_line(&mut self, line: &str) -> anyhow::Result<()> {
         let rest = line.strip_prefix("flotilla ").and_then(|rest| rest.strip_prefix(self.role.subcommand()));
         let (id, rest) =

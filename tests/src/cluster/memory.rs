@@ -1,7 +1,8 @@
 //! Memory limits: a control group (version 1) that a running process can join.
 //!
-//! Above the limit the kernel first drops cached pages and then kills processes, as on a machine with too little memory.
-//! Memory that the process allocated before it joined does not count. This requires root and a mounted memory controller.
+//! Above the limit the kernel first drops cached pages and then kills processes, as on a machine with too
+//! little memory. Memory that the process allocated before it joined does not count. This requires root and a
+//! mounted memory controller.
 
 use std::path::{Path, PathBuf};
 
@@ -82,8 +83,8 @@ impl MemoryGroup {
 
 impl Drop for MemoryGroup {
     fn drop(&mut self) {
-        // Best effort: a process that is exiting may still be in the group, so the remaining processes return to the root
-        // group.
+        // Best effort: a process that is exiting may still be in the group, so the remaining processes return
+        // to the root group.
         let processes = std::fs::read_to_string(self.group.join("cgroup.procs")).unwrap_or_default();
         for process in processes.lines() {
             let _ = std::fs::write(Path::new(CONTROLLER).join("cgroup.procs"), process);

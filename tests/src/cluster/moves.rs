@@ -13,11 +13,12 @@ use crate::wait::eventually;
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Cluster {
-    /// Plans and applies a goal. Returns the ids of the queued moves. Repeats both steps if the placement map changes in
-    /// between.
+    /// Plans and applies a goal. Returns the ids of the queued moves. Repeats both steps if the placement map
+    /// changes in between.
     ///
     /// # Errors
-    /// Returns an error if the server refuses the plan for another reason, or if the map keeps changing until the timeout.
+    /// Returns an error if the server refuses the plan for another reason, or if the map keeps changing until
+    /// the timeout.
     pub async fn apply(&self, goal: Goal) -> anyhow::Result<Vec<u64>> {
         let client = self.client().await?.with_deadline(CALL_TIMEOUT);
         let request = v1::PlanRequest { goal: Some(goal) };

@@ -1,12 +1,13 @@
 //! A test network with links that can be cut: one network namespace per node, connected by a bridge.
 //!
-//! All namespaces are nested in a namespace that only the test process uses. So the test leaves nothing behind and does not
-//! disturb other tests. The test restarts itself under `unshare` ([`enter`]), creates a bridge, and connects one child
-//! namespace per node to it. Routers and the test itself use the bridge directly.
+//! All namespaces are nested in a namespace that only the test process uses. So the test leaves nothing
+//! behind and does not disturb other tests. The test restarts itself under `unshare` ([`enter`]), creates a
+//! bridge, and connects one child namespace per node to it. Routers and the test itself use the bridge
+//! directly.
 //!
-//! To cut the link from A to B, A gets a neighbor entry with a wrong hardware address for B. Packets from A then reach no
-//! one, while packets from B still arrive. A cut is therefore one-way and neither side gets an error. Two cuts make a full
-//! partition.
+//! To cut the link from A to B, A gets a neighbor entry with a wrong hardware address for B. Packets from A
+//! then reach no one, while packets from B still arrive. A cut is therefore one-way and neither side gets an
+//! error. Two cuts make a full partition.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;

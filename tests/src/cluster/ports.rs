@@ -1,8 +1,8 @@
 //! Free ports that stay free while their owner is stopped.
 //!
-//! The operating system assigns ports from the ephemeral range, which it also uses for outgoing connections. A client could
-//! therefore take the port of a stopped node. So this module chooses random ports below that range and checks that they are
-//! free.
+//! The operating system assigns ports from the ephemeral range, which it also uses for outgoing connections.
+//! A client could therefore take the port of a stopped node. So this module chooses random ports below that
+//! range and checks that they are free.
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::net::{IpAddr, TcpListener};

@@ -1,7 +1,8 @@
 //! Injects failing or slow system calls into a running process with `strace`.
 //!
-//! A failing call never reaches the kernel, and a slow one returns late, so the process observes a bad disk. This requires
-//! `strace` and the permission to trace. An attached process runs slower, because it stops twice per traced call.
+//! A failing call never reaches the kernel, and a slow one returns late, so the process observes a bad disk.
+//! This requires `strace` and the permission to trace. An attached process runs slower, because it stops
+//! twice per traced call.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -24,8 +25,8 @@ pub struct Tracer {
 }
 
 impl Tracer {
-    /// Attaches to a process and injects a fault into these system calls, in the syntax of `strace --inject`. Returns
-    /// the reason if the machine does not support it.
+    /// Attaches to a process and injects a fault into these system calls, in the syntax of `strace --inject`.
+    /// Returns the reason if the machine does not support it.
     pub fn attach(process: u32, calls: &str, fault: &str) -> Result<Tracer, String> {
         let attach = || -> anyhow::Result<Tracer> {
             let dir = tempfile::tempdir().context("cannot create a temporary folder")?;

@@ -1,9 +1,10 @@
-//! Reads of the whole collection: a scan through all pages, an exact search with a limit that covers every key, a count, and
-//! an aggregation by key. This module also searches for some keys, by vector with a filter and by words.
+//! Reads of the whole collection: a scan through all pages, an exact search with a limit that covers every
+//! key, a count, and an aggregation by key. This module also searches for some keys, by vector with a filter
+//! and by words.
 //!
-//! The history stores each answer as a set ([`crate::history::SetAnswer`]). For scans, searches and aggregations it also
-//! stores one read per key. The per-key checkers therefore detect indexes that lost a record or contain an old vector or
-//! value.
+//! The history stores each answer as a set ([`crate::history::SetAnswer`]). For scans, searches and
+//! aggregations it also stores one read per key. The per-key checkers therefore detect indexes that lost a
+//! record or contain an old vector or value.
 
 use std::collections::BTreeMap;
 
@@ -42,8 +43,8 @@ impl Client {
         self.record_call("scan", invoked, Some(Freshness::Linearizable), vec![], result);
     }
 
-    /// Returns every record and the log positions of all pages. If the view of a scan has expired, the next page uses a newer
-    /// view.
+    /// Returns every record and the log positions of all pages. If the view of a scan has expired, the next
+    /// page uses a newer view.
     async fn scan_pages(&mut self) -> Result<(Vec<v1::Record>, Vec<v1::PartitionIndex>), Status> {
         let read = self.random_partial_option();
         let mut records = Vec::new();
@@ -72,8 +73,8 @@ impl Client {
         }
     }
 
-    /// Returns the state of each key, given all records of a restored collection in the order of a scan. Omits missing keys with
-    /// records that expire, because they may have expired after the restore.
+    /// Returns the state of each key, given all records of a restored collection in the order of a scan.
+    /// Omits missing keys with records that expire, because they may have expired after the restore.
     pub fn restored_keys(&self, records: &[v1::Record]) -> Vec<RestoredKey> {
         if records.windows(2).any(|pair| pair[0].key == pair[1].key) {
             self.report_invalid_answer("a restored collection contains a key twice".to_owned());
@@ -114,7 +115,8 @@ impl Client {
         let limit = Some(keys.len() as u32);
         let collection = self.work.collection.clone();
         let words = v1::SearchRequest { collection, text: Some(text), limit, ..Default::default() };
-        // Two of three searches also find the same records by vector, and fuse both lists. One of them has groups.
+        // Two of three searches also find the same records by vector, and fuse both lists. One of them has
+        // groups.
         let fused = v1::SearchRequest {
             vector: api::search("", unit_vector(self.id << 32 | self.serial, super::DIMS), 1).vector,
             exact: true,
@@ -246,7 +248,8 @@ impl Client {
         self.record_call("count", invoked, Some(Freshness::Linearizable), vec![], result);
     }
 
-    /// Groups all records by key and reads the maximum value and base of each group. Each group contains one record.
+    /// Groups all records by key and reads the maximum value and base of each group. Each group contains one
+    /// record.
     pub async fn aggregate(&mut self) {
         let aggregation = |field: &str, kind| v1::Aggregation {
             field: field.to_owned(),
@@ -337,7 +340,8 @@ impl Client {
         keys
     }
 
-    /// Maps keys of an answer to keys of the test. Ignores unknown keys, which the check of the records reports.
+    /// Maps keys of an answer to keys of the test. Ignores unknown keys, which the check of the records
+    /// reports.
     pub(super) fn test_keys<'a>(&self, wire: impl Iterator<Item = &'a Option<v1::Key>>) -> Vec<Key> {
         let by_sort_key: BTreeMap<_, Key> =
             (1..=self.work.keys).map(|key| (api::sort_key(&wire_key(key)), key)).collect();

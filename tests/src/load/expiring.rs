@@ -1,9 +1,11 @@
-//! Records that expire: the last few keys of a workload, with times to live that follow from the upserted value.
+//! Records that expire: the last few keys of a workload, with times to live that follow from the upserted
+//! value.
 //!
-//! The value of an upsert determines whether its record expires and when, so a read can verify the expiry time. An upsert
-//! without an expiry time removes the old one, and a patch keeps it. A record expires when the leader proposes the expiry by
-//! its own clock: not before its time, apart from clock errors, and possibly later. The history therefore contains the expiry
-//! as a write of unknown outcome that begins at the earliest possible moment.
+//! The value of an upsert determines whether its record expires and when, so a read can verify the expiry
+//! time. An upsert without an expiry time removes the old one, and a patch keeps it. A record expires when
+//! the leader proposes the expiry by its own clock: not before its time, apart from clock errors, and
+//! possibly later. The history therefore contains the expiry as a write of unknown outcome that begins at the
+//! earliest possible moment.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -29,7 +31,8 @@ impl Client {
         self.work.keys.saturating_sub(EXPIRING_KEYS) + 1
     }
 
-    /// Returns the time to live of the record that an upsert creates, or `None` if the record does not expire.
+    /// Returns the time to live of the record that an upsert creates, or `None` if the record does not
+    /// expire.
     pub(super) fn time_to_live(&self, key: Key, value: u64) -> Option<Duration> {
         let mut rng = generator(value ^ 0x11fe);
         let ttl = match rng.random_range(0..4) {
@@ -40,8 +43,8 @@ impl Client {
         ttl.filter(|_| (self.first_expiring_key()..=self.work.keys).contains(&key))
     }
 
-    /// Sets the expiry times in an upsert request: relative to the leader's clock for a single record, otherwise absolute by
-    /// the client's clock.
+    /// Sets the expiry times in an upsert request: relative to the leader's clock for a single record,
+    /// otherwise absolute by the client's clock.
     pub(super) fn set_expiry_times(&self, request: &mut v1::UpsertRequest, keys: &[Key], value: u64) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         for (record, key) in request.records.iter_mut().zip(keys) {

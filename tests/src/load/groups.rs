@@ -1,9 +1,10 @@
 //! Groups of records that are replaced at once, in their own collection.
 //!
-//! Each group is one register with a generation as its value, and the generation determines the records of the group. An
-//! answer with records of two generations, or with only some records of one, is therefore invalid on its own. The per-key
-//! checkers verify the rest: no read returns an older generation than an acknowledged one, no read finds an empty group after
-//! the first replacement, and no read returns an incomplete stream.
+//! Each group is one register with a generation as its value, and the generation determines the records of
+//! the group. An answer with records of two generations, or with only some records of one, is therefore
+//! invalid on its own. The per-key checkers verify the rest: no read returns an older generation than an
+//! acknowledged one, no read finds an empty group after the first replacement, and no read returns an
+//! incomplete stream.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -91,7 +92,8 @@ impl Client {
         GROUPS as usize
     }
 
-    /// Returns the generation of each group, given all records of a restored collection. Reports incomplete and mixed groups.
+    /// Returns the generation of each group, given all records of a restored collection. Reports incomplete
+    /// and mixed groups.
     pub fn restored_groups(&self, records: &[v1::Record]) -> Vec<RestoredKey> {
         let mut restored = Vec::new();
         for group in 0..GROUPS {
@@ -217,7 +219,8 @@ impl Client {
         Ok(buckets.iter().map(|bucket| (value(bucket).unwrap_or(0), bucket.count)).collect())
     }
 
-    /// Reads the whole group in pages. All of them show the state of the first one, unless a page reports that it is lost.
+    /// Reads the whole group in pages. All of them show the state of the first one, unless a page reports
+    /// that it is lost.
     async fn generations_by_scan(&self, group: u64) -> Result<BTreeMap<u64, u64>, Status> {
         let mut request = v1::ScanRequest {
             collection: self.work.groups.clone().unwrap_or_default(),

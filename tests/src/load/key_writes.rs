@@ -1,8 +1,9 @@
 //! Writes to named records: upserts, conditional upserts, patches, and repeats of these.
 //!
-//! A condition on a version uses a version that this client has read or written. It may be outdated, so both results are
-//! legal, and the response reports the result of each record. A write that is repeated with the same request id returns the
-//! first response and changes nothing. If the first response arrived, the client compares both.
+//! A condition on a version uses a version that this client has read or written. It may be outdated, so both
+//! results are legal, and the response reports the result of each record. A write that is repeated with the
+//! same request id returns the first response and changes nothing. If the first response arrived, the client
+//! compares both.
 
 use std::collections::BTreeMap;
 
@@ -67,8 +68,8 @@ impl IntendedWrite {
         KeyEffect { version, ..KeyEffect::of(self.key, OperationKind::ConditionFailed { expect, existed }) }
     }
 
-    /// Returns whether the server may refuse the write because the record has this version. Version 0 means that the record
-    /// does not exist.
+    /// Returns whether the server may refuse the write because the record has this version. Version 0 means
+    /// that the record does not exist.
     fn may_conflict_with(&self, version: u64) -> bool {
         match (self.expect, self.version) {
             (None, _) => false,
@@ -168,8 +169,9 @@ impl Client {
         self.send_and_record("patch", write, intended_writes).await;
     }
 
-    /// Repeats the last write, like a client that did not receive the response. The repeat must change nothing and return the
-    /// same response. The history does not contain it, because it has no effect of its own.
+    /// Repeats the last write, like a client that did not receive the response. The repeat must change
+    /// nothing and return the same response. The history does not contain it, because it has no effect of its
+    /// own.
     pub(super) async fn repeat(&mut self) {
         let Some(SentWrite { write, result }) = self.last_write.clone() else { return };
         let Ok((second, _)) = self.send(write.clone()).await else { return };
@@ -237,7 +239,8 @@ impl Client {
         })
     }
 
-    /// Returns the effect on each key. Reports responses that list wrong keys, or conflicts that contradict the condition.
+    /// Returns the effect on each key. Reports responses that list wrong keys, or conflicts that contradict
+    /// the condition.
     fn effects(&self, verb: &str, intended_writes: &[IntendedWrite], result: &WriteResult) -> Vec<KeyEffect> {
         let conflict_at =
             |index: usize| result.conflicts.iter().find(|conflict| conflict.index as usize == index);
@@ -259,8 +262,8 @@ impl Client {
             .collect()
     }
 
-    /// Returns a value that no other call writes. All keys of a call share it, because checkers only need unique values per
-    /// key.
+    /// Returns a value that no other call writes. All keys of a call share it, because checkers only need
+    /// unique values per key.
     pub(super) fn next_value(&self) -> u64 {
         self.id << 32 | self.serial
     }

@@ -5,7 +5,8 @@ use tonic::{Code, Status};
 
 use crate::history::{Outcome, Position};
 
-/// Returns the outcome that an error status implies. Only errors about an invalid request prove that nothing was proposed.
+/// Returns the outcome that an error status implies. Only errors about an invalid request prove that nothing
+/// was proposed.
 pub fn outcome(status: &Status) -> Outcome {
     match status.code() {
         Code::InvalidArgument

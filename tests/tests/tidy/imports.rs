@@ -1,10 +1,12 @@
-//! Finds files that import each other. A module and its submodules form one unit, so they may import each other.
+//! Finds files that import each other. A module and its submodules form one unit, so they may import each
+//! other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::source::File;
 
-/// The source folder of a crate, followed by the names of the modules, such as `["node", "machine", "dedup"]`.
+/// The source folder of a crate, followed by the names of the modules, such as
+/// `["node", "machine", "dedup"]`.
 type ModulePath<'a> = Vec<&'a str>;
 
 /// Returns the pairs of files whose product code imports each other.

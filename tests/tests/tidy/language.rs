@@ -1,4 +1,5 @@
-//! Counts constructions that make prose hard to read, such as "what is ..." as a noun, and type names that occur twice in a crate.
+//! Counts constructions that make prose hard to read, such as "what is ..." as a noun, and type names that
+//! occur twice in a crate.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! The repository's files for the checks in `tidy.rs`: whole texts, and lines of product code without comments and tests.
+//! The repository's files for the checks in `tidy.rs`: whole texts, and lines of product code without
+//! comments and tests.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -24,7 +25,8 @@ const TEXT_EXTENSIONS: &[&str] = &[
 ];
 /// Folders with generated code, which the checks skip.
 const GENERATED_FOLDER: &str = "generated";
-/// Attributes that mark the next item as test code. The second one marks fuzz targets, which may panic like tests.
+/// Attributes that mark the next item as test code. The second one marks fuzz targets, which may panic like
+/// tests.
 const TEST_ATTRIBUTES: [&str; 2] = ["#[cfg(test)]", "#[cfg(any(test, feature = \"fuzz\"))]"];
 
 /// A text file. The path is relative to the repository root and uses slashes.
@@ -154,8 +156,8 @@ impl File {
                 product_lines.push((number, line));
                 continue;
             }
-            // Skips the item below the attribute: a single line, or all lines up to the closing brace with the same
-            // indentation.
+            // Skips the item below the attribute: a single line, or all lines up to the closing brace with
+            // the same indentation.
             let closing_line = format!("{}}}", &line[..line.len() - line.trim_start().len()]);
             let mut is_first = true;
             for (_, line) in lines.by_ref().filter(|(_, line)| !line.trim_start().starts_with("#[")) {
@@ -247,7 +249,8 @@ pub fn crate_names(line: &str) -> Vec<&str> {
     names
 }
 
-/// Returns the anchors of a page: its headings in lower case, with hyphens instead of spaces and without punctuation.
+/// Returns the anchors of a page: its headings in lower case, with hyphens instead of spaces and without
+/// punctuation.
 pub fn anchors(text: &str) -> impl Iterator<Item = String> {
     let headings = text.split("```").step_by(2).flat_map(str::lines).filter(|line| line.starts_with('#'));
     headings.map(|heading| {

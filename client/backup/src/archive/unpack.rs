@@ -1,5 +1,5 @@
-//! Unpacks an untrusted archive. Its checksums only detect accidents, so this module also limits all names and
-//! sizes. The nodes check the files and the records.
+//! Unpacks an untrusted archive. Its checksums only detect accidents, so this module also limits all names
+//! and sizes. The nodes check the files and the records.
 
 use std::io::{self, Read as _};
 use std::sync::Arc;

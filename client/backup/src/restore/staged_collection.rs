@@ -1,5 +1,5 @@
-//! A collection that nodes build from files and pages. The pages depend only on the input, so a repeated restore produces the same
-//! ones, and skips those that the nodes have.
+//! A collection that nodes build from files and pages. The pages depend only on the input, so a repeated
+//! restore produces the same ones, and skips those that the nodes have.
 
 use std::collections::BTreeMap;
 
@@ -153,7 +153,8 @@ impl<'a> StagedCollection<'a> {
         Ok(())
     }
 
-    /// Distributes kept keys to their partitions. All partitions with covered keys receive the end of a series.
+    /// Distributes kept keys to their partitions. All partitions with covered keys receive the end of a
+    /// series.
     pub async fn keep(&mut self, kept: KeptKeys) -> anyhow::Result<()> {
         self.flush().await?;
         let mut pages = Vec::new();

@@ -1,4 +1,5 @@
-//! Detects continuous backups that fall behind. A marker can be slow without any error, for example on a busy machine.
+//! Detects continuous backups that fall behind. A marker can be slow without any error, for example on a busy
+//! machine.
 
 use std::time::Duration;
 

@@ -14,7 +14,8 @@ pub(super) fn document(columns: &[String], rows: &[Vec<ResultCell>]) -> String {
     text
 }
 
-/// Returns a note for each column with an estimate. A mark in the cell would turn the number into text for other programs.
+/// Returns a note for each column with an estimate. A mark in the cell would turn the number into text for
+/// other programs.
 pub(super) fn estimate_notes(columns: &[String], rows: &[Vec<ResultCell>]) -> Vec<String> {
     let estimated = columns
         .iter()

@@ -10,7 +10,8 @@ use super::{AggregationArgs, GROUPS_NAME, Grouping, MetricArgs};
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Aggregations over all matches")]
 pub(crate) struct FacetArgs {
-    /// Count the matches by the values of a field, like `aggregate --by`; repeatable. Metrics are then computed for each value
+    /// Count the matches by the values of a field, like `aggregate --by`; repeatable. Metrics are then
+    /// computed for each value
     #[arg(long, value_name = "GROUPING")]
     facet: Vec<Grouping>,
     /// Maximum number of values of each facet: 1 to 10,000

@@ -43,7 +43,8 @@ impl OmittedRecords {
         OmittedRecords { is_within_overlaps: outer.has_overlaps, ..self }
     }
 
-    /// Describes the omitted records of a grouping. `scope` is empty or limits the records to those of the outer groups.
+    /// Describes the omitted records of a grouping. `scope` is empty or limits the records to those of the
+    /// outer groups.
     pub(super) fn notes(self, grouping: &Grouping, scope: &str) -> Vec<String> {
         let field = &grouping.field;
         let (value, step) = match grouping.kind {

@@ -92,8 +92,9 @@ pub(super) fn format_group(value: &Value) -> String {
     }
 }
 
-/// Formats a value for a table. Floats have up to four decimal places, and smaller ones up to four digits. A float with few places
-/// keeps the digits of its shortest decimal, since the exact value of 1234567890123.41 has other ones.
+/// Formats a value for a table. Floats have up to four decimal places, and smaller ones up to four digits. A
+/// float with few places keeps the digits of its shortest decimal, since the exact value of 1234567890123.41
+/// has other ones.
 fn format_value(value: &Value) -> String {
     match value {
         Value::Null => "–".to_owned(),

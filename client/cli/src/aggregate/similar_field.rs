@@ -8,7 +8,8 @@ use flotilla_model::similar_names::most_similar;
 
 use super::{Grouping, GroupingKind};
 
-/// Adds the name of the field that was probably meant to the error of an aggregation, if the server rejected a date grouping.
+/// Adds the name of the field that was probably meant to the error of an aggregation, if the server rejected
+/// a date grouping.
 pub async fn with_similar_field(
     client: &Client,
     collection: &str,

@@ -14,14 +14,15 @@ use crate::{field_arg, files, output};
 /// The settings as options. Each is repeatable, for several fields.
 #[derive(Args, Debug)]
 pub(super) struct TextSettingsArgs {
-    /// Words that searches of a text field omit. LIST is a language such as english, none, default (the language of the field),
-    /// or a file with one word per line
+    /// Words that searches of a text field omit. LIST is a language such as english, none, default (the
+    /// language of the field), or a file with one word per line
     #[arg(long, value_name = "FIELD:LIST", value_parser = parse_setting)]
     stop_words: Vec<(String, String)>,
     /// Synonyms of a text field: a file in Solr's format, with lines such as `tv, television`, or none
     #[arg(long, value_name = "FIELD:FILE", value_parser = parse_setting)]
     synonyms: Vec<(String, String)>,
-    /// BM25's k1 of a text field, 0 to 100: how much the repetition of a word adds to the score. A new field has 1.2
+    /// BM25's k1 of a text field, 0 to 100: how much the repetition of a word adds to the score. A new field
+    /// has 1.2
     #[arg(long, value_name = "FIELD:N", value_parser = parse_number)]
     k1: Vec<(String, f64)>,
     /// BM25's b of a text field, 0 to 1: how much a long text lowers the score. A new field has 0.75

@@ -5,7 +5,8 @@ use serde_json::json;
 
 use crate::output;
 
-/// Describes the target and the measurement. `is_default` means that the collection sets no target for the vector.
+/// Describes the target and the measurement. `is_default` means that the collection sets no target for the
+/// vector.
 pub(super) fn format_recall(status: &VectorStatus, is_default: bool) -> String {
     let recall = status.recall.unwrap_or_default();
     let origin = if is_default { " (default for this size)" } else { "" };

@@ -1,4 +1,5 @@
-//! The arguments of `flotilla ctl recover`. The command opens a data folder, so the program runs it instead of this crate.
+//! The arguments of `flotilla ctl recover`. The command opens a data folder, so the program runs it instead
+//! of this crate.
 
 use std::path::PathBuf;
 

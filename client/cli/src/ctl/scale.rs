@@ -1,8 +1,8 @@
 //! `flotilla ctl status` and `flotilla ctl scale`: show and change the number of shard nodes.
 //!
-//! Nodes are drained before they are removed. `scale --nodes N` drains the nodes with the highest ordinals and returns
-//! immediately or, with `--wait`, when they are empty. Only then may their processes be stopped; the cluster then removes
-//! them. `scale --cancel` cancels the request.
+//! Nodes are drained before they are removed. `scale --nodes N` drains the nodes with the highest ordinals
+//! and returns immediately or, with `--wait`, when they are empty. Only then may their processes be stopped;
+//! the cluster then removes them. `scale --cancel` cancels the request.
 
 use clap::Args;
 use flotilla_client::Client;

@@ -99,7 +99,8 @@ pub struct Batches {
     key: Option<String>,
     /// The key field, if the collection declares it.
     declared_key: Option<KeyField>,
-    /// Whether the key field is the key column of an export without a schema, which is not part of the payload.
+    /// Whether the key field is the key column of an export without a schema, which is not part of the
+    /// payload.
     removes_key: bool,
     /// Creates the keys of rows without a key field.
     row_keys: RowKeys,
@@ -112,7 +113,8 @@ pub struct Batches {
 }
 
 impl Batches {
-    /// Creates batches of at most `size` records. `key` is the key field; without it, the row number becomes the key.
+    /// Creates batches of at most `size` records. `key` is the key field; without it, the row number becomes
+    /// the key.
     pub fn new(records: Records, vectors: Option<Vectors>, key: Option<String>, size: usize) -> Batches {
         let whole = records.has_whole_records();
         let without_vector = Arc::default();
@@ -143,7 +145,8 @@ impl Batches {
         Batches { row_keys, ..self }
     }
 
-    /// Converts the key field to the type that the collection declares for it, and omits the vectors of other models.
+    /// Converts the key field to the type that the collection declares for it, and omits the vectors of other
+    /// models.
     pub fn for_collection(self, spec: &CollectionSpec) -> Batches {
         Batches {
             declared_key: self.key.as_deref().and_then(|name| KeyField::new(spec, name)),
@@ -167,7 +170,8 @@ impl Batches {
         Batches { encoding, ..self }
     }
 
-    /// Omits the columns of an export without a schema that contain vectors of the collection, except the selected field.
+    /// Omits the columns of an export without a schema that contain vectors of the collection, except the
+    /// selected field.
     pub fn without_vector_columns(self, spec: Option<&CollectionSpec>) -> Batches {
         let columns = self.records.exported_vectors().into_iter().filter(|column| {
             let name = column.strip_prefix(VECTOR_PREFIX);
@@ -197,13 +201,14 @@ impl Batches {
         self.removes_key
     }
 
-    /// Returns the number of records read so far that have no vectors. The counter grows while the batches are read.
+    /// Returns the number of records read so far that have no vectors. The counter grows while the batches
+    /// are read.
     pub fn without_vector(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.without_vector)
     }
 
-    /// Calls `visit` with the batches of about the next `rows` rows, until it returns `Break`. [`Batches::next_batch`] returns them
-    /// again.
+    /// Calls `visit` with the batches of about the next `rows` rows, until it returns `Break`.
+    /// [`Batches::next_batch`] returns them again.
     pub fn read_ahead(
         &mut self,
         rows: usize,
@@ -370,7 +375,8 @@ impl Batches {
         }
     }
 
-    /// Removes the vector from its payload field and returns it. Returns `None` if the field is missing or null.
+    /// Removes the vector from its payload field and returns it. Returns `None` if the field is missing or
+    /// null.
     fn vector_of(&mut self, payload: &mut Payload) -> Result<Option<(String, Vector)>, String> {
         let Some((name, field)) = &self.field else { return Ok(None) };
         let Some(value) = json::field(payload, field).filter(|value| **value != Value::Null) else {

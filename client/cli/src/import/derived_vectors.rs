@@ -1,4 +1,5 @@
-//! Adapts an import to vectors that the server derives with a model. A local model embeds only about 20 long texts per second.
+//! Adapts an import to vectors that the server derives with a model. A local model embeds only about 20 long
+//! texts per second.
 
 use std::time::Duration;
 
@@ -25,8 +26,8 @@ pub fn exported_schema(records: &Records) -> Option<CollectionSpec> {
     serde_json::from_value(records.collection()?.clone()).ok()
 }
 
-/// Returns the vectors of an exported file that the collection must not receive: those that it derives in another way, and derived
-/// ones that a new model has replaced.
+/// Returns the vectors of an exported file that the collection must not receive: those that it derives in
+/// another way, and derived ones that a new model has replaced.
 pub fn outdated(records: &Records, spec: &CollectionSpec) -> Vec<String> {
     let Some(exported) = exported_schema(records) else { return Vec::new() };
     let names = exported.vectors.into_keys().filter(|name| {

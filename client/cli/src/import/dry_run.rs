@@ -18,7 +18,8 @@ use crate::table::{Align, Table};
 /// Maximum number of invalid rows to show.
 const SHOWN_MAX: usize = 10;
 
-/// Formats the declared fields of a collection and their types as a table. Returns an empty text if there are none.
+/// Formats the declared fields of a collection and their types as a table. Returns an empty text if there are
+/// none.
 pub fn fields_table(fields: &BTreeMap<String, FieldType>) -> String {
     if fields.is_empty() {
         return String::new();

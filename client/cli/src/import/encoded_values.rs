@@ -22,10 +22,12 @@ pub struct TargetVector {
     pub dims: Option<u32>,
 }
 
-/// Checks a batch of JSON or CSV for vectors of packed bits. `is_from_milvus` means that the file has a layout of Milvus.
+/// Checks a batch of JSON or CSV for vectors of packed bits. `is_from_milvus` means that the file has a
+/// layout of Milvus.
 ///
 /// # Errors
-/// Returns an error if the vectors are bytes and the collection needs bits, or if Milvus wrote them and no datatype is set.
+/// Returns an error if the vectors are bytes and the collection needs bits, or if Milvus wrote them and no
+/// datatype is set.
 pub fn check_packed_bits(batch: &Batch, target: TargetVector, is_from_milvus: bool) -> anyhow::Result<()> {
     let vectors: Vec<&[f32]> =
         batch.records.iter().filter_map(|record| record.vectors.values().next()?.dense()).collect();

@@ -12,10 +12,12 @@ use crate::field_arg;
 /// Options for the fields of a new collection.
 #[derive(Args, Debug)]
 pub struct FieldTypeArgs {
-    /// With --create: declare a field with this type instead of the inferred one, such as title:text; repeatable
+    /// With --create: declare a field with this type instead of the inferred one, such as title:text;
+    /// repeatable
     #[arg(long = "field", value_name = "PATH:TYPE", requires = "create", value_parser = field_arg::parse_declaration)]
     declarations: Vec<(String, FieldType)>,
-    /// With --create: language of the text fields, such as english. Stemming and stop words improve full-text search
+    /// With --create: language of the text fields, such as english. Stemming and stop words improve full-text
+    /// search
     #[arg(long, value_name = "LANGUAGE", requires = "create", value_parser = parse_language)]
     language: Option<Language>,
 }

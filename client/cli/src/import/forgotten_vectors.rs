@@ -18,8 +18,8 @@ use crate::cells::for_each_leaf;
 /// Name of the vector without `--vector-name`.
 const DEFAULT_VECTOR: &str = "default";
 
-/// Rejects a batch with an undeclared field that contains lists of numbers, as many as a vector of the collection has dimensions.
-/// Whole records contain their vectors elsewhere.
+/// Rejects a batch with an undeclared field that contains lists of numbers, as many as a vector of the
+/// collection has dimensions. Whole records contain their vectors elsewhere.
 pub fn check_fields(spec: &CollectionSpec, batch: &Batch) -> anyhow::Result<()> {
     for record in batch.records.iter().filter(|_| !batch.whole) {
         let mut found = None;
@@ -55,7 +55,8 @@ fn is_number(item: &Value) -> bool {
     matches!(item, Value::Int(_) | Value::Unsigned(_) | Value::Float(_))
 }
 
-/// Rejects an input without any vector. Reads `survey` until a record has one, or else the first rows of `batches`.
+/// Rejects an input without any vector. Reads `survey` until a record has one, or else the first rows of
+/// `batches`.
 pub fn check_records(batches: &mut Batches, survey: Option<Batches>) -> anyhow::Result<()> {
     let mut has_records = false;
     let mut has_vector = false;
@@ -82,8 +83,8 @@ pub fn check_records(batches: &mut Batches, survey: Option<Batches>) -> anyhow::
     Ok(())
 }
 
-/// Rejects an import of one vector into a collection with several, because the replaced records would lose the others. The server
-/// rejects unknown names.
+/// Rejects an import of one vector into a collection with several, because the replaced records would lose
+/// the others. The server rejects unknown names.
 pub fn check_others(spec: &CollectionSpec, name: &str) -> anyhow::Result<()> {
     let others: Vec<String> = derived_vectors::supplied(spec)
         .filter(|other| *other != name)
@@ -98,8 +99,8 @@ pub fn check_others(spec: &CollectionSpec, name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Rejects an export without a schema, such as CSV, unless options select its keys and its vectors. New keys would duplicate its
-/// records.
+/// Rejects an export without a schema, such as CSV, unless options select its keys and its vectors. New keys
+/// would duplicate its records.
 pub fn check_export(records: &Records, has_keys: bool, has_vectors: bool) -> anyhow::Result<()> {
     let columns = records.exported_vectors();
     if columns.is_empty() {

@@ -1,7 +1,8 @@
 //! The key field of an import into a collection that declares its type.
 //!
-//! A key is a number or a text, whatever the other keys are. The field that repeats the key in the payload has only one type, which
-//! the first file has usually determined. This type must not prevent the import of a file with other keys.
+//! A key is a number or a text, whatever the other keys are. The field that repeats the key in the payload
+//! has only one type, which the first file has usually determined. This type must not prevent the import of a
+//! file with other keys.
 
 use flotilla_formats::text_width::truncate;
 use flotilla_model::record::{Key, Record, Value};
@@ -28,8 +29,8 @@ impl KeyField {
         })
     }
 
-    /// Converts the value of the field to the declared type. An integer field cannot contain a text key, so such a record loses the
-    /// field. Prints a note for the first one.
+    /// Converts the value of the field to the declared type. An integer field cannot contain a text key, so
+    /// such a record loses the field. Prints a note for the first one.
     pub fn convert(&mut self, record: &mut Record) {
         let Some(value) = record.payload.get_mut(&self.name) else { return };
         match (&self.kind, &*value, &record.key) {

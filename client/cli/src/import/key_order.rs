@@ -1,6 +1,7 @@
 //! Keeps the order of rows with the same key, although several workers write at once.
 //!
-//! The last row with a key must remain. So a batch waits until no earlier batch with one of its keys is being written.
+//! The last row with a key must remain. So a batch waits until no earlier batch with one of its keys is being
+//! written.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};

@@ -2,8 +2,8 @@
 //!
 //! Null means that the file has no value, like an empty cell in CSV, so the field stays as well.
 //!
-//! The import patches the records of a batch, and then inserts those that do not exist. If a new key occurs several times in a
-//! batch, the next attempt patches the inserted record.
+//! The import patches the records of a batch, and then inserts those that do not exist. If a new key occurs
+//! several times in a batch, the next attempt patches the inserted record.
 
 use flotilla_client::{Client, Conflict, Error, Patch, PayloadEdit};
 use flotilla_model::record::{Payload, Record, Value};
@@ -15,9 +15,10 @@ use crate::cells::for_each_leaf;
 /// A part of the error for a request that takes too much memory when it is decoded.
 const TOO_MANY_ELEMENTS: &str = "has too many elements";
 
-/// Patches the existing records of a batch. Moves rows that cannot be merged to the rejects of the batch, and leaves only records
-/// that do not exist yet, or that have no values. Returns the number of patched records. Waits for an overloaded server while `waits`
-/// returns true for its error, and passes the warnings of the server to `warn`.
+/// Patches the existing records of a batch. Moves rows that cannot be merged to the rejects of the batch, and
+/// leaves only records that do not exist yet, or that have no values. Returns the number of patched records.
+/// Waits for an overloaded server while `waits` returns true for its error, and passes the warnings of the
+/// server to `warn`.
 pub async fn patch_existing(
     client: &Client,
     spec: &CollectionSpec,
@@ -56,7 +57,8 @@ pub async fn patch_existing(
     while start < patches.len() {
         let part = patches[start..].iter().take(part_len).cloned().collect();
         match client.patch_despite_overload(&spec.name, part, &waits).await {
-            // Decoded patches with many small values can exceed the memory that the server allows for one request.
+            // Decoded patches with many small values can exceed the memory that the server allows for one
+            // request.
             Err(error) if part_len > 1 && error.to_string().contains(TOO_MANY_ELEMENTS) => part_len /= 2,
             result => {
                 let result = result?;
@@ -91,7 +93,8 @@ pub async fn patch_existing(
     Ok(patched)
 }
 
-/// Returns whether a record has neither values nor vectors, so that an existing record with its key stays as it is.
+/// Returns whether a record has neither values nor vectors, so that an existing record with its key stays as
+/// it is.
 pub fn has_no_values(record: &Record) -> bool {
     fn is_blank(payload: &Payload) -> bool {
         payload.values().all(|value| match value {
@@ -103,7 +106,8 @@ pub fn has_no_values(record: &Record) -> bool {
     record.vectors.is_empty() && is_blank(&record.payload)
 }
 
-/// Returns the patch that sets each field with a value and each vector of the record, or the reason why there is none.
+/// Returns the patch that sets each field with a value and each vector of the record, or the reason why there
+/// is none.
 fn patch_of(spec: &CollectionSpec, record: &Record) -> Result<Patch, String> {
     let mut edit = PayloadEdit::default();
     let is_point = |path: &str| spec.fields.get(path) == Some(&FieldType::Geo);

@@ -45,8 +45,8 @@ impl NamedFields {
         self
     }
 
-    /// Rejects options that name a field without a value in any row. Reads `survey` until a row has each field, or else the first
-    /// rows of `batches`.
+    /// Rejects options that name a field without a value in any row. Reads `survey` until a row has each
+    /// field, or else the first rows of `batches`.
     pub fn check_input(mut self, batches: &mut Batches, survey: Option<Batches>) -> anyhow::Result<()> {
         if self.are_found() {
             return Ok(());
@@ -72,7 +72,8 @@ impl NamedFields {
         self.missing.is_empty()
     }
 
-    /// Adds the rows of a batch. Its records contain the vector of the field `--vector-field` instead of the field itself.
+    /// Adds the rows of a batch. Its records contain the vector of the field `--vector-field` instead of the
+    /// field itself.
     fn add(&mut self, batch: &Batch) {
         let rejected = batch.rejects.iter().filter_map(|reject| match &reject.content {
             RowContent::Fields(payload) => Some((payload, false)),

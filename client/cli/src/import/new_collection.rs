@@ -1,4 +1,5 @@
-//! Derives the schema of a new collection from the records of an import, and finds rows that it will not accept.
+//! Derives the schema of a new collection from the records of an import, and finds rows that it will not
+//! accept.
 
 use std::collections::BTreeMap;
 
@@ -28,8 +29,8 @@ pub struct VectorArgs {
     /// With --create: storage type of vector components [default: f32]
     #[arg(long, value_enum)]
     datatype: Option<DatatypeArg>,
-    /// With --create: fast | balanced | high_recall | maximum_recall (add /scalar, /binary, /product or /none to select the
-    /// quantization), lsh, or flat for exact scans [default: the server's]
+    /// With --create: fast | balanced | high_recall | maximum_recall (add /scalar, /binary, /product or /none
+    /// to select the quantization), lsh, or flat for exact scans [default: the server's]
     #[arg(long, value_name = "NAME")]
     index: Option<String>,
 }
@@ -107,8 +108,8 @@ impl From<DistanceArg> for Distance {
     }
 }
 
-/// Parses an index name: `flat`, `lsh`, or a preset with an optional quantization suffix `/none`, `/scalar`, `/binary` or
-/// `/product`.
+/// Parses an index name: `flat`, `lsh`, or a preset with an optional quantization suffix `/none`, `/scalar`,
+/// `/binary` or `/product`.
 pub fn index_kind(word: &str) -> anyhow::Result<IndexKind> {
     let (name, quantization) = match word.split_once('/') {
         None => (word, Some(Quantization::default())),
@@ -150,7 +151,8 @@ impl VectorSettings {
         self.spec(dims, VectorForm::Dense(self.datatype))
     }
 
-    /// Prints a note if vectors use the cosine distance by default. The files of benchmarks often require another one.
+    /// Prints a note if vectors use the cosine distance by default. The files of benchmarks often require
+    /// another one.
     pub fn print_default_distance(&self, vectors: &BTreeMap<String, VectorSpec>) {
         if self.distance.is_none() && vectors.values().any(|vector| vector.distance == Distance::Cosine) {
             eprintln!("searches will use the cosine distance; --distance selects another one");

@@ -154,8 +154,8 @@ impl ImportArgs {
         Ok(())
     }
 
-    /// Rejects options that name a field without a value in any row. Reads `survey` until a row has each field, or else the first
-    /// rows of `batches`.
+    /// Rejects options that name a field without a value in any row. Reads `survey` until a row has each
+    /// field, or else the first rows of `batches`.
     fn check_named_fields(&self, batches: &mut Batches, survey: Option<Batches>) -> anyhow::Result<()> {
         let key = self.key.as_ref().filter(|_| !batches.removes_key() && !batches.is_whole());
         NamedFields::new(key, self.vector_field.as_ref())
@@ -163,8 +163,8 @@ impl ImportArgs {
             .check_input(batches, survey)
     }
 
-    /// Rejects records that lack vectors of the collection, unless an option allows them. Reads `survey` until a record has a
-    /// vector, or else the first rows of `batches`.
+    /// Rejects records that lack vectors of the collection, unless an option allows them. Reads `survey`
+    /// until a record has a vector, or else the first rows of `batches`.
     fn check_forgotten_vectors(
         &self,
         spec: &CollectionSpec,
@@ -193,8 +193,8 @@ impl ImportArgs {
         Ok(Some((self.vector_name.clone(), vector_file::open(path)?)))
     }
 
-    /// Infers the schema of the new collection from all rows of `survey`, or else from the first rows of `batches`. Also
-    /// checks these rows, since the first invalid one would abort the import later.
+    /// Infers the schema of the new collection from all rows of `survey`, or else from the first rows of
+    /// `batches`. Also checks these rows, since the first invalid one would abort the import later.
     fn infer_spec(
         &self,
         batches: &mut Batches,
@@ -252,8 +252,8 @@ impl ImportArgs {
         })
     }
 
-    /// Returns the schema that an exported file contains, with the name and number of partitions from the options. Adapts it to all
-    /// rows of `survey`, or else to the first rows of `batches`.
+    /// Returns the schema that an exported file contains, with the name and number of partitions from the
+    /// options. Adapts it to all rows of `survey`, or else to the first rows of `batches`.
     fn exported_spec(
         &self,
         collection: serde_json::Value,
@@ -294,7 +294,8 @@ impl ImportArgs {
     }
 }
 
-/// Calls `check` with all batches of `survey`, or else with the first ones of `batches`, and shows the progress.
+/// Calls `check` with all batches of `survey`, or else with the first ones of `batches`, and shows the
+/// progress.
 fn check_rows(
     batches: &mut Batches,
     survey: Option<Batches>,
@@ -318,7 +319,8 @@ fn check_rows(
     Ok(())
 }
 
-/// Returns the types of the cells for declared fields. A lenient field accepts any value, so its type only prevents that texts become numbers.
+/// Returns the types of the cells for declared fields. A lenient field accepts any value, so its type only
+/// prevents that texts become numbers.
 fn cell_types(spec: &CollectionSpec) -> BTreeMap<String, FieldType> {
     let mut types = spec.fields.clone();
     types.retain(|path, kind| {

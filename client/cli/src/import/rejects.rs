@@ -1,7 +1,8 @@
 //! Writes rejected rows to a JSON Lines file with their line, row number, reason and content.
 //!
-//! `record` contains the fields of the row, the whole record with --whole-records, or the raw text if the row could not be
-//! parsed. The import stops at a maximum number of rows, since many rejected rows usually have a common cause.
+//! `record` contains the fields of the row, the whole record with --whole-records, or the raw text if the row
+//! could not be parsed. The import stops at a maximum number of rows, since many rejected rows usually have a
+//! common cause.
 
 use std::io::Write as _;
 use std::path::Path;

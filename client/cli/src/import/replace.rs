@@ -23,16 +23,16 @@ const BATCHES_AHEAD: usize = 2;
 /// Options of a replacement.
 #[derive(Args, Debug)]
 pub struct ReplaceArgs {
-    /// Atomically replace all records that match this filter with the records of the file. Each new record must match the
-    /// filter
+    /// Atomically replace all records that match this filter with the records of the file. Each new record
+    /// must match the filter
     #[arg(long, value_name = "FILTER", value_parser = filter_arg::parse, allow_hyphen_values = true,
           conflicts_with_all = ["mode", "ttl", "rejects", "resume"])]
     pub replace: Option<Filter>,
     /// With --replace: accept a filter on fields that neither the schema nor any record has
     #[arg(long, requires = "replace")]
     allow_unknown_fields: bool,
-    /// With --replace: confirm that the file is complete, although it is empty or has less than half as many records as match the
-    /// filter
+    /// With --replace: confirm that the file is complete, although it is empty or has less than half as many
+    /// records as match the filter
     #[arg(long, requires = "replace")]
     yes: bool,
 }
@@ -41,8 +41,8 @@ impl ReplaceArgs {
     /// Replaces all records that match `filter` with the imported records.
     ///
     /// # Errors
-    /// Nothing changes if a row is invalid, if the filter matches records in spite of an unknown field, or if the input has so few
-    /// records that it is probably incomplete. Options accept the last two cases.
+    /// Nothing changes if a row is invalid, if the filter matches records in spite of an unknown field, or if
+    /// the input has so few records that it is probably incomplete. Options accept the last two cases.
     pub async fn run(
         &self,
         client: &Client,
@@ -51,8 +51,8 @@ impl ReplaceArgs {
         batches: Batches,
         progress: Progress,
     ) -> anyhow::Result<ReplaceResult> {
-        // If the filter matches records in spite of an unknown field, the name is probably misspelled. If it matches none, the
-        // import adds the first records with this field.
+        // If the filter matches records in spite of an unknown field, the name is probably misspelled. If it
+        // matches none, the import adds the first records with this field.
         let matching = client.count(&spec.name, Some(filter)).await?;
         if matching.count > 0 {
             record_selector::check_warnings(&matching.coverage, self.allow_unknown_fields)?;
@@ -62,8 +62,8 @@ impl ReplaceArgs {
     }
 }
 
-/// Rejects an input with less than half as many records as it replaces. Such an input is usually the output of a program that
-/// failed.
+/// Rejects an input with less than half as many records as it replaces. Such an input is usually the output
+/// of a program that failed.
 fn check_complete(records: u64, replaced: u64) -> anyhow::Result<()> {
     let deleted = replaced.saturating_sub(records);
     ensure!(
@@ -74,7 +74,8 @@ fn check_complete(records: u64, replaced: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Replaces the records. `replaced` is the number of records that match the filter, or 0 if the input may have any size.
+/// Replaces the records. `replaced` is the number of records that match the filter, or 0 if the input may
+/// have any size.
 async fn replace(
     client: &Client,
     spec: CollectionSpec,
@@ -87,7 +88,8 @@ async fn replace(
     let (sender, receiver) = mpsc::channel::<Option<Vec<Record>>>(BATCHES_AHEAD);
     let name = spec.name.clone();
     let reader = tokio::task::spawn_blocking(move || -> anyhow::Result<()> {
-        // Rows with the same key become one record. The check needs no more keys than half of the replaced records.
+        // Rows with the same key become one record. The check needs no more keys than half of the replaced
+        // records.
         let mut keys = HashSet::new();
         let hasher = RandomState::new();
         while let Some(batch) = batches.next_batch()? {

@@ -1,12 +1,13 @@
 //! Adapts the schema in an exported file to the records of the file.
 //!
-//! A collection keeps the values that were written before their field was declared, or before it became strict. A new collection with
-//! the same schema would reject these records.
+//! A collection keeps the values that were written before their field was declared, or before it became
+//! strict. A new collection with the same schema would reject these records.
 
 use flotilla_model::record::Record;
 use flotilla_model::schema::CollectionSpec;
 
-/// Changes the schema so that it accepts the payload of a record. Returns a note for each change. Other errors remain.
+/// Changes the schema so that it accepts the payload of a record. Returns a note for each change. Other
+/// errors remain.
 pub fn admit(spec: &mut CollectionSpec, record: &Record) -> Vec<String> {
     let mut notes = Vec::new();
     while let Err(violation) = spec.check_payload("", &record.payload) {

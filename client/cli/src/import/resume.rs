@@ -1,12 +1,12 @@
 //! Progress file of an import, used to resume it after an interruption.
 //!
-//! The server acknowledges batches in any order. The progress is the **prefix**: all rows before it were written or
-//! rejected. Each time the prefix grows, one worker replaces the file atomically (write, sync, rename) and includes the
-//! progress of the others. After an interruption, at most the batches acknowledged since then are written again, with the
-//! same keys and contents.
+//! The server acknowledges batches in any order. The progress is the **prefix**: all rows before it were
+//! written or rejected. Each time the prefix grows, one worker replaces the file atomically (write, sync,
+//! rename) and includes the progress of the others. After an interruption, at most the batches acknowledged
+//! since then are written again, with the same keys and contents.
 //!
-//! The file also describes the import, with the length of each input and a checksum of its first 64 KiB. If they do not
-//! match, the import is rejected, since its row numbers would refer to other rows.
+//! The file also describes the import, with the length of each input and a checksum of its first 64 KiB. If
+//! they do not match, the import is rejected, since its row numbers would refer to other rows.
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
@@ -95,8 +95,8 @@ impl ImportProgress {
         Ok(ImportProgress { path: path.to_owned(), import, earlier_rows, has_existed, prefix, saved })
     }
 
-    /// Creates the file if it does not exist. Must be called when the collection is ready: with an existing file, a repeated
-    /// `--create` continues with the existing collection.
+    /// Creates the file if it does not exist. Must be called when the collection is ready: with an existing
+    /// file, a repeated `--create` continues with the existing collection.
     pub fn create_file(&self) -> anyhow::Result<()> {
         if self.has_existed { Ok(()) } else { self.write(0, 0) }
     }
@@ -121,8 +121,8 @@ impl ImportProgress {
         lock(&self.prefix).add(rows)
     }
 
-    /// Updates the file, unless another worker is already doing so; that worker then includes this progress. `rejected`
-    /// first syncs the rejects file.
+    /// Updates the file, unless another worker is already doing so; that worker then includes this progress.
+    /// `rejected` first syncs the rejects file.
     pub fn save(&self, mut rejected: impl FnMut() -> anyhow::Result<u64>) -> anyhow::Result<()> {
         let mut saved = match self.saved.try_lock() {
             Ok(saved) => saved,

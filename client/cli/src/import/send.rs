@@ -27,7 +27,8 @@ const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum number of batches that wait for a worker.
 const BATCHES_AHEAD: usize = 2;
 
-/// Maximum number of warnings of the server to print. Each batch can have one, for example about texts that a model has cut.
+/// Maximum number of warnings of the server to print. Each batch can have one, for example about texts that a
+/// model has cut.
 const WARNINGS_SHOWN_MAX: u64 = 5;
 
 /// Numbers of written, rejected and skipped rows of an import.
@@ -124,7 +125,8 @@ impl ImportSink {
         ImportSink { mode, ttl, ..self }
     }
 
-    /// Changes the fields of existing records instead of replacing the records. Requires [`WriteMode::InsertOnly`].
+    /// Changes the fields of existing records instead of replacing the records. Requires
+    /// [`WriteMode::InsertOnly`].
     pub fn merging(self, merges: bool) -> ImportSink {
         ImportSink { merges, ..self }
     }
@@ -166,9 +168,9 @@ impl ImportSink {
         .await?
     }
 
-    /// Writes a batch. The client checks records against the schema as the server does, and rejects invalid ones. If the
-    /// server still rejects a record, this record is set aside and the rest is sent again, since a rejected batch is not
-    /// written at all.
+    /// Writes a batch. The client checks records against the schema as the server does, and rejects invalid
+    /// ones. If the server still rejects a record, this record is set aside and the rest is sent again, since
+    /// a rejected batch is not written at all.
     async fn write_records(&self, batch: Batch) -> anyhow::Result<()> {
         let mut batch = reject_invalid_records(&self.spec, batch);
         self.add_rejects(&mut batch)?;
@@ -233,8 +235,8 @@ impl ImportSink {
         }
     }
 
-    /// Returns whether a batch waits for the server after this error. `started` is the time of its first attempt. Prints each reason
-    /// once.
+    /// Returns whether a batch waits for the server after this error. `started` is the time of its first
+    /// attempt. Prints each reason once.
     fn waits(&self, error: &Error, started: Instant) -> bool {
         if started.elapsed() >= OVERLOAD_TIMEOUT {
             return false;
@@ -382,7 +384,8 @@ pub async fn upsert(
         .await
 }
 
-/// Reads all batches and writes them with this number of workers, in the order of the rows for each key. Stops at the first error.
+/// Reads all batches and writes them with this number of workers, in the order of the rows for each key.
+/// Stops at the first error.
 pub async fn send_all(mut batches: Batches, sink: Arc<ImportSink>, workers: usize) -> anyhow::Result<()> {
     let (sender, receiver) = mpsc::channel::<(Batch, ReservedKeys)>(BATCHES_AHEAD);
     let receiver = Arc::new(tokio::sync::Mutex::new(receiver));

@@ -1,7 +1,7 @@
 //! Names the fields of a file that an existing collection does not declare.
 //!
-//! In undeclared fields, dates are compared as text. A column of a CSV file can also contain numbers in one file and text in the
-//! next.
+//! In undeclared fields, dates are compared as text. A column of a CSV file can also contain numbers in one
+//! file and text in the next.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -21,8 +21,8 @@ const SEARCH_TIME_MAX: Duration = Duration::from_secs(2);
 /// Fields of a file that an existing collection does not declare.
 #[derive(Debug, Default)]
 pub struct UndeclaredFields {
-    /// The types to declare: of all fields for CSV, and of those with dates for other formats. If these are more than the collection
-    /// can declare, only the fields with the most values.
+    /// The types to declare: of all fields for CSV, and of those with dates for other formats. If these are
+    /// more than the collection can declare, only the fields with the most values.
     types: BTreeMap<String, FieldType>,
     /// Number of fields beyond this maximum.
     omitted: usize,
@@ -73,7 +73,8 @@ impl UndeclaredFields {
         }
     }
 
-    /// Selects the type `keyword` for numbers if existing records have text in the same field, such as the code `0042`.
+    /// Selects the type `keyword` for numbers if existing records have text in the same field, such as the
+    /// code `0042`.
     async fn find_text(&mut self, client: &Client, collection: &str) {
         let numbers = self.types.iter().filter(|(_, kind)| is_number(kind)).take(AGGREGATIONS_MAX);
         let request = numbers.fold(None, |request: Option<Aggregate>, (path, _)| {

@@ -1,9 +1,9 @@
 //! Calculates the hardware estimate from the workload. Pure functions.
 //!
-//! The memory estimate has three values: the formula `vectors × (M×2×4+16)` for the graph plus the raw vectors, the rule of
-//! thumb of 2.5 times the formula, and a measured value. The number of nodes uses the measured value. The CPU estimate has
-//! two values: the rule of thumb of 100 queries per second per CPU, and a measured value at a load that meets the target
-//! latency. The number of nodes uses the larger one.
+//! The memory estimate has three values: the formula `vectors × (M×2×4+16)` for the graph plus the raw
+//! vectors, the rule of thumb of 2.5 times the formula, and a measured value. The number of nodes uses the
+//! measured value. The CPU estimate has two values: the rule of thumb of 100 queries per second per CPU, and
+//! a measured value at a load that meets the target latency. The number of nodes uses the larger one.
 
 use flotilla_model::limits::PARTITIONS_MAX;
 
@@ -105,8 +105,9 @@ pub fn calculate(workload: &Workload, node: &NodeSize) -> Estimate {
     estimate
 }
 
-/// Returns the number of partitions that needs the fewest CPUs at the target latency. Smaller partitions respond sooner, but each
-/// search asks all of them. If possible, no partition is larger than the largest measured one.
+/// Returns the number of partitions that needs the fewest CPUs at the target latency. Smaller partitions
+/// respond sooner, but each search asks all of them. If possible, no partition is larger than the largest
+/// measured one.
 fn partitions(workload: &Workload) -> u64 {
     if !workload.has_clusters() {
         return 1;

@@ -126,12 +126,14 @@ fn cluster_figure(run: &ClusterRun, value: f64, is_like_run: bool) -> Figure {
     Figure { value, basis, vectors: run.vectors, dims: run.dims, file: run.file }
 }
 
-/// Returns the bytes in memory per vector: a code of one bit per dimension, and a constant for the key and the lists.
+/// Returns the bytes in memory per vector: a code of one bit per dimension, and a constant for the key and
+/// the lists.
 fn memory_layout(dims: u64) -> f64 {
     dims as f64 / 8.0 + 100.0
 }
 
-/// Returns the bytes on disk per vector: the full vector, its code in two lists, its share of the centroids, and the key.
+/// Returns the bytes on disk per vector: the full vector, its code in two lists, its share of the centroids,
+/// and the key.
 fn disk_layout(dims: u64) -> f64 {
     let dims = dims as f64;
     4.0 * dims + 2.0 * (dims / 8.0 + 20.0) + dims / 32.0 + 40.0

@@ -11,7 +11,8 @@ use crate::field_arg;
 #[group(skip)]
 #[command(group(ArgGroup::new("any_words").multiple(true).args(["text", "highlight"])))]
 pub(super) struct TextQueryArgs {
-    /// Text field to search or to highlight, with an optional weight such as title^2; repeatable [default: all text fields]
+    /// Text field to search or to highlight, with an optional weight such as title^2; repeatable [default:
+    /// all text fields]
     #[arg(long = "text-field", value_name = "FIELD", requires = "any_words", value_parser = parse_weighted_field)]
     text_fields: Vec<WeightedField>,
     /// Score each record by its best field, instead of treating all fields as one text
@@ -35,7 +36,8 @@ pub(super) struct TextQueryArgs {
     /// Match the last word as a prefix
     #[arg(long, requires = "text")]
     pub prefix: bool,
-    /// Typing errors to tolerate in each word. auto chooses by the length of the word, and tolerates none in numbers
+    /// Typing errors to tolerate in each word. auto chooses by the length of the word, and tolerates none in
+    /// numbers
     #[arg(
         long,
         value_enum,

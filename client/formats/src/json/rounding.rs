@@ -1,11 +1,12 @@
 //! Finds numbers with more digits than a record can store.
 //!
-//! A record stores integers of 64 bits, and other numbers as floats of 64 bits. A float keeps at least 15 digits. Its value is the
-//! shortest decimal that denotes it, in JSON as well as in sums. An amount of money with more digits can thus change:
-//! `99999999999999.99` and `99999999999999.98` are the same float.
+//! A record stores integers of 64 bits, and other numbers as floats of 64 bits. A float keeps at least 15
+//! digits. Its value is the shortest decimal that denotes it, in JSON as well as in sums. An amount of money
+//! with more digits can thus change: `99999999999999.99` and `99999999999999.98` are the same float.
 //!
-//! Many numbers with more digits are not exact, because programs write floats with up to 17 digits, and computed values such as
-//! averages with even more. These numbers have many decimal places, and the last of them have no meaning.
+//! Many numbers with more digits are not exact, because programs write floats with up to 17 digits, and
+//! computed values such as averages with even more. These numbers have many decimal places, and the last of
+//! them have no meaning.
 
 /// Minimum number of digits that a float keeps.
 const FLOAT_DIGITS: usize = 15;
@@ -16,8 +17,8 @@ const EXACT_PLACES_MAX: usize = 4;
 /// Number of decimal places of most amounts of money. Computed values keep them as well.
 const MONEY_PLACES: usize = 2;
 
-/// Returns whether a record would contain another number. Ignores changes after the second place of a fraction with more than four
-/// places. `number` has a decimal point and no groups.
+/// Returns whether a record would contain another number. Ignores changes after the second place of a
+/// fraction with more than four places. `number` has a decimal point and no groups.
 pub fn is_rounded(number: &str) -> bool {
     let (integer, fraction) = parts(number);
     let places = if fraction.len() > EXACT_PLACES_MAX { MONEY_PLACES } else { fraction.len() };

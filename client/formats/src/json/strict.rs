@@ -1,4 +1,5 @@
-//! Parses JSON without a silent loss: rejects names that occur twice, and numbers that would be rounded ([`is_rounded`]).
+//! Parses JSON without a silent loss: rejects names that occur twice, and numbers that would be rounded
+//! ([`is_rounded`]).
 
 use std::fmt;
 

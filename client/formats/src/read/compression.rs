@@ -1,4 +1,5 @@
-//! Decompresses gzip and Zstandard. The first bytes of an input select the method, so standard input can be compressed too.
+//! Decompresses gzip and Zstandard. The first bytes of an input select the method, so standard input can be
+//! compressed too.
 
 use std::io::{self, Cursor, Read};
 use std::path::{Path, PathBuf};
@@ -33,7 +34,8 @@ impl Method {
     }
 }
 
-/// Returns the uncompressed content of a source. Reading it fails if the source is truncated or its checksum is wrong.
+/// Returns the uncompressed content of a source. Reading it fails if the source is truncated or its checksum
+/// is wrong.
 pub fn decompressed(mut source: impl Read + Send + 'static) -> io::Result<Box<dyn Read + Send>> {
     let start = read_start(&mut source)?;
     let method = Method::of(&start);

@@ -1,32 +1,36 @@
 //! Reads records from CSV. The first row contains the column names; each following row is a record.
 //!
-//! A column name is a field path: `owner.team` is the field `team` in the map `owner`. If there is also a column `owner`, `owner.team`
-//! is a field with this name instead. Empty cells are omitted, except that a quoted empty cell (`""`) in a text column is empty text.
-//! In an exported file, a name in quotes marks a text column. Otherwise, quotes do not affect the type.
+//! A column name is a field path: `owner.team` is the field `team` in the map `owner`. If there is also a
+//! column `owner`, `owner.team` is a field with this name instead. Empty cells are omitted, except that a
+//! quoted empty cell (`""`) in a text column is empty text. In an exported file, a name in quotes marks a
+//! text column. Otherwise, quotes do not affect the type.
 //!
-//! **Each column has one type.** If the collection declares the field, this is the declared type. Otherwise it is the type
-//! that fits all cells of the column: integer, float, boolean (`true` and `false` in any case), datetime or text. Numbers
-//! with leading zeros, integers with a plus sign, and integers beyond 64 bits are text: they are usually part, house or phone
-//! numbers, and a conversion would change them. A cell that does not fit its column makes the row invalid, and so does a
-//! number with leading zeros if the collection declares a number. Among numbers, booleans and datetimes, words such as `NA`
-//! and `-` are missing values ([`MissingWords`]).
+//! **Each column has one type.** If the collection declares the field, this is the declared type. Otherwise
+//! it is the type that fits all cells of the column: integer, float, boolean (`true` and `false` in any
+//! case), datetime or text. Numbers with leading zeros, integers with a plus sign, and integers beyond 64
+//! bits are text: they are usually part, house or phone numbers, and a conversion would change them. A cell
+//! that does not fit its column makes the row invalid, and so does a number with leading zeros if the
+//! collection declares a number. Among numbers, booleans and datetimes, words such as `NA` and `-` are
+//! missing values ([`MissingWords`]).
 //!
-//! **Keys** equal the value of their field. In a text column, words such as `NA` are missing keys if one of them occurs
-//! several times. A single one can be a key, such as the country code of Namibia.
+//! **Keys** equal the value of their field. In a text column, words such as `NA` are missing keys if one of
+//! them occurs several times. A single one can be a key, such as the country code of Namibia.
 //!
-//! [`ColumnTypes::notes`] names text columns that look like numbers or dates, and numbers that lose digits ([`column_notes`]).
+//! [`ColumnTypes::notes`] names text columns that look like numbers or dates, and numbers that lose digits
+//! ([`column_notes`]).
 //!
-//! **Datetimes** are text in payloads, as written in the file. A quoted empty cell among them is a missing value.
+//! **Datetimes** are text in payloads, as written in the file. A quoted empty cell among them is a missing
+//! value.
 //!
-//! **Numbers** have a decimal point or a decimal comma ([`notation`]). If `1.500` could be both 1.5 and 1500, the other columns
-//! decide it ([`decimal_marks`]); otherwise the file is rejected.
+//! **Numbers** have a decimal point or a decimal comma ([`notation`]). If `1.500` could be both 1.5 and 1500,
+//! the other columns decide it ([`decimal_marks`]); otherwise the file is rejected.
 //!
 //! Rows in which all cells are empty are skipped.
 //!
-//! **Lists** are JSON, as in exported files. Cells of number and boolean columns may contain lists. Plain text may also
-//! start with a bracket, so a text column is parsed as lists only if all its cells are lists; if the collection declares it
-//! as text, only if all are lists of text. In a file that starts with the key column of an export, a column can also contain both text
-//! and lists of text.
+//! **Lists** are JSON, as in exported files. Cells of number and boolean columns may contain lists. Plain
+//! text may also start with a bracket, so a text column is parsed as lists only if all its cells are lists;
+//! if the collection declares it as text, only if all are lists of text. In a file that starts with the key
+//! column of an export, a column can also contain both text and lists of text.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -144,7 +148,8 @@ impl ColumnTypes {
         ColumnTypes { quoting, ..self }
     }
 
-    /// Selects text for the undeclared columns whose types differ between files, as if the files were one. Returns their names.
+    /// Selects text for the undeclared columns whose types differ between files, as if the files were one.
+    /// Returns their names.
     pub fn unify(files: &mut [&mut ColumnTypes]) -> BTreeSet<String> {
         let mut first_types = BTreeMap::new();
         let mut texts = BTreeSet::new();
@@ -172,7 +177,8 @@ impl ColumnTypes {
         self.inferred.iter().any(|column| column.decimal == DecimalMark::Comma)
     }
 
-    /// Describes changed names, columns with ambiguous numbers, and text columns that look like numbers or dates.
+    /// Describes changed names, columns with ambiguous numbers, and text columns that look like numbers or
+    /// dates.
     pub fn notes(&self) -> &[String] {
         &self.notes
     }
@@ -232,7 +238,8 @@ fn declared_type(field_type: &FieldType) -> ColumnType {
     }
 }
 
-/// Returns the next row, or `None` at the end. Skips rows in which all cells are empty, as spreadsheets write them.
+/// Returns the next row, or `None` at the end. Skips rows in which all cells are empty, as spreadsheets write
+/// them.
 fn next_cells(rows: &mut CsvReader<Input>) -> anyhow::Result<Option<Result<Vec<Cell>, CsvRowError>>> {
     loop {
         match rows.next_row()? {
@@ -247,8 +254,8 @@ fn count_types(counts: &mut [TypeCounts], cells: &[Cell], missing: &MissingWords
 }
 
 impl CsvRecordReader {
-    /// Opens an input and reads its header. If `sample` is above 0, infers the column types from that many rows instead of
-    /// `kinds`.
+    /// Opens an input and reads its header. If `sample` is above 0, infers the column types from that many
+    /// rows instead of `kinds`.
     ///
     /// # Errors
     /// Returns read errors, and an error if the header is invalid.
@@ -361,15 +368,16 @@ impl CsvRecordReader {
         self.key.as_ref()
     }
 
-    /// Returns the columns with vectors if the file has the columns of an export. Such a file contains the keys in
-    /// [`EXPORTED_KEY`].
+    /// Returns the columns with vectors if the file has the columns of an export. Such a file contains the
+    /// keys in [`EXPORTED_KEY`].
     pub fn exported_vectors(&self) -> Vec<&str> {
         let names = self.columns.iter().map(|column| column.name.as_str());
         let is_export = names.clone().any(|name| name == EXPORTED_KEY);
         names.filter(|name| is_export && name.starts_with(VECTOR_PREFIX)).collect()
     }
 
-    /// Returns the list in a text column of an export, if the cell has exactly the form in which exports write lists of text.
+    /// Returns the list in a text column of an export, if the cell has exactly the form in which exports
+    /// write lists of text.
     fn exported_list(&self, index: usize, cell: &Cell) -> Option<Value> {
         let is_text = index > 0 && self.columns.get(index)?.kind == ColumnType::Text;
         if !is_text || !cell.text.starts_with('[') || !self.starts_with_exported_key() {
@@ -424,7 +432,8 @@ impl CsvRecordReader {
 }
 
 impl CsvColumn {
-    /// Returns whether a cell in a column of integer keys is a text key, such as `X9`, `0042`, `+49` or `1E3`.
+    /// Returns whether a cell in a column of integer keys is a text key, such as `X9`, `0042`, `+49` or
+    /// `1E3`.
     fn is_text_among_integers(&self, cell: &Cell, missing: &MissingWords) -> bool {
         self.kind == ColumnType::Integer
             && match self.kind.value(cell, self.decimal, missing) {
@@ -433,8 +442,8 @@ impl CsvColumn {
             }
     }
 
-    /// Converts a cell to a key, or returns `None` if it is a missing value. Numbers with a fraction keep their digits, and with
-    /// decimal commas, `1.000` is 1000 in a column of numbers, and text elsewhere.
+    /// Converts a cell to a key, or returns `None` if it is a missing value. Numbers with a fraction keep
+    /// their digits, and with decimal commas, `1.000` is 1000 in a column of numbers, and text elsewhere.
     fn key(&self, cell: &Cell, missing: &MissingWords) -> Option<Key> {
         let trimmed = cell.text.trim_matches(' ');
         let is_text = self.kind == ColumnType::Text;

@@ -1,8 +1,8 @@
 //! Detects the encoding of text files and converts them to UTF-8.
 //!
-//! A byte order mark selects UTF-8 or UTF-16, and so does a zero byte in the first character. Otherwise, a file with more invalid
-//! than valid UTF-8 sequences is Windows-1252, the encoding of many spreadsheets. A few invalid bytes in a UTF-8 file do not change
-//! its encoding.
+//! A byte order mark selects UTF-8 or UTF-16, and so does a zero byte in the first character. Otherwise, a
+//! file with more invalid than valid UTF-8 sequences is Windows-1252, the encoding of many spreadsheets. A
+//! few invalid bytes in a UTF-8 file do not change its encoding.
 
 use std::io::{self, BufReader, Read};
 
@@ -42,8 +42,8 @@ impl Encoding {
         }
     }
 
-    /// Converts a source to UTF-8 while it is read. Invalid UTF-16 becomes U+FFFD. UTF-8 stays unchanged, so that the readers
-    /// can reject the rows with invalid bytes.
+    /// Converts a source to UTF-8 while it is read. Invalid UTF-16 becomes U+FFFD. UTF-8 stays unchanged, so
+    /// that the readers can reject the rows with invalid bytes.
     pub fn decode<'a>(self, source: impl Read + Send + 'a) -> Box<dyn Read + Send + 'a> {
         let encoding = match self {
             Encoding::Utf8 => return Box::new(source),
@@ -121,7 +121,8 @@ struct SequenceCounts {
 }
 
 impl SequenceCounts {
-    /// Adds bytes. Returns the length of an incomplete character at the end, which is not counted unless the file ends.
+    /// Adds bytes. Returns the length of an incomplete character at the end, which is not counted unless the
+    /// file ends.
     fn add(&mut self, bytes: &[u8], is_end: bool) -> usize {
         let mut position = 0;
         for chunk in bytes.utf8_chunks() {

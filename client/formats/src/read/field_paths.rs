@@ -7,7 +7,8 @@ pub fn field_name(name: &str) -> &str {
     name.trim_end_matches('.')
 }
 
-/// Removes the dots at the end of all field names, which filters cannot contain. Also changes the names in lists.
+/// Removes the dots at the end of all field names, which filters cannot contain. Also changes the names in
+/// lists.
 ///
 /// # Errors
 /// Returns an error with both names if two fields would have the same name.
@@ -41,14 +42,14 @@ fn rename_fields_in(value: &mut Value) -> Result<(), String> {
     }
 }
 
-/// Returns the column that contains a parent of the field `name`: for `owner.team`, the column `owner`. `has_values` returns whether a
-/// column with a name exists and contains values instead of maps.
+/// Returns the column that contains a parent of the field `name`: for `owner.team`, the column `owner`.
+/// `has_values` returns whether a column with a name exists and contains values instead of maps.
 pub(super) fn parent_column(name: &str, has_values: impl Fn(&str) -> bool) -> Option<&str> {
     names_on_path(name).find(|parent| *parent != name && has_values(parent))
 }
 
-/// Returns the path to the field of a column. A dot creates a subfield, except if another column contains the values of its
-/// parent.
+/// Returns the path to the field of a column. A dot creates a subfield, except if another column contains the
+/// values of its parent.
 pub(super) fn column_path(name: &str, has_values: impl Fn(&str) -> bool) -> Vec<String> {
     match parent_column(name, has_values) {
         Some(_) => vec![name.to_owned()],
@@ -75,8 +76,8 @@ pub(super) fn insert_at_path(payload: &mut Payload, steps: &[String], value: Val
     }
 }
 
-/// Removes the value at a dotted path, and maps that become empty. Returns whether there was a value. Finds the same value as
-/// [`crate::json::field`].
+/// Removes the value at a dotted path, and maps that become empty. Returns whether there was a value. Finds
+/// the same value as [`crate::json::field`].
 pub fn remove_field(payload: &mut Payload, path: &str) -> bool {
     if payload.remove(path).is_some() {
         return true;

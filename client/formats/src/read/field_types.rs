@@ -1,9 +1,10 @@
 //! Infers field types from all records of a file.
 //!
-//! A field is declared if all its values have one type: integer, float (also for a mix of integers and floats), boolean,
-//! datetime ([`datetime_text_micros`]), UUID (with hyphens), or geo point (a map with only `lat` and `lon`). Other text becomes a
-//! keyword field, or a full-text field if it is long on average. Fields with mixed types, or with both values and nested
-//! fields, stay undeclared. Every row is checked, so no row is later rejected because of an inferred type.
+//! A field is declared if all its values have one type: integer, float (also for a mix of integers and
+//! floats), boolean, datetime ([`datetime_text_micros`]), UUID (with hyphens), or geo point (a map with only
+//! `lat` and `lon`). Other text becomes a keyword field, or a full-text field if it is long on average.
+//! Fields with mixed types, or with both values and nested fields, stay undeclared. Every row is checked, so
+//! no row is later rejected because of an inferred type.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,8 @@ use flotilla_model::limits::FIELDS_MAX;
 use flotilla_model::record::{Payload, Value, names_on_path};
 use flotilla_model::schema::{FieldType, check_path, datetime_text_micros, uuid_of};
 
-/// Maximum number of distinct paths to track. Maps with data as field names would otherwise use unbounded memory.
+/// Maximum number of distinct paths to track. Maps with data as field names would otherwise use unbounded
+/// memory.
 const PATHS_MAX: usize = 4_096;
 /// Mean length in bytes from which text is declared as full text.
 const PROSE_BYTES: u64 = 96;

@@ -1,7 +1,7 @@
 //! Finds the record files in a folder and its subfolders.
 //!
-//! Folders of Hugging Face, Spark and other programs also contain descriptions, caches and markers, which are not records. A
-//! subfolder such as `year=2026` contains a field that its files lack (Hive partitioning).
+//! Folders of Hugging Face, Spark and other programs also contain descriptions, caches and markers, which are
+//! not records. A subfolder such as `year=2026` contains a field that its files lack (Hive partitioning).
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -31,7 +31,8 @@ pub struct RecordFile {
     pub fields: Payload,
 }
 
-/// Returns the record files of a folder, sorted by name. `format` selects the files of one format. Prints the skipped files.
+/// Returns the record files of a folder, sorted by name. `format` selects the files of one format. Prints the
+/// skipped files.
 ///
 /// # Errors
 /// Returns an error if the folder has no record files, or files of several formats and `format` is not set.

@@ -1,7 +1,8 @@
 //! The records of an import: standard input, or any number of files and folders.
 //!
-//! The rows of all files form one sequence, in the order of the arguments. Progress files and `--row-numbers` refer to this
-//! sequence. Generated keys depend only on their own file, so they stay the same when a folder gets another file.
+//! The rows of all files form one sequence, in the order of the arguments. Progress files and `--row-numbers`
+//! refer to this sequence. Generated keys depend only on their own file, so they stay the same when a folder
+//! gets another file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -93,8 +94,8 @@ impl ImportInput {
         combined.context("standard input cannot be read again: --resume needs a file")
     }
 
-    /// Reads all files once to count their rows and to infer CSV column types. `declared` types override inferred ones. Returns
-    /// `None` for standard input.
+    /// Reads all files once to count their rows and to infer CSV column types. `declared` types override
+    /// inferred ones. Returns `None` for standard input.
     pub fn prescan(&mut self, declared: &BTreeMap<String, FieldType>) -> anyhow::Result<Option<u64>> {
         self.sources.iter_mut().try_for_each(|source| source.prescan(declared))?;
         // The first file selects the form of the records, so it must have some.

@@ -1,8 +1,8 @@
 //! Converts JSON documents that contain many records to one object per record.
 //!
-//! The first object of an input selects the layout, unless an option sets it. Layouts with fixed names are recognized
-//! ([`Layout::recognize`]). If an input consists of one object that could be a record or a table, the import fails and names the
-//! options for both ([`Layout::of_only_object`]).
+//! The first object of an input selects the layout, unless an option sets it. Layouts with fixed names are
+//! recognized ([`Layout::recognize`]). If an input consists of one object that could be a record or a table,
+//! the import fails and names the options for both ([`Layout::of_only_object`]).
 
 use anyhow::bail;
 use clap::ValueEnum as _;
@@ -134,7 +134,8 @@ pub fn list_at(mut document: Json, path: &str) -> Result<Vec<Json>, String> {
     }
 }
 
-/// Returns whether an object has a key or a vector in the fields that the options name, so that it is a record.
+/// Returns whether an object has a key or a vector in the fields that the options name, so that it is a
+/// record.
 fn has_selected_values(object: &Object, options: &ReadOptions) -> bool {
     match (&options.key, &options.vector_field) {
         (Some(key), _) => field_at(object, key).and_then(json::key_from).is_some(),

@@ -1,7 +1,7 @@
 //! Splits a JSON input into the texts of its values, without parsing them.
 //!
-//! In JSON Lines, blank lines are skipped. If the input starts with `[`, or with a `{` alone on its line, it contains values over
-//! several lines. A byte order mark is skipped.
+//! In JSON Lines, blank lines are skipped. If the input starts with `[`, or with a `{` alone on its line, it
+//! contains values over several lines. A byte order mark is skipped.
 
 use std::io::{BufRead, Read as _};
 
@@ -126,8 +126,8 @@ impl JsonValues {
         Ok(false)
     }
 
-    /// Skips the start of the file up to the first object, including the bracket of an array. If the file starts with an object,
-    /// `text` contains its first characters afterwards.
+    /// Skips the start of the file up to the first object, including the bracket of an array. If the file
+    /// starts with an object, `text` contains its first characters afterwards.
     fn detect_separator(&mut self) -> anyhow::Result<ObjectSeparator> {
         if self.file.fill_buf()?.starts_with(BYTE_ORDER_MARK) {
             self.file.consume(BYTE_ORDER_MARK.len());
@@ -155,7 +155,8 @@ impl JsonValues {
         }
     }
 
-    /// Moves a `{` and the white space after it to `text`. The objects extend over several lines if the rest of the line is empty.
+    /// Moves a `{` and the white space after it to `text`. The objects extend over several lines if the rest
+    /// of the line is empty.
     fn start_object(&mut self) -> anyhow::Result<ObjectSeparator> {
         self.row_line = self.lines + 1;
         loop {

@@ -1,7 +1,8 @@
 //! Reads records from JSON: one object per line, or an array of objects.
 //!
-//! The first record of an exported file also contains the schema of its collection, see [`JsonlRecordReader::collection`].
-//! Documents that contain several records are converted to rows, see [`json_layout`].
+//! The first record of an exported file also contains the schema of its collection, see
+//! [`JsonlRecordReader::collection`]. Documents that contain several records are converted to rows, see
+//! [`json_layout`].
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -95,7 +96,8 @@ impl JsonlRecordReader {
             return Ok(layout);
         }
         match Layout::of_only_object(object) {
-            // Standard input can be slow, so the reader waits for a second value only if it changes the result.
+            // Standard input can be slow, so the reader waits for a second value only if it changes the
+            // result.
             Ok(Layout::Records) => Ok(Layout::Records),
             layout if self.values.is_at_end()? => layout,
             _ => Ok(Layout::Records),
@@ -112,7 +114,8 @@ impl JsonlRecordReader {
         self.options.form.records_field.as_deref().filter(|_| !self.values.is_wrapped())
     }
 
-    /// Converts the last value to rows. An invalid document is an error, because it can contain any number of rows.
+    /// Converts the last value to rows. An invalid document is an error, because it can contain any number of
+    /// rows.
     fn add_rows(&mut self, value: Result<Json, String>) -> anyhow::Result<()> {
         let rows = value.and_then(|value| match self.records_field() {
             Some(path) => json_layout::list_at(value, path),
@@ -133,7 +136,8 @@ impl JsonlRecordReader {
         Ok(())
     }
 
-    /// Returns the line at which the last row started, from 1. Returns `None` if the row is a part of a document.
+    /// Returns the line at which the last row started, from 1. Returns `None` if the row is a part of a
+    /// document.
     pub fn line(&self) -> Option<u64> {
         (!self.has_documents()).then(|| self.values.line())
     }
@@ -168,7 +172,8 @@ impl JsonlRecordReader {
         Ok(rows)
     }
 
-    /// Returns whether the next row has the form of a whole record. A part of an exported file may lack the schema.
+    /// Returns whether the next row has the form of a whole record. A part of an exported file may lack the
+    /// schema.
     pub fn starts_with_whole_record(&self) -> bool {
         matches!(self.pending.front(), Some(Ok(fields)) if is_whole_record(fields))
     }
@@ -213,7 +218,8 @@ fn is_whole_record(fields: &Map<String, Json>) -> bool {
         && fields.keys().all(|name| json::RECORD_PARTS.contains(&name.as_str()))
 }
 
-/// Returns whether a record contains the schema of an exported collection. Other files may have a field of the same name.
+/// Returns whether a record contains the schema of an exported collection. Other files may have a field of
+/// the same name.
 fn is_exported(fields: &Map<String, Json>) -> bool {
     let collection = fields.get(COLLECTION).and_then(Json::as_object);
     let is_schema = collection.is_some_and(|schema| {

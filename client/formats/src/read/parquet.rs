@@ -1,13 +1,14 @@
 //! Reads records from Parquet, row by row.
 //!
-//! Each column becomes a field of the same name, without dots at its end: `owner.team` is the field `team` in the map `owner`, unless
-//! a column `owner` contains other values. Text, integers, floats, booleans, lists, structs and maps keep their type. JSON columns are
-//! parsed. Floats of 16 and 32 bits, dates, timestamps, decimals, UUIDs and times of day become numbers or text ([`scalars`]).
-//! Null and NaN omit the field of a column, and are null within lists and structs. The reader rejects files with binary
-//! columns that are not UTF-8, and names the column ([`column_selection`]).
+//! Each column becomes a field of the same name, without dots at its end: `owner.team` is the field `team` in
+//! the map `owner`, unless a column `owner` contains other values. Text, integers, floats, booleans, lists,
+//! structs and maps keep their type. JSON columns are parsed. Floats of 16 and 32 bits, dates, timestamps,
+//! decimals, UUIDs and times of day become numbers or text ([`scalars`]). Null and NaN omit the field of a
+//! column, and are null within lists and structs. The reader rejects files with binary columns that are not
+//! UTF-8, and names the column ([`column_selection`]).
 //!
-//! Exported files contain whole records and the schema of their collection ([`export_layout`]). Other programs that write such a
-//! file again remove the schema ([`edited_export`]).
+//! Exported files contain whole records and the schema of their collection ([`export_layout`]). Other
+//! programs that write such a file again remove the schema ([`edited_export`]).
 
 mod column_selection;
 mod column_tree;
@@ -228,7 +229,8 @@ impl ParquetRecordReader {
             if value == Value::Null {
                 continue;
             }
-            // In an exported file, the payload column contains the exact form of a value that has its own column.
+            // In an exported file, the payload column contains the exact form of a value that has its own
+            // column.
             if layout.is_some_and(|layout| layout.has_all_values && value_at(&payload, name).is_some()) {
                 continue;
             }

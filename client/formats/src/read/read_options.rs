@@ -15,20 +15,22 @@ use crate::csv::{self, Quoting};
 /// Format options of the records.
 #[derive(Args, Clone, Debug, Default)]
 pub struct FormatArgs {
-    /// Format of the records; in a folder, it selects the files [default: from the file extension; jsonl for standard input]
+    /// Format of the records; in a folder, it selects the files [default: from the file extension; jsonl for
+    /// standard input]
     #[arg(long, value_enum)]
     pub format: Option<Format>,
     /// CSV delimiter: a character or `tab` [default: detected]
     #[arg(long, value_name = "CHARACTER", value_parser = csv::delimiter)]
     pub delimiter: Option<u8>,
-    /// Meaning of quotes in CSV [default: standard; with tabs between the cells, an ambiguous quote is an error]
+    /// Meaning of quotes in CSV [default: standard; with tabs between the cells, an ambiguous quote is an
+    /// error]
     #[arg(long, value_enum)]
     pub quotes: Option<Quoting>,
     /// Decimal mark of numbers in CSV: `.` or `,`. The other one then separates thousands [default: detected]
     #[arg(long, value_name = "CHARACTER", value_parser = decimal_mark)]
     pub decimal: Option<DecimalMark>,
-    /// Text that means a missing value in the number, boolean and datetime columns of CSV, such as `k.A.`; can be repeated. Empty
-    /// cells, `-`, `NA`, `N/A`, `NaN`, `NULL` and `None` are always missing values
+    /// Text that means a missing value in the number, boolean and datetime columns of CSV, such as `k.A.`;
+    /// can be repeated. Empty cells, `-`, `NA`, `N/A`, `NaN`, `NULL` and `None` are always missing values
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     pub missing: Vec<String>,
     /// Encoding of CSV and JSON [default: detected]
@@ -40,8 +42,8 @@ pub struct FormatArgs {
     /// Field of a JSON document that contains the list of records, such as `data` or `hits.hits`
     #[arg(long, value_name = "FIELD", conflicts_with = "layout")]
     pub records_field: Option<String>,
-    /// Each line is a whole record: {"key": .., "payload": {..}, "vectors": {..}}. Files written by `flotilla export` are
-    /// recognized without this option
+    /// Each line is a whole record: {"key": .., "payload": {..}, "vectors": {..}}. Files written by
+    /// `flotilla export` are recognized without this option
     #[arg(long, conflicts_with_all = ["key", "vectors", "vector_field", "layout"])]
     pub whole_records: bool,
     /// Omit this field or column, such as one with images; can be repeated
@@ -73,7 +75,8 @@ impl FormatArgs {
         Ok(())
     }
 
-    /// Returns the options that select and convert rows and fields, as text for a progress file. Omits options that are not set.
+    /// Returns the options that select and convert rows and fields, as text for a progress file. Omits
+    /// options that are not set.
     pub fn conversion_key(&self) -> String {
         let mut words = self.missing.clone();
         words.extend(self.quotes.map(|quotes| format!("--quotes={quotes:?}")));

@@ -86,7 +86,8 @@ impl Records {
         self.rows.collection()
     }
 
-    /// Returns whether the rows are whole records even without `--whole-records`: in exports, and in files of Chroma and Qdrant.
+    /// Returns whether the rows are whole records even without `--whole-records`: in exports, and in files of
+    /// Chroma and Qdrant.
     pub fn has_whole_records(&self) -> bool {
         self.rows.has_whole_records()
     }
@@ -107,12 +108,14 @@ impl Records {
         self.edits.unseen()
     }
 
-    /// Returns whether the first row has the form of a whole record. Must be called before the first row is read.
+    /// Returns whether the first row has the form of a whole record. Must be called before the first row is
+    /// read.
     pub fn starts_with_whole_record(&self) -> bool {
         matches!(&self.rows, RowSource::Jsonl(file) if file.starts_with_whole_record())
     }
 
-    /// Returns the next row, or `None` at the end. Reading can continue after an [`InvalidRow`], but not after an error.
+    /// Returns the next row, or `None` at the end. Reading can continue after an [`InvalidRow`], but not
+    /// after an error.
     pub fn next_row(&mut self) -> anyhow::Result<Option<RowResult>> {
         let Some(row) = self.read(RowSource::next_row)? else { return Ok(None) };
         Ok(Some(row.and_then(|mut payload| {
@@ -126,7 +129,8 @@ impl Records {
         })))
     }
 
-    /// Returns the key of the last row. Only for CSV, where the type of a value in the payload depends on the other rows.
+    /// Returns the key of the last row. Only for CSV, where the type of a value in the payload depends on the
+    /// other rows.
     pub fn key(&self) -> Option<&Key> {
         match &self.rows {
             RowSource::Csv(file) => file.key(),
@@ -134,8 +138,8 @@ impl Records {
         }
     }
 
-    /// Returns whether a file starts with the key column of an export, which is not part of the records. For Parquet, only if the
-    /// file also has other columns of an export.
+    /// Returns whether a file starts with the key column of an export, which is not part of the records. For
+    /// Parquet, only if the file also has other columns of an export.
     pub fn starts_with_exported_key(&self) -> bool {
         match &self.rows {
             RowSource::Csv(file) => file.starts_with_exported_key(),
@@ -144,8 +148,8 @@ impl Records {
         }
     }
 
-    /// Returns the columns with vectors if the file is a CSV export, or an edited Parquet export. Its keys are in the column
-    /// [`EXPORTED_KEY`](super::csv::EXPORTED_KEY).
+    /// Returns the columns with vectors if the file is a CSV export, or an edited Parquet export. Its keys
+    /// are in the column [`EXPORTED_KEY`](super::csv::EXPORTED_KEY).
     pub fn exported_vectors(&self) -> Vec<&str> {
         match &self.rows {
             RowSource::Csv(file) => file.exported_vectors(),
@@ -154,7 +158,8 @@ impl Records {
         }
     }
 
-    /// Returns the next row as a whole record, as written by `flotilla export`. Only for JSON Lines and exported Parquet files.
+    /// Returns the next row as a whole record, as written by `flotilla export`. Only for JSON Lines and
+    /// exported Parquet files.
     pub fn next_record(&mut self) -> anyhow::Result<Option<Result<Record, InvalidRow>>> {
         let Some(row) = self.read(RowSource::next_record)? else { return Ok(None) };
         Ok(Some(row.and_then(

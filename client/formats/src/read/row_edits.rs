@@ -1,6 +1,7 @@
 //! Changes the fields of each row after it was parsed, in the same way for all formats.
 //!
-//! Milvus stores the fields that its schema lacks in the field `$meta`, as an object or as JSON text. They become fields of the row.
+//! Milvus stores the fields that its schema lacks in the field `$meta`, as an object or as JSON text. They
+//! become fields of the row.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,8 @@
 //! Keys for rows without a key field.
 //!
-//! A key consists of a hash of the input and the row number, such as `5f2c9a1be03d7714-0000000017`. A second file therefore adds
-//! records, and a repeated import of the same file replaces each record with itself. The keys of a file sort by row.
+//! A key consists of a hash of the input and the row number, such as `5f2c9a1be03d7714-0000000017`. A second
+//! file therefore adds records, and a repeated import of the same file replaces each record with itself. The
+//! keys of a file sort by row.
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -20,7 +21,8 @@ pub enum RowKeys {
     Numbers,
     /// The hash of the file that contains the row, and the row number in this file.
     Files(Vec<HashedFile>),
-    /// For standard input, which can be read only once: the hash of all records up to the end of the batch, and the row number.
+    /// For standard input, which can be read only once: the hash of all records up to the end of the batch,
+    /// and the row number.
     Stream(Box<Xxh3>),
 }
 
@@ -32,7 +34,8 @@ pub struct HashedFile {
 }
 
 impl HashedFile {
-    /// Computes the hash of a file. `seed` distinguishes inputs with the same content, such as the datasets of a file.
+    /// Computes the hash of a file. `seed` distinguishes inputs with the same content, such as the datasets
+    /// of a file.
     pub fn read(mut content: impl Read, seed: u64, first_row: u64) -> anyhow::Result<HashedFile> {
         let mut hasher = Xxh3::new();
         hasher.update(&seed.to_le_bytes());
@@ -45,7 +48,8 @@ impl HashedFile {
         }
     }
 
-    /// Changes the hash until it is not among `earlier`, and adds it. Equal files of one import then keep all their rows.
+    /// Changes the hash until it is not among `earlier`, and adds it. Equal files of one import then keep all
+    /// their rows.
     pub fn distinct_from(mut self, earlier: &mut BTreeSet<u64>) -> HashedFile {
         while !earlier.insert(self.hash) {
             self.hash = self.hash.wrapping_add(1);

@@ -1,11 +1,12 @@
-//! Opens one source of an import: a file or standard input, in one of several formats, and possibly compressed.
+//! Opens one source of an import: a file or standard input, in one of several formats, and possibly
+//! compressed.
 //!
-//! Files are read several times: all rows are counted and the CSV column types inferred before anything is written. Standard
-//! input can only be read once, so its types are inferred from the first [`SAMPLE_ROWS`] rows, which are buffered. Later
-//! rows that do not fit these types are rejected.
+//! Files are read several times: all rows are counted and the CSV column types inferred before anything is
+//! written. Standard input can only be read once, so its types are inferred from the first [`SAMPLE_ROWS`]
+//! rows, which are buffered. Later rows that do not fit these types are rejected.
 //!
-//! The delimiter, the encoding and the decimal mark of a CSV file are detected, unless an option sets them. Unusual ones are
-//! printed to stderr.
+//! The delimiter, the encoding and the decimal mark of a CSV file are detected, unless an option sets them.
+//! Unusual ones are printed to stderr.
 
 use std::collections::BTreeMap;
 use std::io::{Cursor, Read};
@@ -150,7 +151,8 @@ impl ImportSource {
         &mut self.column_types
     }
 
-    /// Reads a file once to count its rows and to infer CSV column types. `declared` types override inferred ones.
+    /// Reads a file once to count its rows and to infer CSV column types. `declared` types override inferred
+    /// ones.
     pub fn prescan(&mut self, declared: &BTreeMap<String, FieldType>) -> anyhow::Result<()> {
         let missing = MissingWords::new(self.options.form.missing.clone());
         self.column_types =
@@ -214,7 +216,8 @@ impl ImportSource {
         if extension.is_some_and(|extension| extension == "tsv") { b'\t' } else { b',' }
     }
 
-    /// Returns the decimal mark, or `None` to detect it. With commas between the cells, a quoted `"1,22"` could also be a list.
+    /// Returns the decimal mark, or `None` to detect it. With commas between the cells, a quoted `"1,22"`
+    /// could also be a list.
     fn decimal_with(&self, delimiter: u8) -> Option<DecimalMark> {
         self.options.form.decimal.or_else(|| (delimiter == b',').then_some(DecimalMark::Point))
     }
@@ -294,8 +297,8 @@ impl ImportSource {
         Ok(new_input(self.content()?, encoding))
     }
 
-    /// Opens standard input and converts it to UTF-8. For CSV, also returns its start, which determines the delimiter, and the
-    /// encoding if it was detected.
+    /// Opens standard input and converts it to UTF-8. For CSV, also returns its start, which determines the
+    /// delimiter, and the encoding if it was detected.
     fn stdin(&self) -> anyhow::Result<(Input, Vec<u8>, Option<Encoding>)> {
         let mut bytes = Vec::new();
         let mut start = Vec::new();

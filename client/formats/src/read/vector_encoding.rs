@@ -1,7 +1,7 @@
 //! Decodes vectors that a file stores as lists of bytes.
 //!
-//! Milvus writes 16-bit floats and bits in this way. The bytes do not show their meaning: `[0, 56, 0, 188]` can be four numbers, two
-//! floats or 32 bits. So the import never guesses.
+//! Milvus writes 16-bit floats and bits in this way. The bytes do not show their meaning: `[0, 56, 0, 188]`
+//! can be four numbers, two floats or 32 bits. So the import never guesses.
 
 use clap::ValueEnum;
 use flotilla_model::record::{Value, Vector};

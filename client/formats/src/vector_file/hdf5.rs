@@ -1,7 +1,7 @@
 //! Finds a dataset of numbers in an HDF5 file, as the ANN benchmarks publish them.
 //!
-//! The values must be contiguous, as h5py writes uncompressed datasets with a fixed size. They can then be streamed like those of
-//! the other vector files. Other datasets cause an error that names the dataset.
+//! The values must be contiguous, as h5py writes uncompressed datasets with a fixed size. They can then be
+//! streamed like those of the other vector files. Other datasets cause an error that names the dataset.
 
 use std::io::{Read, Seek};
 
@@ -10,10 +10,12 @@ use hdf5_pure::{Dataset, Datatype, DatatypeByteOrder, File, Layout, ReadSeekSour
 
 use super::{MatrixLayout, NumberType};
 
-/// Dataset to read unless another one is selected. The ANN benchmarks store the vectors to index under this name.
+/// Dataset to read unless another one is selected. The ANN benchmarks store the vectors to index under this
+/// name.
 const DATASET_DEFAULT: &str = "train";
 
-/// Finds the dataset and returns its layout. Without a name, uses the dataset `train`, or else the only dataset.
+/// Finds the dataset and returns its layout. Without a name, uses the dataset `train`, or else the only
+/// dataset.
 pub fn layout(source: impl Read + Seek + Send + 'static, selected: Option<&str>) -> Result<MatrixLayout> {
     let file = File::from_source(ReadSeekSource::new(source)?).context("not a valid HDF5 file")?;
     let name = selected.unwrap_or(DATASET_DEFAULT);

@@ -1,5 +1,5 @@
-//! Parses the header of NumPy arrays: format versions 1 to 3, integers, floats and booleans in any byte order, in C or Fortran
-//! order.
+//! Parses the header of NumPy arrays: format versions 1 to 3, integers, floats and booleans in any byte
+//! order, in C or Fortran order.
 
 use std::io::{Read, Seek};
 
@@ -37,7 +37,8 @@ pub fn layout(source: &mut (impl Read + Seek)) -> Result<MatrixLayout> {
     Ok(MatrixLayout { is_big_endian, is_column_major, ..layout })
 }
 
-/// Parses a type such as `<f4`: byte order, kind and number of bytes. Returns the type and whether it is big-endian.
+/// Parses a type such as `<f4`: byte order, kind and number of bytes. Returns the type and whether it is
+/// big-endian.
 fn number_type(name: &str) -> Result<(NumberType, bool)> {
     let number_type = match name.trim_start_matches(['<', '>', '|', '=']) {
         "i1" => NumberType::I8,
@@ -56,7 +57,8 @@ fn number_type(name: &str) -> Result<(NumberType, bool)> {
     Ok((number_type, name.starts_with('>')))
 }
 
-/// Returns the text after a key of the header, which is a Python dictionary: `{'descr': '<f4', 'shape': (3, 4), }`.
+/// Returns the text after a key of the header, which is a Python dictionary:
+/// `{'descr': '<f4', 'shape': (3, 4), }`.
 fn header_value<'a>(header: &'a str, key: &str) -> Result<&'a str> {
     let keys = [format!("'{key}'"), format!("\"{key}\"")];
     let rest = keys.iter().find_map(|key| header.split_once(key.as_str())).map(|(_, rest)| rest.trim_start());

@@ -166,7 +166,8 @@ fn benchmark_files_are_read() {
     }
 }
 
-/// Written by h5py 3 with the datasets of an ANN benchmark: `train`, `test` (big-endian), `neighbors` and `distances`.
+/// Written by h5py 3 with the datasets of an ANN benchmark: `train`, `test` (big-endian), `neighbors` and
+/// `distances`.
 const BENCHMARK: &[u8] = include_bytes!("tests/ann.hdf5");
 /// Written by h5py 3 with `libver="latest"`. Contains only the dataset `emb`.
 const LATEST_VERSION: &[u8] = include_bytes!("tests/latest.hdf5");

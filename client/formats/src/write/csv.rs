@@ -1,13 +1,14 @@
 //! Writes CSV exports: one column each for the key, the fields and the vectors.
 //!
-//! A first pass over the records finds the fields ([`FieldPaths`]), unless the user selects them. If a new field appears in the
-//! second pass, the export fails instead of silently omitting it. Null is an empty cell. The export also fails if CSV cannot
-//! contain a value, and lists an example of each kind: expiry times, empty maps, field names with a dot, which look like
-//! paths, and texts such as `42.0` as keys, which an import reads as numbers, and fields that no type of column fits
-//! ([`cell_types`]). The user can select the columns instead.
+//! A first pass over the records finds the fields ([`FieldPaths`]), unless the user selects them. If a new
+//! field appears in the second pass, the export fails instead of silently omitting it. Null is an empty cell.
+//! The export also fails if CSV cannot contain a value, and lists an example of each kind: expiry times,
+//! empty maps, field names with a dot, which look like paths, and texts such as `42.0` as keys, which an
+//! import reads as numbers, and fields that no type of column fits ([`cell_types`]). The user can select the
+//! columns instead.
 //!
-//! So that the file can be imported again, no column is the parent of another: if a field has a plain value in one record and
-//! subfields in another, it is a single column, with the subfields as JSON.
+//! So that the file can be imported again, no column is the parent of another: if a field has a plain value
+//! in one record and subfields in another, it is a single column, with the subfields as JSON.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;

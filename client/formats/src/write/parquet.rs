@@ -1,15 +1,17 @@
 //! Writes Parquet exports: typed columns for declared fields, JSON for everything else.
 //!
-//! The columns are the key as text, each declared field by its dotted path, `payload`, `expires_at`, and `vector:NAME` for each
-//! vector. If a field has one of these names, the other column gets a trailing underscore.
+//! The columns are the key as text, each declared field by its dotted path, `payload`, `expires_at`, and
+//! `vector:NAME` for each vector. If a field has one of these names, the other column gets a trailing
+//! underscore.
 //!
-//! The column of a field contains all its values, see [`field_column`]. Datetimes are microseconds in UTC, and geo points are JSON in
-//! their original form. `payload` contains the undeclared fields as JSON. It also contains the original form of a value that its
-//! column changes, such as a datetime with a time zone, or a single value among lists. So an import returns equal records. The
-//! metadata contains the schema of the collection, see [`ExportLayout`].
+//! The column of a field contains all its values, see [`field_column`]. Datetimes are microseconds in UTC,
+//! and geo points are JSON in their original form. `payload` contains the undeclared fields as JSON. It also
+//! contains the original form of a value that its column changes, such as a datetime with a time zone, or a
+//! single value among lists. So an import returns equal records. The metadata contains the schema of the
+//! collection, see [`ExportLayout`].
 //!
-//! Rows are buffered into row groups of at most [`GROUP_ROWS`] rows and about [`GROUP_BYTES`], and written column by
-//! column.
+//! Rows are buffered into row groups of at most [`GROUP_ROWS`] rows and about [`GROUP_BYTES`], and written
+//! column by column.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -57,8 +59,8 @@ struct VectorColumn {
 }
 
 impl ParquetExporter {
-    /// Creates a file with columns for the declared fields of a collection and, if requested, its vectors. The key column has
-    /// the name `key`, unless the user selects another one.
+    /// Creates a file with columns for the declared fields of a collection and, if requested, its vectors.
+    /// The key column has the name `key`, unless the user selects another one.
     pub fn begin(
         out: ExportOutput,
         key_column: Option<&str>,
@@ -268,8 +270,8 @@ fn write_optional_column<T: DataType>(
     write_column::<T>(group, &values, Some(&defined), None)
 }
 
-/// Writes vectors as lists. Definition level 0 means missing, 1 empty, 2 a component. All components except the first have
-/// repetition level 1.
+/// Writes vectors as lists. Definition level 0 means missing, 1 empty, 2 a component. All components except
+/// the first have repetition level 1.
 fn write_vector_column<'a>(
     group: &mut RowGroupWriter<'_>,
     vectors: impl Iterator<Item = Option<&'a [f32]>>,
@@ -314,8 +316,8 @@ impl ColumnValues {
     }
 }
 
-/// Writes the column of a declared field. Definition level 0 means missing. In a column of lists, 1 means an empty list, 2 a null in
-/// a list, and 3 a value.
+/// Writes the column of a declared field. Definition level 0 means missing. In a column of lists, 1 means an
+/// empty list, 2 a null in a list, and 3 a value.
 fn write_field_column(
     group: &mut RowGroupWriter<'_>,
     rows: &[Record],

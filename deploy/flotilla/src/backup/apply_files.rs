@@ -1,4 +1,5 @@
-//! Applies the API keys and the settings of a backup to the files of a server. Like the data, they never replace existing values.
+//! Applies the API keys and the settings of a backup to the files of a server. Like the data, they never
+//! replace existing values.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,10 +18,12 @@ use crate::config::RestoredSettings;
 #[derive(Args, Debug)]
 #[group(id = "files", multiple = true)]
 pub struct ApplyFilesArgs {
-    /// Add the stored API keys to this key file; created if it does not exist. A running server reloads its file
+    /// Add the stored API keys to this key file; created if it does not exist. A running server reloads its
+    /// file
     #[arg(long, value_name = "FILE")]
     apply_keys: Option<PathBuf>,
-    /// Add the stored settings to this YAML configuration file; created if it does not exist. Keys that it sets keep their values
+    /// Add the stored settings to this YAML configuration file; created if it does not exist. Keys that it
+    /// sets keep their values
     #[arg(long, value_name = "FILE")]
     apply_settings: Option<PathBuf>,
 }

@@ -74,7 +74,8 @@ pub struct DestinationArgs {
 }
 
 impl DestinationArgs {
-    /// Returns the location of the repository. Rejects the former meaning of `--to` before anything is called or created.
+    /// Returns the location of the repository. Rejects the former meaning of `--to` before anything is called
+    /// or created.
     pub fn location(&self) -> anyhow::Result<&str> {
         let to = &self.target.to;
         let is_location = to.trim_end_matches('/').contains('/') || to.starts_with('.');

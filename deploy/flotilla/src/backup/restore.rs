@@ -49,7 +49,8 @@ pub struct RestoreArgs {
     /// Restore a single collection under this name, without its aliases
     #[arg(long = "as", value_name = "NAME")]
     name: Option<String>,
-    /// Number of partitions. With another number than in the backup, the indexes are built again [default: as in the backup]
+    /// Number of partitions. With another number than in the backup, the indexes are built again [default: as
+    /// in the backup]
     #[arg(long, value_name = "NUMBER")]
     partitions: Option<u32>,
     /// Number of replicas of each partition [default: as in the backup]

@@ -1,5 +1,5 @@
-//! Runs the automatic backups and the backup jobs of a server that has `backup.to`. Both use a router of their
-//! own, which has no port.
+//! Runs the automatic backups and the backup jobs of a server that has `backup.to`. Both use a router of
+//! their own, which has no port.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +20,8 @@ use tokio::task::JoinHandle;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Starts the schedule, and registers its metrics. Abort the task before the node stops. `router` contains the addresses and the
-/// credentials for the nodes.
+/// Starts the schedule, and registers its metrics. Abort the task before the node stops. `router` contains
+/// the addresses and the credentials for the nodes.
 ///
 /// # Errors
 /// If `page` already has the metrics.

@@ -1,4 +1,5 @@
-//! `flotilla completions` and `flotilla man`: shell completions and manual pages, generated from the definitions of all commands.
+//! `flotilla completions` and `flotilla man`: shell completions and manual pages, generated from the
+//! definitions of all commands.
 
 use std::io::Write as _;
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
-//! Tests of the documentation: all commands in the README, in the book and in help texts must parse, and the documented
-//! limits must be correct.
+//! Tests of the documentation: all commands in the README, in the book and in help texts must parse, and the
+//! documented limits must be correct.
 
 use clap::CommandFactory as _;
 use flotilla_model::limits::*;
@@ -11,7 +11,8 @@ const LIMITS: &str = include_str!("../../../../docs/src/limits.md");
 const BOOK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/src");
 const API: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto/flotilla/v1");
 
-/// Splits an example into words like a shell. Supports spaces, single quotes and `$(...)`; `>` or `|` ends the command.
+/// Splits an example into words like a shell. Supports spaces, single quotes and `$(...)`; `>` or `|` ends
+/// the command.
 fn words(line: &str) -> Vec<String> {
     let mut words = vec![String::new()];
     let mut is_quoted = false;

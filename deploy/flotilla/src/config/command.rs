@@ -26,7 +26,8 @@ pub struct ConfigArgs {
 
 #[derive(Subcommand, Debug)]
 enum Action {
-    /// Checks a file and the environment variables without starting a server; prints every problem with its line and exits with 1
+    /// Checks a file and the environment variables without starting a server; prints every problem with its
+    /// line and exits with 1
     #[command(after_help = "Examples:
   flotilla config check flotilla.yaml
   SHARD_ID=2 flotilla config check cluster.yaml      as shard 2 uses the file
@@ -85,8 +86,8 @@ impl ConfigArgs {
     }
 }
 
-/// Checks a file with these environment variables, as a server that starts with them. `skip_files` skips the files that the
-/// configuration names. Returns the result for the user.
+/// Checks a file with these environment variables, as a server that starts with them. `skip_files` skips the
+/// files that the configuration names. Returns the result for the user.
 ///
 /// # Errors
 /// All problems, one per line.
@@ -98,7 +99,8 @@ pub(super) fn check<E: Iterator<Item = (String, String)>>(
     let text = ConfigText::read(file);
     let (settings, invalid) = Settings::parse_valid(Some(&text), environment(), &[]);
     let config = Config::from(&settings);
-    // All shards can share the file. Each process then gets its id from elsewhere, so the check uses the first one.
+    // All shards can share the file. Each process then gets its id from elsewhere, so the check uses the
+    // first one.
     let first_shard = settings.shards().first().filter(|_| settings.get(SHARD_KEY).is_none());
     let shard_id = first_shard.map(|shard| (SHARD_KEY, "--shard-id", shard.id.to_string()));
     let (own_settings, _) = Settings::parse_valid(Some(&text), environment(), shard_id.as_slice());
@@ -108,7 +110,8 @@ pub(super) fn check<E: Iterator<Item = (String, String)>>(
     found.record(config.check_keys(role));
     found.record(config.check_telemetry());
     if !skip_files {
-        // A shared file does not determine the node that uses the certificate, and a single process needs no address.
+        // A shared file does not determine the node that uses the certificate, and a single process needs no
+        // address.
         let is_known = first_shard.is_none() && role != MemberRole::Standalone;
         let own_host = member.as_ref().and_then(|member| member.host.as_deref());
         found.record(config.check_files(role, own_host.filter(|_| is_known)));

@@ -5,8 +5,8 @@ use super::{Config, Setting, Settings, ValueKind, keys, member};
 
 /// Input: the text of a configuration file.
 ///
-/// **Invariants.** Parsing never panics. Either every key is within its bounds, or every problem is reported with its location.
-/// The output of `config show` loads as the same configuration.
+/// **Invariants.** Parsing never panics. Either every key is within its bounds, or every problem is reported
+/// with its location. The output of `config show` loads as the same configuration.
 pub fn config(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let Some(settings) = read(&text) else { return };

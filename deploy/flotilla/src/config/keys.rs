@@ -1,5 +1,5 @@
-//! The [list](KEYS) of configuration keys, derived from the JSON schema of [`Config`]. `config show` prints it, and the loader rejects
-//! all other keys.
+//! The [list](KEYS) of configuration keys, derived from the JSON schema of [`Config`]. `config show` prints
+//! it, and the loader rejects all other keys.
 
 use std::sync::LazyLock;
 

@@ -1,10 +1,10 @@
 //! The role of a process in a cluster, from the keys `cluster.*` and `replication.*`.
 //!
-//! All members can share one file: `cluster.shards` lists the shards, `cluster.shard_id` selects the entry of this process, and
-//! `flotilla up --config FILE` starts the configured role. A shard with a new folder joins the cluster through
-//! `replication.master_address`, through the other shards, or through the members that the router at `cluster.router_address`
-//! returns. The first shard creates the cluster when all others have answered that they belong to none. Flags override all of
-//! these keys.
+//! All members can share one file: `cluster.shards` lists the shards, `cluster.shard_id` selects the entry of
+//! this process, and `flotilla up --config FILE` starts the configured role. A shard with a new folder joins
+//! the cluster through `replication.master_address`, through the other shards, or through the members that
+//! the router at `cluster.router_address` returns. The first shard creates the cluster when all others have
+//! answered that they belong to none. Flags override all of these keys.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -223,7 +223,8 @@ impl Member {
         let router = problems
             .record(optional_address("cluster.router_address", cluster.router_address, true))
             .flatten();
-        // Without the list, the first shard cannot ask the others. A router without a map also occurs in an outage.
+        // Without the list, the first shard cannot ask the others. A router without a map also occurs in an
+        // outage.
         let first_shard = shards.iter().map(|shard| shard.id).min();
         let is_first = kind == MemberRole::Shard
             && master.is_none()

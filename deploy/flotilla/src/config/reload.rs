@@ -1,9 +1,9 @@
 //! Reloads the configuration file while the server runs.
 //!
-//! The server compares the text of the file every second. It loads a changed file like at the start, with the same environment
-//! variables and flags. If the file is valid, changes of live keys take effect at once, and changes of other keys are logged as
-//! requiring a restart. If it is invalid, the server logs every problem once and keeps the previous configuration. A stream, such as
-//! a pipe, is read only once.
+//! The server compares the text of the file every second. It loads a changed file like at the start, with the
+//! same environment variables and flags. If the file is valid, changes of live keys take effect at once, and
+//! changes of other keys are logged as requiring a restart. If it is invalid, the server logs every problem
+//! once and keeps the previous configuration. A stream, such as a pipe, is read only once.
 //!
 //! SIGHUP starts this check at once, and also reloads the files with keys and certificates.
 
@@ -69,7 +69,8 @@ impl WatchedConfig {
         self.settings.get(key).is_some()
     }
 
-    /// Checks the file forever and calls `apply` after each change of a live key. Each of the `reloads` also triggers `security`.
+    /// Checks the file forever and calls `apply` after each change of a live key. Each of the `reloads` also
+    /// triggers `security`.
     pub async fn follow(mut self, mut reloads: Signal, security: ReloadTrigger, apply: impl Fn(&Config)) {
         let mut ticks = tokio::time::interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

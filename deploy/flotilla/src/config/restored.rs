@@ -78,7 +78,8 @@ impl RestoredSettings {
         }
     }
 
-    /// Returns the file, with a comment for each key that is set. It omits the defaults, because routers and nodes have different ones.
+    /// Returns the file, with a comment for each key that is set. It omits the defaults, because routers and
+    /// nodes have different ones.
     pub fn to_yaml(&self) -> String {
         command::show_keys(KEYS.iter().filter(|key| self.settings.get(key.name).is_some()), &self.settings)
     }

@@ -1,8 +1,9 @@
 //! The types of the configuration: one struct per section of the file, and one field per key.
 //!
-//! These types are the only definition of the keys. The loader, `config show`, the reference page and the schema of the chart use
-//! their JSON schema (see [`super::keys`]). The doc comment of a field is therefore its description for users. In
-//! `#[schemars(..)]`, `range` sets the bounds, `unit` names their unit, and `live` marks a key that needs no restart.
+//! These types are the only definition of the keys. The loader, `config show`, the reference page and the
+//! schema of the chart use their JSON schema (see [`super::keys`]). The doc comment of a field is therefore
+//! its description for users. In `#[schemars(..)]`, `range` sets the bounds, `unit` names their unit, and
+//! `live` marks a key that needs no restart.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -118,7 +119,8 @@ impl Config {
         }
     }
 
-    /// Returns the memory limit of the process in bytes: `memory.max_heap_mb`, or that of the system. 0 means unknown.
+    /// Returns the memory limit of the process in bytes: `memory.max_heap_mb`, or that of the system. 0 means
+    /// unknown.
     pub fn memory_limit(&self) -> u64 {
         let memory_bytes = self.memory.max_heap_mb << 20;
         flotilla_node::resources::Options { memory_bytes, ..Default::default() }.memory_limit()

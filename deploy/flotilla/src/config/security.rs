@@ -108,7 +108,8 @@ impl Options {
         self.peer_tls.cert_file.is_some()
     }
 
-    /// Checks combinations of keys, without reading files. `serves_api` is whether the process serves the public API.
+    /// Checks combinations of keys, without reading files. `serves_api` is whether the process serves the
+    /// public API.
     ///
     /// # Errors
     /// If a key requires another one. Contains all problems.
@@ -122,8 +123,8 @@ impl Options {
         problems.into_result()
     }
 
-    /// Returns the identity of the cluster member that uses these keys, if they contain credentials of one. The certificate
-    /// determines the role.
+    /// Returns the identity of the cluster member that uses these keys, if they contain credentials of one.
+    /// The certificate determines the role.
     pub fn configured_member(&self) -> Option<MemberIdentity> {
         if self.cluster_key_file.is_none() && self.peer_tls.cert_file.is_none() {
             return None;

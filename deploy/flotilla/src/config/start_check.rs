@@ -1,5 +1,5 @@
-//! Checks that concern several keys or the files that they name. The commands that start a server and `flotilla config check` share
-//! them.
+//! Checks that concern several keys or the files that they name. The commands that start a server and
+//! `flotilla config check` share them.
 
 use anyhow::Context as _;
 use flotilla_cli::target;
@@ -52,11 +52,12 @@ impl Config {
         target::run(1, async { Telemetry::open(&self.telemetry, "flotilla").map(drop) })
     }
 
-    /// Loads the files with keys and certificates like a server with this role. `host` is the address of a node for other members, if
-    /// it is known. Does not create the audit log.
+    /// Loads the files with keys and certificates like a server with this role. `host` is the address of a
+    /// node for other members, if it is known. Does not create the audit log.
     ///
     /// # Errors
-    /// If a file is missing or damaged, or the other members would reject the certificate. Contains all problems.
+    /// If a file is missing or damaged, or the other members would reject the certificate. Contains all
+    /// problems.
     pub(super) fn check_files(&self, role: MemberRole, host: Option<&str>) -> anyhow::Result<()> {
         let mut problems = ProblemList::default();
         problems.record(self.models.check_files());
@@ -85,8 +86,8 @@ impl Config {
         problems.into_result()
     }
 
-    /// Returns why other members would reject the certificate of a node that does not set its address with a flag, if this is the only
-    /// problem.
+    /// Returns why other members would reject the certificate of a node that does not set its address with a
+    /// flag, if this is the only problem.
     pub(super) fn certificate_note(&self, role: MemberRole) -> Option<String> {
         let address = self.server.bind.to_string();
         Some(format!(

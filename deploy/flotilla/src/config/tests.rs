@@ -253,7 +253,8 @@ fn config_show_round_trips() {
     }
 }
 
-/// The table of keys in the documentation is generated: `UPDATE_GENERATED=1 cargo test -p flotilla --lib` writes it.
+/// The table of keys in the documentation is generated: `UPDATE_GENERATED=1 cargo test -p flotilla --lib`
+/// writes it.
 #[test]
 fn documented_keys_are_current() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/src/configuration.md");

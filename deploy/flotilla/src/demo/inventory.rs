@@ -1,7 +1,7 @@
 //! A generated inventory of virtual machines: 5 vCenters, 400 hosts, any number of machines.
 //!
-//! Machine `i` depends only on the seed and `i`. So a larger inventory starts with the smaller one, and the same arguments
-//! produce the same records on every computer (a golden test verifies this).
+//! Machine `i` depends only on the seed and `i`. So a larger inventory starts with the smaller one, and the
+//! same arguments produce the same records on every computer (a golden test verifies this).
 
 use flotilla_cli::datetime::rfc3339;
 use flotilla_model::record::{Payload, Record, Value};

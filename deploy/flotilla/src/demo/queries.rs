@@ -1,8 +1,8 @@
 //! The four queries of the demo, their results as tables, and the comparison of two result sets.
 //!
-//! The graph index is approximate: after a rebuild it may return another ninth neighbour. So each vector query runs twice: with
-//! the index (displayed and timed) and exactly (compared). Two exact results are equal if they contain the same records, except
-//! for records with the same score as the last one, within rounding.
+//! The graph index is approximate: after a rebuild it may return another ninth neighbour. So each vector
+//! query runs twice: with the index (displayed and timed) and exactly (compared). Two exact results are equal
+//! if they contain the same records, except for records with the same score as the last one, within rounding.
 
 use anyhow::{Context as _, ensure};
 use flotilla_cli::output;
@@ -122,8 +122,8 @@ fn scores(hits: &SearchResult) -> Vec<(Key, f32)> {
     hits.hits.iter().map(|hit| (hit.record.key.clone(), hit.score)).collect()
 }
 
-/// Checks that both lists contain the same records with the same scores. A record in only one list must have the score of the
-/// last hit.
+/// Checks that both lists contain the same records with the same scores. A record in only one list must have
+/// the score of the last hit.
 fn same_hits(before: &[(Key, f32)], after: &[(Key, f32)]) -> anyhow::Result<()> {
     ensure!(before.len() == after.len(), "found {} before and {} after", before.len(), after.len());
     let last = before.last().map_or(0.0, |(_, score)| *score);

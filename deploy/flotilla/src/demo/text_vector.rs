@@ -1,12 +1,14 @@
 //! Text vectors without a model, by feature hashing.
 //!
-//! The features are all words and all three-character pieces of words (with marked ends). The hash of a feature selects one of
-//! 384 components and a sign. Its weight is `1 + ln(count)`, and words count four times as much as pieces. Stop words (a, the,
-//! with...) are ignored. The sum is scaled to length 1, so cosine similarity is the weighted share of common words, with some
-//! credit for common stems. The vectors do not represent meaning: "car" and "automobile" are unrelated. With them the demo can
-//! search real text without a download.
+//! The features are all words and all three-character pieces of words (with marked ends). The hash of a
+//! feature selects one of 384 components and a sign. Its weight is `1 + ln(count)`, and words count four
+//! times as much as pieces. Stop words (a, the, with...) are ignored. The sum is scaled to length 1, so
+//! cosine similarity is the weighted share of common words, with some credit for common stems. The vectors do
+//! not represent meaning: "car" and "automobile" are unrelated. With them the demo can search real text
+//! without a download.
 //!
-//! The same text produces the same vector on every computer: the hash is fixed, and a golden test verifies it.
+//! The same text produces the same vector on every computer: the hash is fixed, and a golden test verifies
+//! it.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +33,8 @@ pub fn text_vector(text: &str) -> Vec<f32> {
     vector
 }
 
-/// Counts the features: words, and pieces with a leading `#`. The map is sorted, so that sums are rounded the same everywhere.
+/// Counts the features: words, and pieces with a leading `#`. The map is sorted, so that sums are rounded the
+/// same everywhere.
 fn features(text: &str) -> BTreeMap<String, u32> {
     let mut counts = BTreeMap::new();
     let lower = text.to_lowercase();
@@ -56,8 +59,8 @@ fn normalise(vector: &mut [f32]) {
     }
 }
 
-/// FNV-1a with a finalizer that distributes short inputs over all 64 bits. Must never change, because stored vectors depend on
-/// it.
+/// FNV-1a with a finalizer that distributes short inputs over all 64 bits. Must never change, because stored
+/// vectors depend on it.
 fn hash(bytes: &[u8]) -> u64 {
     let mut h = 0xcbf2_9ce4_8422_2325_u64;
     for byte in bytes {

@@ -1,8 +1,8 @@
 //! Opens a node, and answers other nodes meanwhile.
 //!
-//! A new node listens on its peer port before it has joined a cluster, and answers that it belongs to none. A member listens only
-//! after it has opened its data: until then, it does not answer at all. So the node that may create a cluster can wait until it
-//! has an answer from each of its seeds.
+//! A new node listens on its peer port before it has joined a cluster, and answers that it belongs to none. A
+//! member listens only after it has opened its data: until then, it does not answer at all. So the node that
+//! may create a cluster can wait until it has an answer from each of its seeds.
 
 use std::net::SocketAddr;
 

@@ -1,7 +1,9 @@
-//! A node's data port: the services for routers, gRPC health, and the pages `/`, `/metrics`, `/livez` and `/readyz`.
+//! A node's data port: the services for routers, gRPC health, and the pages `/`, `/metrics`, `/livez` and
+//! `/readyz`.
 //!
-//! gRPC health reports a node as serving when it is a member of the cluster and its replicas are open, until it shuts down. `/readyz`
-//! also requires that the leaders reach the node and its replicas have caught up. Liveness does not depend on other processes.
+//! gRPC health reports a node as serving when it is a member of the cluster and its replicas are open, until
+//! it shuts down. `/readyz` also requires that the leaders reach the node and its replicas have caught up.
+//! Liveness does not depend on other processes.
 
 mod downscale;
 
@@ -32,7 +34,8 @@ use crate::telemetry::Telemetry;
 /// How long running calls may continue at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Reserves the memory of a call. A router calls for all of its clients and enforces their shares, so it has no share itself.
+/// Reserves the memory of a call. A router calls for all of its clients and enforces their shares, so it has
+/// no share itself.
 fn check_call(request: Request) -> Request {
     let is_health_check = request.uri().path().starts_with("/grpc.health.");
     check_messages(
@@ -82,7 +85,8 @@ impl DataPort {
         security.register(page.registry())?;
         telemetry.register(page.registry())?;
         let members = security.trust.member_authenticator();
-        // Readers of metrics are not cluster members: they use the credentials of the public API, if it has any.
+        // Readers of metrics are not cluster members: they use the credentials of the public API, if it has
+        // any.
         let operators = security.callers.clone().or(members.clone());
         let readers = operators.clone().filter(|_| !security.metrics_open);
         let health = HealthReporter::new();
@@ -171,7 +175,8 @@ fn metrics(
     }
 }
 
-/// Completes [`DRAIN_TIMEOUT`] after the drain started, because a router's watch of the map never ends by itself.
+/// Completes [`DRAIN_TIMEOUT`] after the drain started, because a router's watch of the map never ends by
+/// itself.
 async fn drain_timeout(mut closed: watch::Receiver<bool>) {
     if closed.wait_for(|is_closing| *is_closing).await.is_ok() {
         tokio::time::sleep(DRAIN_TIMEOUT).await;

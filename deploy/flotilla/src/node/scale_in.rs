@@ -1,9 +1,9 @@
 //! Protects the data of shard nodes from a Kubernetes scale-in.
 //!
-//! The chart installs a ValidatingAdmissionPolicy without a validation, so an installation that has not formed a cluster can be
-//! corrected freely. The leader of the meta group adds the validation: a new StatefulSet, or a reduced one, needs the minimum
-//! number of pods without data loss. It repeats this periodically, so the validation follows each change of the cluster, and
-//! returns if someone removes it.
+//! The chart installs a ValidatingAdmissionPolicy without a validation, so an installation that has not
+//! formed a cluster can be corrected freely. The leader of the meta group adds the validation: a new
+//! StatefulSet, or a reduced one, needs the minimum number of pods without data loss. It repeats this
+//! periodically, so the validation follows each change of the cluster, and returns if someone removes it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -57,7 +57,8 @@ impl ScaleInPolicy {
         let mut last_error = String::new();
         loop {
             tokio::time::sleep(INTERVAL).await;
-            // Nodes that do not lead the meta group return an error. The minimum is 0 until the first node has registered.
+            // Nodes that do not lead the meta group return an error. The minimum is 0 until the first node
+            // has registered.
             let Ok(nodes_min @ 1..) = node.shard_nodes_min().await else { continue };
             let updated = tokio::time::timeout(TIMEOUT, self.update(nodes_min)).await;
             match updated.unwrap_or_else(|_| Err(anyhow::anyhow!("no response within {TIMEOUT:?}"))) {

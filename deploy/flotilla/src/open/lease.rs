@@ -56,7 +56,8 @@ impl ServerLock {
             Err(TryLockError::WouldBlock) => return Ok(false),
             Err(TryLockError::Error(error)) => return Err(error),
         }
-        // In a copy of a data folder, the first removal fails, so the server of the original keeps its sockets.
+        // In a copy of a data folder, the first removal fails, so the server of the original keeps its
+        // sockets.
         if let Ok(Some(sockets)) = self.socket_folder()
             && std::fs::remove_file(self.lease_socket(&sockets)?).is_ok()
         {
@@ -67,7 +68,8 @@ impl ServerLock {
         Ok(true)
     }
 
-    /// Returns the path of the socket for leases. It identifies this file, so a copy of the file does not lead to the same server.
+    /// Returns the path of the socket for leases. It identifies this file, so a copy of the file does not
+    /// lead to the same server.
     pub fn lease_socket(&self, sockets: &Path) -> io::Result<PathBuf> {
         let metadata = self.0.metadata()?;
         Ok(sockets.join(format!("{:x}-{:x}", metadata.dev(), metadata.ino())))

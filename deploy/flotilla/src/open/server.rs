@@ -104,8 +104,8 @@ fn watch_folder(lock: ServerLock, folder: PathBuf, sockets: PathBuf) -> io::Resu
     thread.map(drop)
 }
 
-/// Ends the process without a flush if its folder is gone. Notebooks often delete a folder and open it again. The storage finds its files
-/// by path, so it would damage the new database.
+/// Ends the process without a flush if its folder is gone. Notebooks often delete a folder and open it again.
+/// The storage finds its files by path, so it would damage the new database.
 fn exit_if_detached(lock: &ServerLock, folder: &Path, sockets: &Path) {
     if lock.is_detached(folder) {
         let _ = std::fs::remove_dir_all(sockets);
@@ -133,7 +133,8 @@ async fn last_lease(first: UnixStream, listener: UnixListener, ready: &[u8]) -> 
     }
 }
 
-/// Returns when the command ends its lease. An error means that the command was killed, which has the same effect.
+/// Returns when the command ends its lease. An error means that the command was killed, which has the same
+/// effect.
 async fn hold(mut connection: UnixStream, ready: Vec<u8>) -> UnixStream {
     let _ = connection.write_all(&ready).await;
     let _ = connection.read_u8().await;

@@ -1,4 +1,5 @@
-//! Connects the operator to Kubernetes and to the database. It calls the nodes through a router of its own, which has no port.
+//! Connects the operator to Kubernetes and to the database. It calls the nodes through a router of its own,
+//! which has no port.
 
 use std::net::SocketAddr;
 use std::time::Duration;

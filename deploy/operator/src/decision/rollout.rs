@@ -1,4 +1,5 @@
-//! Restarts of outdated pods. The StatefulSet has the update strategy `OnDelete`, so Kubernetes restarts none itself.
+//! Restarts of outdated pods. The StatefulSet has the update strategy `OnDelete`, so Kubernetes restarts none
+//! itself.
 //!
 //! Invariant: a ready pod restarts only while all pods are ready, and with the permission of the database.
 
@@ -9,7 +10,8 @@ pub(super) fn propose(observation: &Observation) -> Option<Decision> {
     if observation.set.is_status_stale {
         return None;
     }
-    // The start of the operator's own pod shows that the image of its revision works. Another template may have a missing image.
+    // The start of the operator's own pod shows that the image of its revision works. Another template may
+    // have a missing image.
     if observation.set.has_other_revision {
         let explanation =
             "not restarting pods: the StatefulSet and the operator belong to different Helm revisions";

@@ -1,6 +1,7 @@
 //! The number of shard nodes.
 //!
-//! Invariant: the pod of a member stops for good, and its claim is deleted, only after the database has released the member.
+//! Invariant: the pod of a member stops for good, and its claim is deleted, only after the database has
+//! released the member.
 
 use super::{Decision, Reason, Step};
 use crate::{ClaimPolicy, ClusterSize, Member, MemberState, Observation, Spec};
@@ -26,7 +27,8 @@ pub(super) fn propose(observation: &Observation, spec: &Spec) -> Option<Decision
         );
         return Some(Decision::wait(Reason::InvalidLimits, explanation));
     };
-    // A scale-in ends before an ordinal is used again, so a new pod never starts on a claim that is about to be deleted.
+    // A scale-in ends before an ordinal is used again, so a new pod never starts on a claim that is about to
+    // be deleted.
     if let Some(member) = observation.members().iter().find(|member| is_scaled_away(member, replicas)) {
         return Some(clean_up(observation, member, spec.claim_policy));
     }
@@ -148,8 +150,9 @@ fn scale_in(observation: &Observation, target: &Target) -> Decision {
     Decision::act(Step::SetReplicas(*nodes), Reason::ScalingIn, explanation)
 }
 
-/// Lowers the number of pods of an installation that has never formed a cluster, for example because some pods stay pending.
-/// If a cluster exists after all, no claim is deleted, and its members get their pods back as soon as one node answers.
+/// Lowers the number of pods of an installation that has never formed a cluster, for example because some
+/// pods stay pending. If a cluster exists after all, no claim is deleted, and its members get their pods back
+/// as soon as one node answers.
 fn shrink_new_cluster(observation: &Observation, target: &Target) -> Decision {
     let Target { nodes, cause } = target;
     if observation.pods.iter().any(|pod| pod.is_started) {

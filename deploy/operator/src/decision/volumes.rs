@@ -3,7 +3,8 @@
 use super::{Decision, Reason, Step};
 use crate::{Claim, Observation, Spec};
 
-/// Usage above which a volume grows. The database asks for more nodes at 80 % by default, so volumes grow first.
+/// Usage above which a volume grows. The database asks for more nodes at 80 % by default, so volumes grow
+/// first.
 const USAGE_PERCENT_MAX: u64 = 70;
 const MIB: u64 = 1 << 20;
 

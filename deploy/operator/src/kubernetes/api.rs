@@ -1,4 +1,5 @@
-//! The calls to the Kubernetes API. Each change has a precondition, so it fails if the object differs from the observed one.
+//! The calls to the Kubernetes API. Each change has a precondition, so it fails if the object differs from
+//! the observed one.
 
 use std::time::Duration;
 
@@ -25,7 +26,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(120);
 const ORPHAN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The permissions of the operator: verb, API group, resource and subresource. The role in the chart grants exactly these.
+/// The permissions of the operator: verb, API group, resource and subresource. The role in the chart grants
+/// exactly these.
 const RIGHTS: [(&str, &str, &str, Option<&str>); 8] = [
     ("get", "apps", "statefulsets", None),
     ("patch", "apps", "statefulsets", Some("scale")),
@@ -75,8 +77,8 @@ impl ShardSetApi {
         &self.namespace
     }
 
-    /// Deletes the StatefulSet, and waits until it is gone. Its pods keep running, and a new set adopts them. This is the only
-    /// way to change a claim template.
+    /// Deletes the StatefulSet, and waits until it is gone. Its pods keep running, and a new set adopts them.
+    /// This is the only way to change a claim template.
     ///
     /// # Errors
     /// If Kubernetes rejects a call, or if the set still exists after 2 minutes.

@@ -50,8 +50,8 @@ impl Objects {
         self.pods.values().filter_map(ResourceExt::uid).collect()
     }
 
-    /// Returns the part of an observation that Kubernetes provides. `first_pods` are the uids of the pods that are older than
-    /// this process.
+    /// Returns the part of an observation that Kubernetes provides. `first_pods` are the uids of the pods
+    /// that are older than this process.
     pub fn observation(&self, first_pods: &[String]) -> Observation {
         let replicas = self.set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(0);
         let observed_generation = self.set.status.as_ref().and_then(|status| status.observed_generation);

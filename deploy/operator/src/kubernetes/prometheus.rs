@@ -35,7 +35,8 @@ pub struct PrometheusSource {
 }
 
 impl PrometheusSource {
-    /// Selects the series with the labels `namespace` and `release`. Samples older than `age_max` count as missing.
+    /// Selects the series with the labels `namespace` and `release`. Samples older than `age_max` count as
+    /// missing.
     ///
     /// # Errors
     /// If `url` is not an HTTP or HTTPS URL.
@@ -50,7 +51,8 @@ impl PrometheusSource {
             .ok()
             .filter(|url| matches!(url.scheme(), "http" | "https"))
             .with_context(|| format!("must be an HTTP or HTTPS URL, got {url:?}"))?;
-        // A range returns only real samples, by the clock of Prometheus. An instant query would repeat one for 5 minutes.
+        // A range returns only real samples, by the clock of Prometheus. An instant query would repeat one
+        // for 5 minutes.
         let query = format!(
             r#"{{__name__=~"{}",namespace={namespace:?},release={release:?},component="shard"}}[{}s]"#,
             GAUGES.join("|"),
@@ -65,7 +67,8 @@ impl PrometheusSource {
         Ok(PrometheusSource { client: builder.build()?, query_url, age_max })
     }
 
-    /// Returns the load of each of these pods, given by ordinal and name. Fails unless all of their values are fresh.
+    /// Returns the load of each of these pods, given by ordinal and name. Fails unless all of their values
+    /// are fresh.
     pub(super) async fn loads(&self, pods: &[(u32, String)]) -> anyhow::Result<Vec<v1::ShardLoad>> {
         let server = self.query_url.origin().ascii_serialization();
         let response =
@@ -112,8 +115,8 @@ fn latest_samples(response: &Value) -> Samples<'_> {
     samples
 }
 
-/// Returns the time and the value of the latest sample. The CPU usage is the mean of all samples: background work causes short
-/// peaks, and each one would restart the waiting time of a scale-in.
+/// Returns the time and the value of the latest sample. The CPU usage is the mean of all samples: background
+/// work causes short peaks, and each one would restart the waiting time of a scale-in.
 fn summary(series: &Value) -> Option<(f64, f64)> {
     let samples = series["values"].as_array()?;
     let (time, latest) = parse_sample(samples.last()?)?;

@@ -1,8 +1,8 @@
 //! Copies small ranges of a mapped file without page faults.
 //!
-//! A page fault maps at least 64 KiB of cached pages, so scattered reads through a map soon make the whole file resident. A read
-//! call maps nothing, but it needs a file descriptor. The process keeps a limited number of them, and opens other files for
-//! each read.
+//! A page fault maps at least 64 KiB of cached pages, so scattered reads through a map soon make the whole
+//! file resident. A read call maps nothing, but it needs a file descriptor. The process keeps a limited
+//! number of them, and opens other files for each read.
 
 use std::fs::{File, Metadata};
 use std::io;
@@ -16,7 +16,8 @@ const KEPT_FILES_MAX: usize = 256;
 
 static KEPT_FILES: AtomicUsize = AtomicUsize::new(0);
 
-/// Reads a sealed file on a real disk, without read-ahead. The caller keeps a map of the file, and uses it if a read fails.
+/// Reads a sealed file on a real disk, without read-ahead. The caller keeps a map of the file, and uses it if
+/// a read fails.
 #[derive(Debug)]
 pub struct UnmappedReader {
     path: PathBuf,

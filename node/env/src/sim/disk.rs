@@ -1,12 +1,14 @@
 //! A simulated disk in memory. After a power failure it loses unsynced data like a real disk.
 //!
-//! The names in a folder and the bytes of a file each have two versions: the visible one and the durable one. Syncing a file
-//! makes its bytes durable; syncing a folder makes the names in it durable. Neither does both, as POSIX promises no more.
-//! [`Disk::kill_process`] ends the process that uses the disk: its open files return errors, but no data is lost.
-//! [`Disk::cut_power`] also cuts the power: unsynced data is lost completely, or in part and at random ([`PowerCut`]).
+//! The names in a folder and the bytes of a file each have two versions: the visible one and the durable one.
+//! Syncing a file makes its bytes durable; syncing a folder makes the names in it durable. Neither does both,
+//! as POSIX promises no more. [`Disk::kill_process`] ends the process that uses the disk: its open files
+//! return errors, but no data is lost. [`Disk::cut_power`] also cuts the power: unsynced data is lost
+//! completely, or in part and at random ([`PowerCut`]).
 //!
-//! After a failed sync the affected blocks are never written: later syncs succeed but skip them. Linux behaves in the same
-//! way, see A. Rebello et al., "Can Applications Recover from fsync Failures?", USENIX ATC 2020.
+//! After a failed sync the affected blocks are never written: later syncs succeed but skip them. Linux
+//! behaves in the same way, see A. Rebello et al., "Can Applications Recover from fsync Failures?", USENIX
+//! ATC 2020.
 
 mod file;
 mod tree;
@@ -159,8 +161,8 @@ impl Disk {
         self.state.lock().changes_left = changes;
     }
 
-    /// Stops the disk at a future sync; 1 is the next one. That sync and all later modifying calls fail. `is_done` selects
-    /// whether the sync takes effect, which its caller cannot find out.
+    /// Stops the disk at a future sync; 1 is the next one. That sync and all later modifying calls fail.
+    /// `is_done` selects whether the sync takes effect, which its caller cannot find out.
     pub fn stop_at_sync(&self, sync: u64, is_done: bool) {
         let mut state = self.state.lock();
         let sync = state.counts.syncs.saturating_add(sync);
@@ -177,7 +179,8 @@ impl Disk {
         self.state.lock().counts
     }
 
-    /// Ends the process that uses the disk. Its open files return errors; the next process sees all its writes.
+    /// Ends the process that uses the disk. Its open files return errors; the next process sees all its
+    /// writes.
     pub fn kill_process(&self) {
         let mut state = self.state.lock();
         state.process += 1;
@@ -226,8 +229,8 @@ impl Disk {
         self.state.lock().tree.paths().into_iter().map(|(path, _)| self.root.join(path)).collect()
     }
 
-    /// Flips one stored bit in a random file that `matches` accepts, preferably in a byte that is not zero. Returns the path
-    /// and the offset of the byte, or `None` if no file matches.
+    /// Flips one stored bit in a random file that `matches` accepts, preferably in a byte that is not zero.
+    /// Returns the path and the offset of the byte, or `None` if no file matches.
     pub fn flip_random_bit(&self, matches: impl Fn(&Path) -> bool) -> Option<(PathBuf, u64)> {
         let mut state = self.state.lock();
         let DiskState { tree, files, rng, .. } = &mut *state;

@@ -1,8 +1,8 @@
 //! Builds a cluster index: trains the centroids on a sample, and then reads all rows once, in order.
 //!
-//! The sketches are written into the buffer that becomes the index, so the build needs little more memory than its result. Each
-//! list has one open block, which contains whole sketches one after the other. At the end, the blocks are sorted by list in place,
-//! and their sketches are interleaved.
+//! The sketches are written into the buffer that becomes the index, so the build needs little more memory
+//! than its result. Each list has one open block, which contains whole sketches one after the other. At the
+//! end, the blocks are sorted by list in place, and their sketches are interleaved.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -28,14 +28,14 @@ const TASK_VALUES: usize = 1 << 21;
 const LIST_ROWS_MIN: f64 = 64.0;
 /// A list is far if its centroid is this many times as far from the centre as its rows are from the centroid.
 const FAR_RATIO: f32 = 16.0;
-/// Factor for the error of the sketch of a far centroid. Such sketches cannot distinguish neighbouring lists, so a search must
-/// compare all of these centroids exactly.
+/// Factor for the error of the sketch of a far centroid. Such sketches cannot distinguish neighbouring lists,
+/// so a search must compare all of these centroids exactly.
 const FAR_ERROR_FACTOR: f32 = 6.0;
 /// Marks a slot without a row.
 const NONE: u32 = u32::MAX;
 
-/// Returns the number of lists for this many rows. A list has 64 rows at 250,000 rows, 128 at one million, and 255 at ten million.
-/// Shorter lists need fewer rows per search, but take longer to train and to order.
+/// Returns the number of lists for this many rows. A list has 64 rows at 250,000 rows, 128 at one million,
+/// and 255 at ten million. Shorter lists need fewer rows per search, but take longer to train and to order.
 fn list_count(rows: usize) -> usize {
     let millions = rows as f64 / 1e6;
     let list_rows = 128.0 * millions.powf(if millions < 1.0 { 0.5 } else { 0.3 });
@@ -89,8 +89,8 @@ struct RowEncoder<'a> {
 }
 
 impl RowEncoder<'_> {
-    /// Adds all rows to `row_codes`, and the first row of each group of equal rows to its list. Returns the words of the
-    /// [`Duplicates`](crate::Duplicates).
+    /// Adds all rows to `row_codes`, and the first row of each group of equal rows to its list. Returns the
+    /// words of the [`Duplicates`](crate::Duplicates).
     fn encode_all(
         self,
         writer: &mut ListWriter,
@@ -219,7 +219,8 @@ struct OpenList {
 
 /// Collects the sketches of all lists in the body of the index.
 ///
-/// A slot of an open block contains the bits and factors of a sketch, and the row number in place of its last word.
+/// A slot of an open block contains the bits and factors of a sketch, and the row number in place of its last
+/// word.
 struct ListWriter {
     body: AlignedBytes,
     layout: BodyLayout,
@@ -308,7 +309,8 @@ impl ListWriter {
         entries.collect()
     }
 
-    /// Moves each block to the range of its list. The blocks of a list keep their order, so only its last one has empty slots.
+    /// Moves each block to the range of its list. The blocks of a list keep their order, so only its last one
+    /// has empty slots.
     fn sort_blocks(&mut self, table: &[List]) {
         let mut free: Vec<Range<u32>> = table.iter().map(|list| list.blocks.clone()).collect();
         let mut targets: Vec<u32> =
@@ -378,8 +380,9 @@ fn change_factor(sketch: &mut [u8], width: usize, position: usize, change: impl 
 
 /// Interleaves the first `count` slots of an open block.
 ///
-/// A sketch estimates `<q - c, r>` for the query `q`, the centroid `c` and the residual `r`. With `centroid_sums`, the part
-/// `<c, r>` becomes part of the constant of the row, so that one lookup table of `q` serves all lists.
+/// A sketch estimates `<q - c, r>` for the query `q`, the centroid `c` and the residual `r`. With
+/// `centroid_sums`, the part `<c, r>` becomes part of the constant of the row, so that one lookup table of
+/// `q` serves all lists.
 fn interleave_block(block: &mut [u8], count: usize, width: usize, centroid_sums: Option<&[f32]>) {
     let slot_len = block.len() / SLOTS;
     let mut slots = block[..count * slot_len].to_vec();

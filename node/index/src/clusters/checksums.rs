@@ -1,7 +1,8 @@
 //! Detects damage in the pages of an index file that searches read.
 //!
-//! The file is too large to verify when it is opened. So a search notes the ranges that it reads, and its caller verifies their pages
-//! before it uses the result. A page is verified again only if it may have been read from the disk again.
+//! The file is too large to verify when it is opened. So a search notes the ranges that it reads, and its
+//! caller verifies their pages before it uses the result. A page is verified again only if it may have been
+//! read from the disk again.
 
 use std::ops::Range;
 use std::sync::OnceLock;
@@ -22,7 +23,8 @@ pub(super) fn table_len(covered_len: u64) -> u64 {
     covered_len.div_ceil(PAGE_BYTES as u64) * 4
 }
 
-/// Returns the CRC-32 of each page of a file with these sections after its header. The header has its own checksum.
+/// Returns the CRC-32 of each page of a file with these sections after its header. The header has its own
+/// checksum.
 pub(super) fn table(sections: &[&[u8]]) -> Vec<u8> {
     let mut table = Vec::new();
     let mut hasher = crc32fast::Hasher::new();
@@ -80,7 +82,8 @@ impl PageChecksums {
 
     /// Verifies the noted pages, and returns whether no page was damaged so far.
     pub fn verify(&self) -> bool {
-        // The lock is held to the end, so that a search whose pages another thread verifies waits for the result.
+        // The lock is held to the end, so that a search whose pages another thread verifies waits for the
+        // result.
         let mut pending = self.pending.lock();
         let file = (*self.file).as_ref();
         let table = file[self.covered_len..].as_chunks::<4>().0;

@@ -15,8 +15,9 @@
 //! checksums    CRC-32 of each 4,096 bytes before, without the header: see [`checksums`]
 //! ```
 //!
-//! A block contains 32 sketches: see [`link_sketches`]. Numbers are little-endian. Opening checks everything up to the links, and
-//! the duplicates. The rest is checked after searches have read it; damage there causes wrong results, but never a panic.
+//! A block contains 32 sketches: see [`link_sketches`]. Numbers are little-endian. Opening checks everything
+//! up to the links, and the duplicates. The rest is checked after searches have read it; damage there causes
+//! wrong results, but never a panic.
 
 use std::ops::Range;
 
@@ -91,8 +92,9 @@ pub(super) struct List {
     pub stretch: f32,
     /// Squared length of the centroid.
     pub squared_length: f32,
-    /// Whether its rows are much nearer to each other than to the centre of the space. A search then creates lookup tables for
-    /// this list alone, because the rounding of the common ones would exceed the differences between the rows.
+    /// Whether its rows are much nearer to each other than to the centre of the space. A search then creates
+    /// lookup tables for this list alone, because the rounding of the common ones would exceed the
+    /// differences between the rows.
     pub is_far: bool,
 }
 
@@ -113,8 +115,9 @@ impl List {
         List { blocks: start..end, term, stretch, squared_length, is_far: is_far != 0 }
     }
 
-    /// Returns the value by which lists are ordered: the squared distance from a query to the stretched centroid, plus the term.
-    /// The arguments are the squared length of the query and its squared distance to the centroid.
+    /// Returns the value by which lists are ordered: the squared distance from a query to the stretched
+    /// centroid, plus the term. The arguments are the squared length of the query and its squared distance to
+    /// the centroid.
     pub fn rank(&self, query_squared: f32, squared_distance: f32) -> f32 {
         let stretch = self.stretch;
         stretch * squared_distance

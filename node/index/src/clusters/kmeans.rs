@@ -1,4 +1,5 @@
-//! k-means (Lloyd, 1982) over points with one byte per value, so that all distances come from integer matrix products.
+//! k-means (Lloyd, 1982) over points with one byte per value, so that all distances come from integer matrix
+//! products.
 
 use std::ops::Range;
 
@@ -41,7 +42,8 @@ impl BytePoints {
         let unit = vectorized(
             #[inline(always)]
             || {
-                // The magnitudes of floats have the order of their bits, and the compiler vectorizes the maximum of integers.
+                // The magnitudes of floats have the order of their bits, and the compiler vectorizes the
+                // maximum of integers.
                 let largest =
                     values.iter().fold(0, |largest, value| largest.max(value.to_bits() & !(1 << 31)));
                 let unit = Some(f32::from_bits(largest) / 127.0).filter(|unit| unit.is_normal());
@@ -106,8 +108,8 @@ impl Centroids {
         self.adds.len()
     }
 
-    /// Calls `each` for each of the `members` of `points`, in order, with a score for each centroid: the squared distance minus
-    /// the squared length of the point.
+    /// Calls `each` for each of the `members` of `points`, in order, with a score for each centroid: the
+    /// squared distance minus the squared length of the point.
     pub fn score(
         &self,
         device: &dyn Device,
@@ -223,9 +225,10 @@ impl Lowest {
 
 /// Returns the factor that gives a mean with this squared length the mean squared length of its members.
 ///
-/// In many dimensions, the mean of a diffuse cluster is short, and so it is near to all points. It would attract the points that
-/// fit no other cluster well, although they have no neighbours there. Stretched means compete by direction instead, as in spherical
-/// k-means (Dhillon & Modha, 2001). The factor of a compact cluster is almost 1.
+/// In many dimensions, the mean of a diffuse cluster is short, and so it is near to all points. It would
+/// attract the points that fit no other cluster well, although they have no neighbours there. Stretched means
+/// compete by direction instead, as in spherical k-means (Dhillon & Modha, 2001). The factor of a compact
+/// cluster is almost 1.
 pub(super) fn stretch(squared_length: f32, members_squared_length: f32) -> f32 {
     Some((members_squared_length / squared_length).sqrt()).filter(|factor| factor.is_normal()).unwrap_or(1.0)
 }
@@ -246,7 +249,8 @@ impl Means {
         Means { values: vec![0.0; count * width], squared_lengths: vec![0.0; count], width }
     }
 
-    /// Sets each mean to that of its members. `clusters` contains the cluster of each member. Keeps the means of empty clusters.
+    /// Sets each mean to that of its members. `clusters` contains the cluster of each member. Keeps the means
+    /// of empty clusters.
     pub fn update(&mut self, points: &BytePoints, members: &[u32], clusters: &[u32]) {
         let mut by_cluster = vec![Vec::new(); self.len()];
         members.iter().zip(clusters).for_each(|(point, cluster)| by_cluster[*cluster as usize].push(*point));
@@ -341,8 +345,8 @@ impl KMeans {
         Ok(means)
     }
 
-    /// Gives each almost empty cluster a random half of the members of the largest one. Otherwise centroids that start at
-    /// outliers keep a single member, while dense regions get too few centroids.
+    /// Gives each almost empty cluster a random half of the members of the largest one. Otherwise centroids
+    /// that start at outliers keep a single member, while dense regions get too few centroids.
     fn split_largest(&mut self, clusters: &mut [u32], count: usize) {
         let mut members: Vec<Vec<u32>> = vec![Vec::new(); count];
         (0..).zip(&*clusters).for_each(|(member, cluster)| members[*cluster as usize].push(member));

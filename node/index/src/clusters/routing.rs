@@ -1,11 +1,13 @@
 //! Orders the lists for one query.
 //!
-//! The sketches of all centroids give estimates, and only centroids that may be among the nearest are compared exactly. There is
-//! no tree: its upper levels lose neighbours if the data has more clusters than they have centroids.
+//! The sketches of all centroids give estimates, and only centroids that may be among the nearest are
+//! compared exactly. There is no tree: its upper levels lose neighbours if the data has more clusters than
+//! they have centroids.
 //!
-//! **Links.** Beyond the few nearest lists, the distance of a centroid predicts little: among thousands of unrelated lists, many
-//! are as near by chance as those with the remaining neighbours. So each list links to its nearest lists, and after the first
-//! lists, a search prefers those that are linked from the lists it has read.
+//! **Links.** Beyond the few nearest lists, the distance of a centroid predicts little: among thousands of
+//! unrelated lists, many are as near by chance as those with the remaining neighbours. So each list links to
+//! its nearest lists, and after the first lists, a search prefers those that are linked from the lists it has
+//! read.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -20,12 +22,13 @@ use crate::distance::vectorized::vectorized;
 use crate::neighbor::{from_ordered, to_ordered};
 use crate::{Distance, Neighbor};
 
-/// Factor of the error bound of the centroids' sketches. A list that is missed in one round can be found in the next.
+/// Factor of the error bound of the centroids' sketches. A list that is missed in one round can be found in
+/// the next.
 const ERROR_FACTOR: f32 = 0.6;
 /// Cache lines of a centroid to prefetch.
 const LINES_AHEAD: usize = 64;
-/// To find the lowest of many estimates, the router first finds the lowest of each block, if there are this many times as many
-/// blocks as estimates to find.
+/// To find the lowest of many estimates, the router first finds the lowest of each block, if there are this
+/// many times as many blocks as estimates to find.
 const BLOCKS_PER_LIST_MIN: usize = 4;
 
 /// A list that a search reads.
@@ -105,7 +108,8 @@ impl<'a> ListRouter<'a> {
         }
     }
 
-    /// Returns the next lists, with about `slots` slots together. Returns none only if all lists were returned.
+    /// Returns the next lists, with about `slots` slots together. Returns none only if all lists were
+    /// returned.
     pub fn next_lists(&mut self, slots: usize) -> Vec<RoutedList> {
         let count = (slots / self.slots_per_list).saturating_add(1);
         self.compare_linked(count);
@@ -147,7 +151,8 @@ impl<'a> ListRouter<'a> {
     fn compare_nearest(&mut self, count: usize) {
         let blocks = self.estimates.chunks(SLOTS);
         let threshold = if self.distances == 0 && count.saturating_mul(BLOCKS_PER_LIST_MIN) <= blocks.len() {
-            // Two of the lowest estimates are rarely in the same block, unless they are neighbours, which links find anyway.
+            // Two of the lowest estimates are rarely in the same block, unless they are neighbours, which
+            // links find anyway.
             nth_lowest(blocks.map(|block| block.iter().copied().fold(f32::INFINITY, lower)), count)
         } else {
             let remaining =

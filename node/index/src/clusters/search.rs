@@ -1,7 +1,8 @@
 //! Searches a cluster index: scans the nearest lists, and re-ranks the rows that may be among the nearest.
 //!
-//! The effort determines the number of **accepted** rows to scan. So a search with a filter, or among deleted rows, reads further
-//! lists until it has seen as many rows as one without, and it returns fewer than `k` rows only if it has read all lists.
+//! The effort determines the number of **accepted** rows to scan. So a search with a filter, or among deleted
+//! rows, reads further lists until it has seen as many rows as one without, and it returns fewer than `k`
+//! rows only if it has read all lists.
 
 use super::routing::{ListRouter, RoutedList};
 use super::space::QueryPoint;
@@ -13,8 +14,8 @@ use crate::{Distance, Duplicates, Effort, IndexSearch, Neighbor, RowFilter, Stat
 
 /// With more lists than this, one unit of effort scans more than one list.
 const LISTS_PER_EFFORT_BASE: f64 = 8_192.0;
-/// Factor of the error bound at the lowest effort, its increase for each doubling of the effort, and its maximum. The unit is one
-/// standard deviation.
+/// Factor of the error bound at the lowest effort, its increase for each doubling of the effort, and its
+/// maximum. The unit is one standard deviation.
 const ERROR_FACTOR_MIN: f32 = 1.2;
 const ERROR_FACTOR_STEP: f32 = 0.25;
 const ERROR_FACTOR_MAX: f32 = 3.0;
@@ -24,10 +25,11 @@ const ROUNDING_ERROR: f32 = 1e-6;
 /// Rows that a search by Manhattan distance re-ranks, per unit of effort and per hit.
 const MANHATTAN_RERANK_PER_EFFORT: usize = 2;
 const MANHATTAN_RERANK_PER_HIT: usize = 4;
-/// Of the deletion marks of a block, every eighth is read to count the live rows, because each read misses the processor's cache.
+/// Of the deletion marks of a block, every eighth is read to count the live rows, because each read misses
+/// the processor's cache.
 const LIVE_SAMPLE_STEP: usize = 8;
-/// The first round of lists has the size of a search with this effort, and each further round is at most [`GROWTH_MAX`] times as
-/// large as all before. Small rounds let the links of the lists guide the search.
+/// The first round of lists has the size of a search with this effort, and each further round is at most
+/// [`GROWTH_MAX`] times as large as all before. Small rounds let the links of the lists guide the search.
 const FIRST_EFFORT: usize = 8;
 const GROWTH_MAX: usize = 2;
 /// Effort of the search that finds the first bound of a scan of all lists.
@@ -59,7 +61,8 @@ struct ListScan<'a> {
     prepared: &'a PreparedQuery,
     error_factor: f32,
     shortlist: Shortlist,
-    /// Number of slots that were read, of accepted rows in them, and of rows that were offered to the shortlist.
+    /// Number of slots that were read, of accepted rows in them, and of rows that were offered to the
+    /// shortlist.
     slots: usize,
     accepted: usize,
     offered: usize,
@@ -129,7 +132,8 @@ impl Clusters {
         scan.finish(stats)
     }
 
-    /// Scans all lists for several searches, and reads each list once. Returns the first rows of the nearest groups of equal rows.
+    /// Scans all lists for several searches, and reads each list once. Returns the first rows of the nearest
+    /// groups of equal rows.
     pub(crate) fn scan_all(
         &self,
         searches: &[IndexSearch<'_>],
@@ -160,7 +164,8 @@ impl Clusters {
         scans.into_iter().map(|scan| scan.finish(stats)).collect()
     }
 
-    /// Returns a bound for a scan of all lists from a short search. Without one, the scan would collect many rows at first.
+    /// Returns a bound for a scan of all lists from a short search. Without one, the scan would collect many
+    /// rows at first.
     fn first_bound(
         &self,
         search: &IndexSearch<'_>,
@@ -182,7 +187,8 @@ impl Clusters {
         bound.into_iter().chain(distance_max).reduce(f32::min)
     }
 
-    /// Returns an empty shortlist, and the fixed number of rows to re-rank if error bounds do not determine it.
+    /// Returns an empty shortlist, and the fixed number of rows to re-rank if error bounds do not determine
+    /// it.
     fn shortlist(&self, k: usize, effort: Effort, distance_max: Option<f32>) -> (Shortlist, Option<usize>) {
         if self.space.estimates_distance() {
             let capacity = effort.rerank_count.unwrap_or(0).max(k);
@@ -221,7 +227,8 @@ impl<'a> ListScan<'a> {
         }
     }
 
-    /// Whether the scan has seen `wanted` accepted rows, and has `k` candidates or a bound that makes more unnecessary.
+    /// Whether the scan has seen `wanted` accepted rows, and has `k` candidates or a bound that makes more
+    /// unnecessary.
     fn is_done(&self, wanted: usize) -> bool {
         self.accepted >= wanted && (self.offered >= self.k || self.shortlist.bound().is_finite())
     }
@@ -247,7 +254,8 @@ impl<'a> ListScan<'a> {
         (missing.saturating_mul(self.slots) / self.accepted.max(1)).min(self.slots.saturating_mul(GROWTH_MAX))
     }
 
-    /// Offers the rows of a list that may be near enough. With `next`, the first block of the next list, it prefetches blocks.
+    /// Offers the rows of a list that may be near enough. With `next`, the first block of the next list, it
+    /// prefetches blocks.
     fn scan_list(&mut self, routed: &RoutedList, next: Option<u32>) {
         let PreparedQuery { point, tables } = self.prepared;
         let own_tables = routed.list.is_far.then(|| {

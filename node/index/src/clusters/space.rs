@@ -1,8 +1,9 @@
 //! Maps rows and queries of every type and distance to the one space in which clusters are formed.
 //!
-//! A vector is widened to 32-bit floats, centred and rotated. All supported distances follow from the squared Euclidean distance
-//! in this space, plus one term for the row and one for the query, because `-2 <q, x> = |q - x|² - |q|² - |x|²`. The Manhattan
-//! distance is the exception: the Euclidean distance only selects its candidates.
+//! A vector is widened to 32-bit floats, centred and rotated. All supported distances follow from the squared
+//! Euclidean distance in this space, plus one term for the row and one for the query, because
+//! `-2 <q, x> = |q - x|² - |q|² - |x|²`. The Manhattan distance is the exception: the Euclidean distance only
+//! selects its candidates.
 
 use half::f16;
 use half::slice::HalfFloatSliceExt as _;
@@ -10,8 +11,8 @@ use half::slice::HalfFloatSliceExt as _;
 use crate::rotation::Rotation;
 use crate::{Distance, PackedMetric, Rows};
 
-/// Minimum number of values in the space. A code has one bit per value, so the padding makes the codes of short vectors more
-/// accurate.
+/// Minimum number of values in the space. A code has one bit per value, so the padding makes the codes of
+/// short vectors more accurate.
 const WIDTH_MIN: usize = 128;
 /// Number of rows from which the centre and the query length are computed.
 const SAMPLE_ROWS: usize = 511;
@@ -34,8 +35,8 @@ pub(super) struct Space {
     distance: Distance,
     /// Subtracted from each vector before the rotation.
     pub centre: Vec<f32>,
-    /// The length to which queries for the dot product are scaled. Their length has no effect on the order of the rows, but the
-    /// error of an estimate grows with the distance between the query and the rows.
+    /// The length to which queries for the dot product are scaled. Their length has no effect on the order of
+    /// the rows, but the error of an estimate grows with the distance between the query and the rows.
     pub query_length: f32,
     rotation: Rotation,
 }
@@ -131,7 +132,8 @@ impl Space {
         Space { distance, centre, query_length, rotation }
     }
 
-    /// Creates the space for these rows. The centre is the median of a sample, so that outliers do not move it.
+    /// Creates the space for these rows. The centre is the median of a sample, so that outliers do not move
+    /// it.
     pub fn fit(rows: Rows<'_>, distance: Distance, seed: u64) -> Space {
         let width = width(distance, rows.dims());
         let count = rows.len().min(SAMPLE_ROWS);
@@ -157,8 +159,8 @@ impl Space {
         metric(self.distance) != Metric::Manhattan
     }
 
-    /// Writes the point of a row to `point`, and returns the term of the row. A row with values that are not finite gets the
-    /// centre as its point and NaN as its term, so that every search of its list re-ranks it.
+    /// Writes the point of a row to `point`, and returns the term of the row. A row with values that are not
+    /// finite gets the centre as its point and NaN as its term, so that every search of its list re-ranks it.
     pub fn map_row(&self, row: &[f32], point: &mut [f32]) -> f32 {
         let squared = widen(self.distance, row, point);
         if !squared.is_finite() {

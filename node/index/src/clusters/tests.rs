@@ -20,7 +20,8 @@ fn passes_conformance_suite() {
     conformance::check_all::<Clusters>(&(), false);
 }
 
-/// Returns [`ROWS`] rows and then the queries: 12 independent values in 64 dimensions, changed by `change` with their number.
+/// Returns [`ROWS`] rows and then the queries: 12 independent values in 64 dimensions, changed by `change`
+/// with their number.
 fn vectors(change: impl Fn(usize, &mut [f32])) -> Vec<f32> {
     let mut random = SeededRandom::new(3);
     let basis: Vec<f32> = (0..DIMS * 12).map(|_| random.signed()).collect();

@@ -1,9 +1,9 @@
 //! Trains the centroids of the lists, and assigns rows to them, with hierarchical k-means of two levels.
 //!
-//! The first level has up to [`CELLS_MAX`] cells, and each cell has centroids of lists in proportion to its points. A point is
-//! compared with all cells, and then with the lists of its [`CELLS_PER_POINT`] nearest cells. So the cost per row hardly grows
-//! with the number of lists. The first level is wide, because a few centroids cannot separate many clusters. The tree exists only
-//! during the build.
+//! The first level has up to [`CELLS_MAX`] cells, and each cell has centroids of lists in proportion to its
+//! points. A point is compared with all cells, and then with the lists of its [`CELLS_PER_POINT`] nearest
+//! cells. So the cost per row hardly grows with the number of lists. The first level is wide, because a few
+//! centroids cannot separate many clusters. The tree exists only during the build.
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -98,7 +98,8 @@ impl CentroidTree {
         self.lists = lists.collect();
     }
 
-    /// Returns the nearest other lists of each list, by their stretched centroids; `u32::MAX` if there are too few.
+    /// Returns the nearest other lists of each list, by their stretched centroids; `u32::MAX` if there are
+    /// too few.
     pub fn links(&self, threads: usize, progress: &Progress) -> Result<Vec<[u32; LINKS]>, Cancelled> {
         let count = self.means.len();
         let points = self.means.stretched(0..count);
@@ -149,7 +150,8 @@ impl CentroidTree {
     }
 }
 
-/// Returns the points of about `count` rows from all parts of `rows`. Equal rows occur once, so that copies attract no centroids.
+/// Returns the points of about `count` rows from all parts of `rows`. Equal rows occur once, so that copies
+/// attract no centroids.
 fn sample(
     rows: Rows<'_>,
     space: &Space,

@@ -9,7 +9,8 @@ const CENTRE_SHARE_MIN: f32 = 0.05;
 
 /// A query or a row after subtraction of the centre and rotation.
 ///
-/// The distance from a query to a row is `factor * (base + add + weight * dot(values, centred row))`, where `add` belongs to the row.
+/// The distance from a query to a row is `factor * (base + add + weight * dot(values, centred row))`, where
+/// `add` belongs to the row.
 pub(super) struct CentredVector {
     pub(super) values: Vec<f32>,
     pub(super) length: f32,
@@ -70,8 +71,8 @@ impl CentredVector {
     }
 }
 
-/// Returns the positive multiple of the centre that is nearest to the query. The length of a query has no effect on the order of
-/// dot products, but a short query would be lost in the difference from the centre.
+/// Returns the positive multiple of the centre that is nearest to the query. The length of a query has no
+/// effect on the order of dot products, but a short query would be lost in the difference from the centre.
 fn query_factor(query: &[f32], centre: &[f32]) -> f32 {
     let squared_centre = dot(centre, centre);
     let factor_min = CENTRE_SHARE_MIN * dot(query, query).sqrt() / squared_centre.sqrt();

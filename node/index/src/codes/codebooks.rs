@@ -1,16 +1,18 @@
-//! Codebooks for product quantization (Jégou, Douze & Schmid, TPAMI 2011): up to 256 centroids for each subvector of eight
-//! values. A row is stored as the number of the nearest centroid for each of its subvectors.
+//! Codebooks for product quantization (Jégou, Douze & Schmid, TPAMI 2011): up to 256 centroids for each
+//! subvector of eight values. A row is stored as the number of the nearest centroid for each of its
+//! subvectors.
 //!
-//! The accuracy depends on how evenly the information is distributed over the subvectors. OPQ (Ge, He, Ke & Sun, CVPR 2013)
-//! trains a rotation for that. Here, the random rotation of the rows has the same effect without training. A code represents
-//! the direction of a row; its length is part of the row's `unit`.
+//! The accuracy depends on how evenly the information is distributed over the subvectors. OPQ (Ge, He, Ke &
+//! Sun, CVPR 2013) trains a rotation for that. Here, the random rotation of the rows has the same effect
+//! without training. A code represents the direction of a row; its length is part of the row's `unit`.
 //!
 //! ```text
 //! codebook of a subvector     ceil(centroids / 8) blocks of eight interleaved centroids (8 x 8 f32); missing centroids are zeros
 //! ```
 //!
-//! The last subvector is padded with zeros. The centroids are trained with k-means on a sample of the rows. The random numbers
-//! depend only on the seed and the subvector, so the result is the same with any number of threads.
+//! The last subvector is padded with zeros. The centroids are trained with k-means on a sample of the rows.
+//! The random numbers depend only on the seed and the subvector, so the result is the same with any number of
+//! threads.
 
 mod train;
 
@@ -21,8 +23,8 @@ use super::super::{Cancelled, Duplicates, Progress};
 use super::parallel::{RowParts, in_parallel};
 use super::{CentredVector, FACTORS};
 
-/// Lower limit of the similarity between a row and its code. Without it, a very small similarity would amplify the error of the
-/// code.
+/// Lower limit of the similarity between a row and its code. Without it, a very small similarity would
+/// amplify the error of the code.
 const SIMILARITY_MIN: f32 = 0.25;
 
 /// Returns the number of subvectors, which is the length of a row's code in bytes.
@@ -63,7 +65,8 @@ pub(super) struct Codebooks {
 }
 
 impl Codebooks {
-    /// Trains the codebooks on a sample of the distinct rows with `dims` values. `centred_row` returns a centred and rotated row.
+    /// Trains the codebooks on a sample of the distinct rows with `dims` values. `centred_row` returns a
+    /// centred and rotated row.
     ///
     /// # Errors
     /// [`Cancelled`] if `progress` was cancelled before the end.
@@ -114,8 +117,8 @@ impl Codebooks {
         bytemuck::cast_slice(&self.centroids)
     }
 
-    /// Writes the product code of a row, followed by `add` and `unit`. The unit is chosen so that the dot product of the row
-    /// with its own code is its squared length.
+    /// Writes the product code of a row, followed by `add` and `unit`. The unit is chosen so that the dot
+    /// product of the row with its own code is its squared length.
     pub(super) fn write(&self, centred: &CentredVector, add: f32, to: &mut [u8]) {
         let Some((code, factors)) = to.split_last_chunk_mut::<FACTORS>() else { return };
         let direction = centred.direction();

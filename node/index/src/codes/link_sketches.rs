@@ -29,7 +29,8 @@ pub fn blocks(rows: usize) -> usize {
     rows.div_ceil(SLOTS)
 }
 
-/// Writes the blocks of these rows. `sketch` returns the bytes of a row's sketch, or an empty slice if the row does not exist.
+/// Writes the blocks of these rows. `sketch` returns the bytes of a row's sketch, or an empty slice if the
+/// row does not exist.
 pub fn write_blocks<'s>(
     rows: impl Iterator<Item = u32>,
     dims: usize,

@@ -1,14 +1,16 @@
 //! The codes of selected rows in one contiguous block: sketches, or product codes if there are no sketches.
 //!
-//! For a filter that is used repeatedly, the codes of its rows are copied once. A scan then reads contiguous memory, which
-//! takes a fraction of the time of scattered sketches. See the benchmark results for 8,901 of 100,000 x 384 (2026-11).
+//! For a filter that is used repeatedly, the codes of its rows are copied once. A scan then reads contiguous
+//! memory, which takes a fraction of the time of scattered sketches. See the benchmark results for 8,901 of
+//! 100,000 x 384 (2026-11).
 
 use super::super::distance::code_kernels::SketchBlock;
 use super::aligned_bytes::AlignedBytes;
 use super::link_sketches::{self, LinkSketches};
 use super::{CodeKind, Codes, RowCode, part};
 
-/// The copied codes of selected rows. With 384 dims, it takes 64 bytes per row, or 60 bytes with product codes.
+/// The copied codes of selected rows. With 384 dims, it takes 64 bytes per row, or 60 bytes with product
+/// codes.
 pub struct PackedCodes {
     storage: PackedStorage,
     dims: usize,

@@ -25,8 +25,8 @@ impl<'a> RowParts<'a> {
     }
 }
 
-/// Calls `work` for each of `len` rows with its parts of two sections, and a buffer. Uses up to `threads` threads, each for a contiguous
-/// range of rows.
+/// Calls `work` for each of `len` rows with its parts of two sections, and a buffer. Uses up to `threads`
+/// threads, each for a contiguous range of rows.
 pub(super) fn in_parallel(
     len: usize,
     threads: usize,

@@ -1,16 +1,16 @@
-//! A query for product codes. The dot products with all centroids are computed once; the distance to a row then takes one table
-//! lookup per subvector.
+//! A query for product codes. The dot products with all centroids are computed once; the distance to a row
+//! then takes one table lookup per subvector.
 //!
-//! The table entries are bytes, so that the tables fit into the L1 cache (12 KiB with 384 dims). This rounding increases the
-//! error of the codes by about 1 %.
+//! The table entries are bytes, so that the tables fit into the L1 cache (12 KiB with 384 dims). This
+//! rounding increases the error of the codes by about 1 %.
 
 use super::super::distance::product_kernels::{CENTROIDS_MAX, LANES, PRODUCT_KERNELS};
 use super::{CentredVector, Codes, ROUNDING, RowCode, RowCodes, codebooks};
 
 /// Maximum value of a table entry.
 const ENTRY_MAX: f32 = 255.0;
-/// Maximum length of the difference between a row and its code, in units. With a similarity `s` between them, the length is about
-/// `sqrt(s * (1 - s))`.
+/// Maximum length of the difference between a row and its code, in units. With a similarity `s` between them,
+/// the length is about `sqrt(s * (1 - s))`.
 const RESIDUAL_MAX: f32 = 0.5;
 
 /// A query that is prepared for product codes.
@@ -21,7 +21,8 @@ pub struct ProductQuery<'a> {
     counts: Vec<[u8; CENTROIDS_MAX]>,
     /// Part of the distance that is the same for all rows.
     base: f32,
-    /// The distance is `base + add + unit * (step * sum + lowest)`, where `sum` adds up the table entries of a row.
+    /// The distance is `base + add + unit * (step * sum + lowest)`, where `sum` adds up the table entries of
+    /// a row.
     step: f32,
     lowest: f32,
     /// See [`CentredVector::factor`].

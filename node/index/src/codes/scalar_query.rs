@@ -10,8 +10,8 @@ const STEP_ERROR: f32 = 0.289;
 const GROUP: usize = 4;
 /// Number of combinations of the signs of a group.
 const CHOICES: usize = 1 << GROUP;
-/// For each sign of a group: 1 for the combinations that contain it as a positive sign, and 0 for all others. Multiplications by
-/// these factors replace branches, so that the compiler vectorizes the loop.
+/// For each sign of a group: 1 for the combinations that contain it as a positive sign, and 0 for all others.
+/// Multiplications by these factors replace branches, so that the compiler vectorizes the loop.
 const SIGN_FACTORS: [[f32; CHOICES]; GROUP] = [
     [0.0, 1.0, 0.0, 1.0, 0.0, 1.0, 0.0, 1.0, 0.0, 1.0, 0.0, 1.0, 0.0, 1.0, 0.0, 1.0],
     [0.0, 0.0, 1.0, 1.0, 0.0, 0.0, 1.0, 1.0, 0.0, 0.0, 1.0, 1.0, 0.0, 0.0, 1.0, 1.0],
@@ -56,8 +56,9 @@ impl<'a> ScalarQuery<'a> {
         let CentredVector { ref values, length, base, weight, factor } = *centred;
         let mut bytes = vec![0; codes.header.width()];
         let unit = quantize(values, &mut bytes);
-        // The rounding of the row is multiplied with the query, and the rounding of the query with the row. The largest value of
-        // a rotated row is rarely less than `sqrt(ln dims)` times their root mean square, which limits the length of its code.
+        // The rounding of the row is multiplied with the query, and the rounding of the query with the row.
+        // The largest value of a rotated row is rarely less than `sqrt(ln dims)` times their root mean
+        // square, which limits the length of its code.
         let dims = values.len() as f32;
         let code_length = 127.0 * (dims / dims.ln().max(1.0)).sqrt();
         let code_error = STEP_ERROR * weight.abs() * length.hypot(unit * code_length);
@@ -76,8 +77,8 @@ impl<'a> ScalarQuery<'a> {
         }
     }
 
-    /// Returns a bit mask of the links in a block that may be nearer than `bound`, if their sketches are wrong by up to
-    /// `error_factor` standard deviations.
+    /// Returns a bit mask of the links in a block that may be nearer than `bound`, if their sketches are
+    /// wrong by up to `error_factor` standard deviations.
     #[inline]
     pub(in super::super) fn links_within(
         &self,
@@ -131,8 +132,9 @@ impl<'a> ScalarQuery<'a> {
     }
 }
 
-/// Creates the lookup tables: for each group of four values, the sum for each of the 16 combinations of signs, in steps above
-/// the lowest sum of the group. Also returns the size of a step and the total of the lowest sums.
+/// Creates the lookup tables: for each group of four values, the sum for each of the 16 combinations of
+/// signs, in steps above the lowest sum of the group. Also returns the size of a step and the total of the
+/// lowest sums.
 #[inline(always)]
 pub(crate) fn lookup_tables(query: &[f32]) -> (Vec<NibblePair>, f32, f32) {
     let (groups, rest) = query.as_chunks::<GROUP>();

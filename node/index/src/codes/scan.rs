@@ -1,8 +1,9 @@
-//! Scans of the codes of accepted rows. They are used if the filter rejects so many rows that a graph search is slower.
+//! Scans of the codes of accepted rows. They are used if the filter rejects so many rows that a graph search
+//! is slower.
 //!
-//! The sketch of a row gives a lower bound for its distance. If the row may be among the nearest, the scan computes a better
-//! estimate from its scalar code, if there is one. With product codes, the scan reads the code of every row. A [`Shortlist`]
-//! then re-ranks the candidates with the full vectors.
+//! The sketch of a row gives a lower bound for its distance. If the row may be among the nearest, the scan
+//! computes a better estimate from its scalar code, if there is one. With product codes, the scan reads the
+//! code of every row. A [`Shortlist`] then re-ranks the candidates with the full vectors.
 //!
 //! Only the first of several equal rows is a candidate, because copies could displace better candidates.
 
@@ -15,7 +16,8 @@ use super::{CodeKind, Codes, ScalarQuery, SketchQuery};
 
 /// Factor of the error bound of sketches, for the codes of a graph.
 pub const ERROR_FACTOR: f32 = 2.0;
-/// Factor of the error bound of scalar codes. Their errors are small, so a large factor adds few rows to re-rank.
+/// Factor of the error bound of scalar codes. Their errors are small, so a large factor adds few rows to
+/// re-rank.
 pub(crate) const SCALAR_ERROR_FACTOR: f32 = 3.0;
 /// Factor of the error bound of product codes.
 pub(crate) const PRODUCT_ERROR_FACTOR: f32 = 2.0;
@@ -66,10 +68,11 @@ pub struct CodeScan<'a> {
     pub query: &'a VectorQuery<'a>,
     /// Maximum number of results.
     pub k: usize,
-    /// Number of candidates to re-rank with the full vectors. With `None`, the error bounds of the codes determine it.
+    /// Number of candidates to re-rank with the full vectors. With `None`, the error bounds of the codes
+    /// determine it.
     pub rerank_count: Option<usize>,
-    /// Factor of the error bound of sketches, about one standard deviation. With a larger factor, the scan misses fewer rows and
-    /// reads more.
+    /// Factor of the error bound of sketches, about one standard deviation. With a larger factor, the scan
+    /// misses fewer rows and reads more.
     pub error_factor: f32,
 }
 
@@ -290,8 +293,8 @@ impl VectorQuery<'_> {
     fn measure_vectors<'v>(&self, row_ids: &[u32], vector: impl Fn(usize) -> &'v [f32], top: &mut TopK) {
         let kernel = self.distance.kernel();
         for (number, rows) in row_ids.chunks(4).enumerate() {
-            // The last group repeats a row. The kernel for one row rounds differently, so a score would depend on the number of
-            // candidates.
+            // The last group repeats a row. The kernel for one row rounds differently, so a score would
+            // depend on the number of candidates.
             let vectors = std::array::from_fn(|i| vector(4 * number + i.min(rows.len() - 1)));
             for (row, distance) in rows.iter().zip(kernel.four(self.vector, &vectors)) {
                 top.push(Neighbor { row: *row, distance });

@@ -13,8 +13,8 @@ use crate::distance::vectorized::vectorized;
 
 /// Length of the factors after the bits.
 const FACTORS: usize = 16;
-/// Error of a sum of signed values because the query is rounded to 16 levels, for a query of length 1. It only matters for rows
-/// that are almost equal to the vector of their signs.
+/// Error of a sum of signed values because the query is rounded to 16 levels, for a query of length 1. It
+/// only matters for rows that are almost equal to the vector of their signs.
 const QUERY_ERROR: f32 = 0.15;
 
 /// The factors that convert a sum of signs to a distance estimate.

@@ -1,8 +1,8 @@
 //! A query for the sketches of single rows. Scans of scattered rows use it.
 //!
-//! The values of the query are rounded to 16 levels and stored as four bit planes. The dot product with the signs of a row then
-//! takes four AND operations and bit counts per word, as in RaBitQ. The rounding increases the error of the estimate by a few
-//! percent.
+//! The values of the query are rounded to 16 levels and stored as four bit planes. The dot product with the
+//! signs of a row then takes four AND operations and bit counts per word, as in RaBitQ. The rounding
+//! increases the error of the estimate by a few percent.
 
 use super::super::distance::code_kernels::{BATCH_MAX, CODE_KERNELS, EstimateTerms, PLANES, SketchEstimates};
 use super::{CentredVector, Codes};
@@ -39,8 +39,8 @@ impl<'a> SketchQuery<'a> {
                 }
             }
         }
-        // The sum over all signs adds or subtracts each value. That is twice the sum of the values whose bit is set, minus the
-        // sum of all values.
+        // The sum over all signs adds or subtracts each value. That is twice the sum of the values whose bit
+        // is set, minus the sum of all values.
         let terms = EstimateTerms {
             base: centred.base,
             weight: centred.weight,
@@ -52,8 +52,8 @@ impl<'a> SketchQuery<'a> {
         SketchQuery { codes, planes, terms, factor: centred.factor }
     }
 
-    /// Calls `found` with each of these rows, its estimated distance, and the error of the estimate (about one standard
-    /// deviation).
+    /// Calls `found` with each of these rows, its estimated distance, and the error of the estimate (about
+    /// one standard deviation).
     #[inline]
     pub(in super::super) fn for_each(&self, rows: &[u32], mut found: impl FnMut(u32, f32, f32)) {
         let sketches = self.codes.sketches();

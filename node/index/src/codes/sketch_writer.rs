@@ -24,7 +24,8 @@ impl Codes {
 }
 
 impl SketchWriter {
-    /// Creates the writer for `len` rows. The centre may be longer than the rows, which are then padded with zeros.
+    /// Creates the writer for `len` rows. The centre may be longer than the rows, which are then padded with
+    /// zeros.
     pub fn new(distance: Distance, centre: &[f32], seed: u64, len: usize) -> SketchWriter {
         let header =
             CodesHeader { dims: centre.len(), len, seed, distance, blocks: 0, kind: CodeKind::Binary };

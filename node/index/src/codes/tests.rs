@@ -44,8 +44,8 @@ fn product_code_distances_have_small_error() {
                     mean_bias += f64::from(error) / 40_000.0;
                 }
             }
-            // For unit vectors. The errors of the values cancel out, so the error falls with the number of dims. The Euclidean
-            // distance contains the dot product twice.
+            // For unit vectors. The errors of the values cancel out, so the error falls with the number of
+            // dims. The Euclidean distance contains the dot product twice.
             let times = if distance == Distance::Euclidean { 2.0 } else { 1.0 };
             let bound = times * 0.3 / (dims as f64).sqrt();
             assert!(

@@ -1,5 +1,5 @@
-//! Kernels for quantized codes: products of signed bytes, and distance estimates from one-bit sketches, for 32 interleaved
-//! sketches at once or for single ones.
+//! Kernels for quantized codes: products of signed bytes, and distance estimates from one-bit sketches, for
+//! 32 interleaved sketches at once or for single ones.
 //!
 //! All sums are integers, so every family returns identical results.
 
@@ -15,8 +15,9 @@ use std::sync::LazyLock;
 /// Rows whose sketches are interleaved in a block.
 pub const SLOTS: usize = 32;
 
-/// Two groups of four bits for 32 sketches. The first 16 bytes contain the first group: byte `i` stores sketch `i` in its low
-/// half and sketch `16 + i` in its high half. The other 16 bytes contain the second group.
+/// Two groups of four bits for 32 sketches. The first 16 bytes contain the first group: byte `i` stores
+/// sketch `i` in its low half and sketch `16 + i` in its high half. The other 16 bytes contain the second
+/// group.
 ///
 /// Also used for lookup tables: for each of the two groups, the contribution of each of its 16 values.
 pub type NibblePair = [u8; SLOTS];
@@ -30,8 +31,8 @@ type Sketches = fn(&[NibblePair], &SketchBlock<'_>, &BoundCondition) -> u32;
 type SketchSums = fn(&[NibblePair], &[NibblePair]) -> [u16; SLOTS];
 type Planes = fn(&[[u64; PLANES]], &SketchTable<'_>, &EstimateTerms, &[u32], &mut SketchEstimates);
 
-/// The sketches of all rows, one after the other. Each contains its bits in words of eight bytes, then `add`, `scale` and
-/// `error` (`f32` each), then the number of set bits (`u32`).
+/// The sketches of all rows, one after the other. Each contains its bits in words of eight bytes, then `add`,
+/// `scale` and `error` (`f32` each), then the number of set bits (`u32`).
 #[derive(Clone, Copy, Debug)]
 pub struct SketchTable<'a> {
     pub bytes: &'a [u8],
@@ -39,8 +40,9 @@ pub struct SketchTable<'a> {
     pub stride: usize,
 }
 
-/// The query's part of a distance estimate. The distance is `base + add + weight * scale * (step * sum + lowest * ones - all)`,
-/// and its error is `error_factor * error`. `add`, `scale`, `error` and `ones` belong to the row.
+/// The query's part of a distance estimate. The distance is `base + add + weight * scale * (step * sum +
+/// lowest * ones - all)`, and its error is `error_factor * error`. `add`, `scale`, `error` and `ones` belong
+/// to the row.
 #[derive(Clone, Copy, Debug)]
 pub struct EstimateTerms {
     /// Part of the distance that is the same for all rows.
@@ -88,8 +90,8 @@ pub struct SketchBlock<'a> {
     pub links: &'a [u32; SLOTS],
 }
 
-/// The condition for the rows of a block: `add + scale * (step * sum + lowest) + doubt * error <= bound`. Rows for which the
-/// left side is NaN pass too.
+/// The condition for the rows of a block: `add + scale * (step * sum + lowest) + doubt * error <= bound`.
+/// Rows for which the left side is NaN pass too.
 #[derive(Clone, Copy, Debug)]
 pub struct BoundCondition {
     /// Factor of a sum.
@@ -106,17 +108,18 @@ pub struct BoundCondition {
 pub(in super::super) struct CodeKernels {
     #[cfg_attr(not(test), allow(dead_code))]
     name: &'static str,
-    /// Returns the dot product of a query and a row over the length of the shorter. Values must be -127 to 127.
+    /// Returns the dot product of a query and a row over the length of the shorter. Values must be -127
+    /// to 127.
     pub bytes: Bytes,
     /// Returns the dot products of a query and four rows.
     pub bytes_four: BytesFour,
-    /// Returns a bit mask of the rows of a block that satisfy the condition. Input is a lookup table for each group of bits;
-    /// the maximum sum over all groups is 65,535.
+    /// Returns a bit mask of the rows of a block that satisfy the condition. Input is a lookup table for each
+    /// group of bits; the maximum sum over all groups is 65,535.
     pub sketches: Sketches,
     /// Returns the sum of the lookup tables for each row of a block.
     pub sketch_sums: SketchSums,
-    /// Estimates the distances of at most [`BATCH_MAX`] rows from their sketches. Input is the query as bit planes, with values from
-    /// 0 to 15.
+    /// Estimates the distances of at most [`BATCH_MAX`] rows from their sketches. Input is the query as bit
+    /// planes, with values from 0 to 15.
     pub planes: Planes,
 }
 

@@ -1,12 +1,13 @@
 //! The Walsh-Hadamard transform of a [`Rotation`](crate::rotation::Rotation).
 //!
-//! Long blocks are transformed as eight columns, and then transposed. Every instruction set adds the same numbers in the same
-//! order. The results are identical, which index files rely on.
+//! Long blocks are transformed as eight columns, and then transposed. Every instruction set adds the same
+//! numbers in the same order. The results are identical, which index files rely on.
 
 /// Values that are added in parallel.
 const LANES: usize = 8;
 
-/// Applies the orthogonal transform. The number of values must be a power of two, and `buffer` must have the same length.
+/// Applies the orthogonal transform. The number of values must be a power of two, and `buffer` must have the
+/// same length.
 pub(crate) fn transform(values: &mut [f32], buffer: &mut [f32]) {
     #[cfg(target_arch = "x86_64")]
     if values.len() >= LANES * LANES && std::arch::is_x86_feature_detected!("avx2") {
@@ -76,7 +77,8 @@ mod avx2 {
         }
     }
 
-    /// Up to three stages of the transform run in registers. `ROWS` is the number of rows, or 0 for any number.
+    /// Up to three stages of the transform run in registers. `ROWS` is the number of rows, or 0 for any
+    /// number.
     #[target_feature(enable = "avx2")]
     fn transform_rows<const ROWS: usize>(values: &mut [f32], buffer: &mut [f32]) {
         let values = values.as_chunks_mut::<LANES>().0;

@@ -1,8 +1,8 @@
 //! Products of matrices of signed bytes. Index builds use them to compare many rows with many others.
 //!
-//! One matrix is packed once into **tiles** of 16 rows. A tile contains one cache line for each four columns: four bytes of its
-//! first row, four of its second row, and so on. A kernel multiplies such a line with four bytes of a row of the other matrix,
-//! and keeps the sums of several tiles and rows in registers.
+//! One matrix is packed once into **tiles** of 16 rows. A tile contains one cache line for each four columns:
+//! four bytes of its first row, four of its second row, and so on. A kernel multiplies such a line with four
+//! bytes of a row of the other matrix, and keeps the sums of several tiles and rows in registers.
 //!
 //! All sums are integers, so every instruction set returns identical results.
 
@@ -151,8 +151,8 @@ impl PackedMatrix {
         self.len.next_multiple_of(TILE_ROWS)
     }
 
-    /// Sets `products[i * stride + j]` to the dot product of `left[i]` and row `j`, and to 0 if there is no row `j`. Multiples
-    /// of 8 left rows are fastest.
+    /// Sets `products[i * stride + j]` to the dot product of `left[i]` and row `j`, and to 0 if there is no
+    /// row `j`. Multiples of 8 left rows are fastest.
     ///
     /// # Panics
     /// If a left row is shorter than the rows of the matrix.

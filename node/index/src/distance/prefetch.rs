@@ -1,7 +1,8 @@
 //! Prefetching memory into the processor cache.
 //!
-//! A graph search can determine the rows that it reads some hundred nanoseconds in advance. Without a prefetch, the processor
-//! waits for each of them. A prefetch is only a hint: it changes no value and cannot fault.
+//! A graph search can determine the rows that it reads some hundred nanoseconds in advance. Without a
+//! prefetch, the processor waits for each of them. A prefetch is only a hint: it changes no value and cannot
+//! fault.
 
 /// Bytes per cache line on the supported processors.
 const LINE: usize = 64;
@@ -29,7 +30,8 @@ fn line(address: *const u8) {
 #[inline(always)]
 #[cfg(target_arch = "aarch64")]
 fn line(address: *const u8) {
-    // SAFETY: PRFM is part of the base instruction set, touches no register but its operand, and never faults.
+    // SAFETY: PRFM is part of the base instruction set, touches no register but its operand, and never
+    // faults.
     unsafe {
         std::arch::asm!("prfm pldl1keep, [{0}]", in(reg) address, options(nostack, preserves_flags, readonly))
     }

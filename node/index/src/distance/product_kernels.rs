@@ -1,8 +1,8 @@
-//! Kernels for product codes: products of a subvector with all centroids of its codebook, and the search for the nearest
-//! centroid.
+//! Kernels for product codes: products of a subvector with all centroids of its codebook, and the search for
+//! the nearest centroid.
 //!
-//! The loops have fixed lengths, so that the compiler vectorises them; on x86-64 they are also compiled for AVX2. No family
-//! fuses operations or changes their order, so all return identical results.
+//! The loops have fixed lengths, so that the compiler vectorises them; on x86-64 they are also compiled for
+//! AVX2. No family fuses operations or changes their order, so all return identical results.
 
 #[cfg(target_arch = "x86_64")]
 use std::arch::is_x86_feature_detected;
@@ -26,8 +26,8 @@ pub(in super::super) struct ProductKernels {
     name: &'static str,
     /// Computes the dot products of a subvector with each centroid.
     pub products: Products,
-    /// Returns the index and the score of the nearest centroid. The score is the dot product minus half the squared length of
-    /// the centroid. The lowest index wins ties; if no score is a number, the index is 0.
+    /// Returns the index and the score of the nearest centroid. The score is the dot product minus half the
+    /// squared length of the centroid. The lowest index wins ties; if no score is a number, the index is 0.
     pub nearest: Nearest,
 }
 

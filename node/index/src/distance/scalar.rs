@@ -69,11 +69,12 @@ fn floats<const OP: u8>(a: &[f32], b: &[f32]) -> f32 {
     sums::<OP, f32>(a, b, |x| x)
 }
 
-/// Converts a finite 16-bit float. Unlike the conversion of the `half` crate, it has no branches, so the compiler vectorises
-/// it.
+/// Converts a finite 16-bit float. Unlike the conversion of the `half` crate, it has no branches, so the
+/// compiler vectorises it.
 #[inline]
 pub(super) fn from_half(half: u16) -> f32 {
-    // The exponent bias is 15 in 16 bits and 127 in 32 bits: a factor of 2^112, which is exact for denormal numbers too.
+    // The exponent bias is 15 in 16 bits and 127 in 32 bits: a factor of 2^112, which is exact for denormal
+    // numbers too.
     let magnitude = f32::from_bits(u32::from(half & 0x7fff) << 13) * f32::from_bits(0x7780_0000);
     f32::from_bits(magnitude.to_bits() | u32::from(half & 0x8000) << 16)
 }
@@ -107,7 +108,8 @@ pub(super) fn byte_sums<const OP: u8>(a: &[i8], b: &[i8]) -> [i32; 3] {
     sums
 }
 
-/// Counts the bits that differ, eight bytes at a time. Always inlined, so that callers with POPCNT compile to that instruction.
+/// Counts the bits that differ, eight bytes at a time. Always inlined, so that callers with POPCNT compile to
+/// that instruction.
 #[inline(always)]
 pub(super) fn bits(a: &[f32], b: &[f32]) -> f32 {
     let len = a.len().min(b.len());

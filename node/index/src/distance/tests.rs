@@ -11,8 +11,8 @@ struct Reference {
     magnitude: f64,
 }
 
-/// Computes the expected sums in double precision, in the order of [`PackedMetric`]: products, cosine, squared and absolute
-/// differences. The magnitude is the sum of the absolute terms; for the cosine it is 4.
+/// Computes the expected sums in double precision, in the order of [`PackedMetric`]: products, cosine,
+/// squared and absolute differences. The magnitude is the sum of the absolute terms; for the cosine it is 4.
 fn reference(a: &[f32], b: &[f32]) -> [Reference; 4] {
     let pairs = || a.iter().zip(b).map(|(&x, &y)| (f64::from(x), f64::from(y)));
     let sum = |term: &dyn Fn(f64, f64) -> f64| pairs().map(|(x, y)| term(x, y)).sum::<f64>();
@@ -64,7 +64,8 @@ fn check_all(query: &[f32], rows: [&[f32]; 4]) {
     }
 }
 
-/// Compares every kernel for narrow values with the reference for the widened values. Sums of bytes must be equal to the bit.
+/// Compares every kernel for narrow values with the reference for the widened values. Sums of bytes must be
+/// equal to the bit.
 fn check_narrow(dims: usize, random: &mut SeededRandom) {
     let mut random_values = |scale: f32| (0..dims).map(|_| random.signed() * scale).collect::<Vec<f32>>();
     for scale in [1.0, 60_000.0, 1e-6] {

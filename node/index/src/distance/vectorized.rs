@@ -1,8 +1,8 @@
 //! Compiles ordinary loops for the widest instruction set of the processor.
 
-/// Calls `work`, compiled for AVX-512 or AVX2 if the processor supports it. Only inlined code benefits, so mark the closure and
-/// the functions that it calls with `#[inline(always)]`. The result is the same on every processor, because the compiler neither
-/// reorders nor fuses operations on floats.
+/// Calls `work`, compiled for AVX-512 or AVX2 if the processor supports it. Only inlined code benefits, so
+/// mark the closure and the functions that it calls with `#[inline(always)]`. The result is the same on every
+/// processor, because the compiler neither reorders nor fuses operations on floats.
 #[inline]
 pub fn vectorized<R>(work: impl FnOnce() -> R) -> R {
     #[cfg(target_arch = "x86_64")]

@@ -1,7 +1,7 @@
 //! Kernels for x86-64: AVX-512, and AVX2 with FMA and F16C.
 //!
-//! The kernels are safe functions that need an instruction set. The entries of a [`KernelSet`] call them through `unsafe`, and
-//! `families` returns a family only if the processor supports its instruction set.
+//! The kernels are safe functions that need an instruction set. The entries of a [`KernelSet`] call them
+//! through `unsafe`, and `families` returns a family only if the processor supports its instruction set.
 
 mod bits;
 mod bytes;

@@ -1,7 +1,9 @@
-//! The search of one layer: it keeps the `ef` nearest vertices found, and repeatedly expands the nearest unexpanded one.
+//! The search of one layer: it keeps the `ef` nearest vertices found, and repeatedly expands the nearest
+//! unexpanded one.
 //!
-//! The beam is a sorted array of integers. Each contains a distance, a vertex, and a bit that marks expanded vertices. The
-//! array is both the candidate queue and the result; an insertion is a binary search and a short move.
+//! The beam is a sorted array of integers. Each contains a distance, a vertex, and a bit that marks expanded
+//! vertices. The array is both the candidate queue and the result; an insertion is a binary search and a
+//! short move.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -13,8 +15,9 @@ use super::layer::Layer;
 use super::query_distance::{Bounds, QueryDistance};
 use super::visited::Visited;
 
-/// A search expands one vertex at a time until this many nearest ones are expanded. While it still moves towards the query, each
-/// step makes the other candidates obsolete. This saves 20 % of the distances at recall 0.95 (100,000 x 384, 2026-12).
+/// A search expands one vertex at a time until this many nearest ones are expanded. While it still moves
+/// towards the query, each step makes the other candidates obsolete. This saves 20 % of the distances at
+/// recall 0.95 (100,000 x 384, 2026-12).
 pub(super) const SINGLE_STEPS: usize = 4;
 
 /// Combines a vertex and its distance into one sortable integer. The lowest bit marks expanded vertices.
@@ -148,8 +151,8 @@ impl Scratch {
         }
     }
 
-    /// Searches `layer` from `starts` and leaves the `width` nearest vertices in the beam. It skips the vertices `excluded`.
-    /// Returns the number of expanded vertices.
+    /// Searches `layer` from `starts` and leaves the `width` nearest vertices in the beam. It skips the
+    /// vertices `excluded`. Returns the number of expanded vertices.
     pub(super) fn search_layer<L: Layer, M: QueryDistance>(
         &mut self,
         layer: &L,
@@ -177,8 +180,8 @@ impl Scratch {
     }
 }
 
-/// Buffers of finished searches, for reuse. It contains at most [`ScratchPool::KEPT_MAX`], and no more than the highest number of parallel
-/// searches. Each has one bit per row, plus the heaps.
+/// Buffers of finished searches, for reuse. It contains at most [`ScratchPool::KEPT_MAX`], and no more than
+/// the highest number of parallel searches. Each has one bit per row, plus the heaps.
 #[derive(Debug, Default)]
 pub(super) struct ScratchPool(Mutex<Vec<Scratch>>);
 

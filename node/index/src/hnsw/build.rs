@@ -3,13 +3,16 @@
 //! 1. Matrix products find near candidates for every vertex of a layer ([`cells`](super::cells)).
 //! 2. Each vertex selects links from its candidates ([`links`](super::links)).
 //! 3. Each vertex selects again, from these links and from the vertices that selected it.
-//! 4. Near candidates alone would not connect clusters that are far apart. So each vertex also gets a few **far links**, to
-//!    further cells in directions that its other links do not cover. A vertex of the layer above keeps its longest links from there.
+//! 4. Near candidates alone would not connect clusters that are far apart. So each vertex also gets a few
+//!    **far links**, to further cells in directions that its other links do not cover. A vertex of the layer
+//!    above keeps its longest links from there.
 //!
-//! By the dot product, all rows of a region can be nearest to the same long rows elsewhere, which leaves no links within the
-//! region. So for rows of different lengths, the build also selects some links by Euclidean distance.
+//! By the dot product, all rows of a region can be nearest to the same long rows elsewhere, which leaves no
+//! links within the region. So for rows of different lengths, the build also selects some links by Euclidean
+//! distance.
 //!
-//! No step depends on the order in which vertices are processed, so the graph is the same with any number of threads.
+//! No step depends on the order in which vertices are processed, so the graph is the same with any number of
+//! threads.
 
 use super::cells::{Candidate, CellOptions, CellQuery, Cells, Neighbourhood};
 use super::code_metric::CodeMetric;
@@ -22,17 +25,19 @@ use super::{HnswBuildParams, LAYERS_MAX, NONE, repair};
 use crate::codes::{CodeBuildParams, CodeKind};
 use crate::{Cancelled, Codes, Distance, Duplicates, Progress, Rows, duplicates};
 
-/// One in this many link slots is reserved for the links from the layer above, and as many for Euclidean links.
+/// One in this many link slots is reserved for the links from the layer above, and as many for Euclidean
+/// links.
 const SLOTS_PER_RESERVED_LINK: usize = 4;
-/// One in this many link slots may contain a far link. With 100 separate clusters (15,000 x 64, 2026-12), they raised the recall for
-/// queries in a deleted cluster from 0.87 to 0.997, and for queries outside of all clusters from 0.72 to 0.97.
+/// One in this many link slots may contain a far link. With 100 separate clusters (15,000 x 64, 2026-12),
+/// they raised the recall for queries in a deleted cluster from 0.87 to 0.997, and for queries outside of all
+/// clusters from 0.72 to 0.97.
 const SLOTS_PER_FAR_LINK: usize = 8;
-/// Maximum number of shadows of a link in the first selection. For 100,000 x 384 at `ef` 44 (2026-12), the recall was 0.958 with 1
-/// and 0.961 with 3, and the build took 38 % longer.
+/// Maximum number of shadows of a link in the first selection. For 100,000 x 384 at `ef` 44 (2026-12), the
+/// recall was 0.958 with 1 and 0.961 with 3, and the build took 38 % longer.
 const FIRST_SHADOWS_MAX: usize = 2;
 
-/// Builds a graph over `rows` with up to `threads` threads (at least one). In addition to the graph, it needs about `48 m + 100`
-/// bytes per row, and two bytes per value if the distance supports codes.
+/// Builds a graph over `rows` with up to `threads` threads (at least one). In addition to the graph, it needs
+/// about `48 m + 100` bytes per row, and two bytes per value if the distance supports codes.
 ///
 /// # Errors
 /// [`Cancelled`] if `progress` was cancelled before the end.
@@ -163,8 +168,9 @@ impl GraphBuilder<'_> {
         })
     }
 
-    /// Returns the rows of each layer in ascending order, bottom first. Layer 0 always exists. Only the first of several equal rows
-    /// is in a layer. `compares_directions`: the Euclidean distance replaces a product of rows with equal norms.
+    /// Returns the rows of each layer in ascending order, bottom first. Layer 0 always exists. Only the first
+    /// of several equal rows is in a layer. `compares_directions`: the Euclidean distance replaces a product
+    /// of rows with equal norms.
     fn layer_rows(&self, duplicates: Duplicates<'_>, compares_directions: bool) -> Vec<Vec<u32>> {
         let mut layers = vec![Vec::new()];
         for row in (0..self.rows.len() as u32).filter(|row| duplicates.is_first(*row)) {
@@ -172,8 +178,9 @@ impl GraphBuilder<'_> {
             layers.resize_with(layers.len().max(top + 1), Vec::new);
             layers[..=top].iter_mut().for_each(|rows| rows.push(row));
         }
-        // By the Euclidean distance, a zero vector is nearer to a unit vector than most others are, so it would shadow their links.
-        // It gets its only link in the repair. A graph with one layer keeps it, because the entry is then row 0.
+        // By the Euclidean distance, a zero vector is nearer to a unit vector than most others are, so it
+        // would shadow their links. It gets its only link in the repair. A graph with one layer keeps it,
+        // because the entry is then row 0.
         let has_direction = |row: &u32| self.rows.row(*row).iter().any(|value| *value != 0.0);
         if compares_directions && layers.get(1).is_some_and(|rows| rows.iter().any(has_direction)) {
             layers.iter_mut().for_each(|rows| rows.retain(has_direction));
@@ -183,8 +190,8 @@ impl GraphBuilder<'_> {
     }
 }
 
-/// Returns the highest layer of a row. A row of one layer is in the next with probability 1 / `m`. Uses only integers, so that
-/// the result is the same on every machine.
+/// Returns the highest layer of a row. A row of one layer is in the next with probability 1 / `m`. Uses only
+/// integers, so that the result is the same on every machine.
 fn top_layer(seed: u64, row: u32, m: u64) -> usize {
     let mut z = seed ^ (u64::from(row) + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -207,7 +214,8 @@ struct LayerAbove<'a> {
 }
 
 impl LayerAbove<'_> {
-    /// Returns the links that a member of the lower layer has in this layer, longest last, as members of the lower layer.
+    /// Returns the links that a member of the lower layer has in this layer, longest last, as members of the
+    /// lower layer.
     fn links_of(&self, member: u32) -> impl ExactSizeIterator<Item = u32> + Clone {
         let links = self.below.binary_search(&member).map_or(&[][..], |vertex| &self.links[vertex].links);
         links.iter().map(|link| self.below[*link as usize])
@@ -227,7 +235,8 @@ struct LayerLinker<'a, M> {
 }
 
 impl<M: RowMetric> LayerLinker<'_, M> {
-    /// Returns the links of each member. `add_reserved` adds the links that a member gets regardless of its candidates.
+    /// Returns the links of each member. `add_reserved` adds the links that a member gets regardless of its
+    /// candidates.
     fn link(&self, add_reserved: impl Fn(u32, &mut Vec<u32>) + Sync) -> Result<Vec<VertexLinks>, Cancelled> {
         let candidates = self.candidates()?;
         let members: Vec<u32> = (0..self.rows.len() as u32).collect();

@@ -1,11 +1,13 @@
 //! Finds near rows for many rows at once, with matrix products.
 //!
-//! A random sample of the rows are **leaders**, and every row belongs to the **cell** of a near leader. A row is compared with
-//! the cells of its nearest leaders. All rows that need the same cell are compared with it together, which is one matrix product.
-//! If there are many leaders, they are divided into cells in the same way, so the cost per row grows only logarithmically.
+//! A random sample of the rows are **leaders**, and every row belongs to the **cell** of a near leader. A row
+//! is compared with the cells of its nearest leaders. All rows that need the same cell are compared with it
+//! together, which is one matrix product. If there are many leaders, they are divided into cells in the same
+//! way, so the cost per row grows only logarithmically.
 //!
-//! PiPNN (arXiv 2602.21247) also builds graphs from products within random partitions. Its partitions overlap, so it compares
-//! near pairs many times. Here, a row is in one cell and meets every other row at most once.
+//! PiPNN (arXiv 2602.21247) also builds graphs from products within random partitions. Its partitions
+//! overlap, so it compares near pairs many times. Here, a row is in one cell and meets every other row at
+//! most once.
 
 use super::NONE;
 use super::metric::RowMetric;
@@ -17,7 +19,8 @@ use crate::{Cancelled, Progress};
 
 /// Average number of rows per leader.
 const CELL_ROWS: usize = 96;
-/// Maximum number of rows per cell. Some leaders are the nearest of very many rows, for example short vectors among long ones.
+/// Maximum number of rows per cell. Some leaders are the nearest of very many rows, for example short vectors
+/// among long ones.
 const CELL_ROWS_MAX: usize = 4 * CELL_ROWS;
 /// A row joins the cell of one of this many nearest leaders.
 const CHOICES: usize = 4;
@@ -118,7 +121,8 @@ impl<'a, M: RowMetric> Cells<'a, M> {
         Ok(Cells { metric, cells, leaders, comparisons })
     }
 
-    /// Returns all members with a query for each, cell by cell. Queries of one cell need mostly the same other cells.
+    /// Returns all members with a query for each, cell by cell. Queries of one cell need mostly the same
+    /// other cells.
     pub(super) fn members(&self, rows: &[u32]) -> Vec<(u32, CellQuery)> {
         let mut members = Vec::with_capacity(rows.len());
         for (home, cell) in (0..).zip(&self.cells) {
@@ -129,8 +133,8 @@ impl<'a, M: RowMetric> Cells<'a, M> {
         members
     }
 
-    /// Returns the `count` nearest members that are found for each query, and a further member of each other cell that the query
-    /// was compared with. The result for a query does not depend on the other queries.
+    /// Returns the `count` nearest members that are found for each query, and a further member of each other
+    /// cell that the query was compared with. The result for a query does not depend on the other queries.
     pub(super) fn neighbourhoods(
         &self,
         queries: &[CellQuery],
@@ -166,7 +170,8 @@ impl<'a, M: RowMetric> Cells<'a, M> {
         Ok(nearest.into_iter().map(NearestMembers::into_sorted).collect())
     }
 
-    /// Calls `found` for each query and each of its cells, with the position of the query, the members and their distances.
+    /// Calls `found` for each query and each of its cells, with the position of the query, the members and
+    /// their distances.
     fn compare(
         &self,
         queries: &[CellQuery],
@@ -225,13 +230,15 @@ fn nearest_member(members: &[u32], distances: &[f32]) -> Option<Candidate> {
     .map(Candidate)
 }
 
-/// Returns the nearest leaders of a row. If too few were found, for example for a row with NaN, the first leader replaces them.
+/// Returns the nearest leaders of a row. If too few were found, for example for a row with NaN, the first
+/// leader replaces them.
 fn first_choices(nearest: &[Candidate]) -> [Candidate; CHOICES] {
     std::array::from_fn(|i| nearest.get(i).copied().unwrap_or(Candidate::new(0, u32::MAX)))
 }
 
-/// Returns the members of each cell. `choices` contains the nearest leaders of each member. Members that are nearer to a leader
-/// choose first. If all its choices are full, a member shares an additional cell with members of similar choices.
+/// Returns the members of each cell. `choices` contains the nearest leaders of each member. Members that are
+/// nearer to a leader choose first. If all its choices are full, a member shares an additional cell with
+/// members of similar choices.
 fn assign(choices: &[[Candidate; CHOICES]], leaders: usize) -> Vec<Vec<u32>> {
     let mut order: Vec<Candidate> =
         (0..).zip(choices).map(|(member, choices)| Candidate::new(member, choices[0].distance())).collect();
@@ -250,7 +257,8 @@ fn assign(choices: &[[Candidate; CHOICES]], leaders: usize) -> Vec<Vec<u32>> {
     cells
 }
 
-/// The nearest members of one query. It collects twice as many and then drops the further half, which is cheaper than a heap.
+/// The nearest members of one query. It collects twice as many and then drops the further half, which is
+/// cheaper than a heap.
 struct NearestMembers {
     candidates: Vec<Candidate>,
     count: usize,

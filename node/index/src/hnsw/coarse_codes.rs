@@ -1,7 +1,8 @@
 //! Detects searches whose codes were too coarse to guide them.
 //!
-//! The error of a code grows with the distance from the centre of all rows. In a tight cluster far from the centre, it can exceed
-//! the differences between the neighbours. The beam then contains arbitrary rows of the cluster, and re-ranking cannot help.
+//! The error of a code grows with the distance from the centre of all rows. In a tight cluster far from the
+//! centre, it can exceed the differences between the neighbours. The beam then contains arbitrary rows of the
+//! cluster, and re-ranking cannot help.
 
 use super::coded::CodedDistance;
 use crate::Neighbor;
@@ -13,8 +14,9 @@ pub(super) const CHECKED_ROWS_MIN: usize = 10;
 /// Minimum number of candidates for each of these rows.
 const CANDIDATES_PER_CHECKED_ROW: usize = 8;
 
-/// Whether the errors of scalar codes are as large as the differences in the second half of the beam, and rows beyond the beam may
-/// be among the `k` nearest. `found` contains rows and their distances, nearest first.
+/// Whether the errors of scalar codes are as large as the differences in the second half of the beam, and
+/// rows beyond the beam may be among the `k` nearest. `found` contains rows and their distances, nearest
+/// first.
 pub(super) fn errors_hide_order(probe: &impl CodedDistance, found: &[(u32, u32)], k: usize) -> bool {
     let (Some(kth), Some(last)) = (found.get(k.wrapping_sub(1)), found.last()) else { return false };
     let middle = found[(found.len() - 1) / 2];
@@ -31,8 +33,8 @@ pub(super) fn can_check_ranks(found: &[(u32, u32)], k: usize) -> bool {
     found.len() / CANDIDATES_PER_CHECKED_ROW >= k.max(CHECKED_ROWS_MIN)
 }
 
-/// Whether more than a quarter of the `nearest` rows were not in the first third of the beam. Short codes always have large error
-/// bounds, so only the re-ranked rows show whether the estimates were useful.
+/// Whether more than a quarter of the `nearest` rows were not in the first third of the beam. Short codes
+/// always have large error bounds, so only the re-ranked rows show whether the estimates were useful.
 pub(super) fn ranks_are_random(found: &[(u32, u32)], nearest: &[Neighbor]) -> bool {
     let mut front: Vec<u32> = found[..found.len() / 3].iter().map(|(row, _)| *row).collect();
     front.sort_unstable();

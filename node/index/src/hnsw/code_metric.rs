@@ -1,7 +1,8 @@
 //! Distances between rows from products of their scalar codes.
 //!
-//! The rounding error of a code is about 0.7 % of the row's distance from the centre. It hides the order of rows that are very
-//! near to each other but far from the centre, as in tight clusters. The metric detects such pairs and uses their full vectors.
+//! The rounding error of a code is about 0.7 % of the row's distance from the centre. It hides the order of
+//! rows that are very near to each other but far from the centre, as in tight clusters. The metric detects
+//! such pairs and uses their full vectors.
 
 use super::metric::{RowMetric, VectorMetric};
 use super::query_distance::QueryDistance;
@@ -13,8 +14,9 @@ use crate::distance::vectorized::vectorized;
 use crate::neighbor::to_ordered;
 use crate::{Codes, Device, Distance};
 
-/// Two rows are too near for their codes if their squared distance is less than this share of their squared distances from the
-/// centre. At this limit, the error is about a fifth of the differences between the distances of neighbours.
+/// Two rows are too near for their codes if their squared distance is less than this share of their squared
+/// distances from the centre. At this limit, the error is about a fifth of the differences between the
+/// distances of neighbours.
 const SQUARED_SHARE_MIN: f32 = 0.005;
 /// Left rows per matrix product on the processor. Their products stay in the first-level cache.
 const LEFT_ROWS: usize = 32;
@@ -24,8 +26,8 @@ const LEFT_ROWS: usize = 32;
 struct RowTerms {
     add: f32,
     unit: f32,
-    /// Half of the squared length of the rounded row, less its share of the limit for near pairs. A pair is too near if the
-    /// dot product exceeds the sum of both limits.
+    /// Half of the squared length of the rounded row, less its share of the limit for near pairs. A pair is
+    /// too near if the dot product exceeds the sum of both limits.
     limit: f32,
 }
 
@@ -55,7 +57,8 @@ impl<'a> CodeMetric<'a> {
         let row_codes = codes.row_codes();
         let terms = (0..codes.len() as u32).map(|row| {
             let code = row_codes.row(row);
-            // With the length of the rounded row instead of the exact one, errors shrink with the distance between two rows.
+            // With the length of the rounded row instead of the exact one, errors shrink with the distance
+            // between two rows.
             let square = code.unit * (CODE_KERNELS.bytes)(code.bytes, code.bytes) as f32 * code.unit;
             let add = if is_dot { code.add + squared_centre / 2.0 } else { square };
             RowTerms { add, unit: code.unit, limit: (1.0 - SQUARED_SHARE_MIN) * square / 2.0 }

@@ -10,7 +10,8 @@ use super::layer::Layer;
 use super::query_distance::{Bounds, QueryDistance};
 use super::visited::Visited;
 
-/// Minimum number of blocks of 32 sketches that a search scans for its starts. Wide beams scan one block for two candidates.
+/// Minimum number of blocks of 32 sketches that a search scans for its starts. Wide beams scan one block for
+/// two candidates.
 const START_BLOCKS_MIN: usize = 24;
 /// The scan for starts reads the scalar code of a row if its sketch is among this many nearest so far.
 const NEAREST_STARTS: usize = 2;
@@ -33,12 +34,13 @@ impl CodedDistance for ProductProbe<'_> {
     }
 }
 
-/// A query for scalar codes. On layer 0, it first checks the sketches that are stored with the links, and then reads the scalar
-/// codes only of rows that may be near enough.
+/// A query for scalar codes. On layer 0, it first checks the sketches that are stored with the links, and
+/// then reads the scalar codes only of rows that may be near enough.
 pub(super) struct ScalarProbe<'a> {
     codes: &'a Codes,
     links: LinkSketches<'a>,
-    /// Factor of the error bound of sketches, for rows that change the result. It grows with the width of the beam.
+    /// Factor of the error bound of sketches, for rows that change the result. It grows with the width of the
+    /// beam.
     result_factor: f32,
     query: &'a ScalarQuery<'a>,
     pub(super) distances: u64,
@@ -51,7 +53,8 @@ impl<'a> ScalarProbe<'a> {
         Self { codes, links: codes.link_sketches(), result_factor, query, distances: 0 }
     }
 
-    /// Stores the unvisited links of `vertices` that may be within the bounds in `fresh`, and prefetches their codes.
+    /// Stores the unvisited links of `vertices` that may be within the bounds in `fresh`, and prefetches
+    /// their codes.
     #[inline]
     pub(super) fn select_links(
         &self,
@@ -62,8 +65,8 @@ impl<'a> ScalarProbe<'a> {
     ) {
         fresh.clear();
         for block in vertices.iter().flat_map(|vertex| self.links.blocks_of(*vertex)) {
-            // The search may miss a candidate, but rarely a result. If the sketches are accurate enough for this neighbourhood,
-            // the gap between both bounds already covers their error.
+            // The search may miss a candidate, but rarely a result. If the sketches are accurate enough for
+            // this neighbourhood, the gap between both bounds already covers their error.
             let gap = (bounds.beam - bounds.result) / self.query.sketch_error(&block);
             let error_factor = (self.result_factor - gap).max(0.0);
             let mut mask = self.query.links_within(&block, bounds.beam, error_factor);
@@ -107,7 +110,8 @@ impl QueryDistance for ScalarProbe<'_> {
         self.query.prefetch(row);
     }
 
-    /// Scans sketches instead of descending. They are the same for all searches, so they stay in the processor's cache.
+    /// Scans sketches instead of descending. They are the same for all searches, so they stay in the
+    /// processor's cache.
     fn find_starts(
         &mut self,
         graph: &Graph,
@@ -131,8 +135,9 @@ impl QueryDistance for ScalarProbe<'_> {
         }
     }
 
-    /// Queries per CPU second for 100,000 x 384 at recall 0.95 and 0.99 (2026-11, AVX-512): 30,800 and 14,200 with 1, 35,200
-    /// and 16,800 with 2, 36,000 and 17,900 with 3. If other programs use the memory bus, smaller batches are faster.
+    /// Queries per CPU second for 100,000 x 384 at recall 0.95 and 0.99 (2026-11, AVX-512): 30,800 and 14,200
+    /// with 1, 35,200 and 16,800 with 2, 36,000 and 17,900 with 3. If other programs use the memory bus,
+    /// smaller batches are faster.
     const EXPAND_BATCH: usize = 2;
 
     #[inline]

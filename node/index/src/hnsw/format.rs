@@ -11,10 +11,10 @@
 //! duplicates               the groups of equal rows, see [`Duplicates`]
 //! ```
 //!
-//! The entry is a vertex of the top layer. The header has 192 bytes, so layer 0 starts on a cache line of a mapped file. The
-//! counts in the header determine the length of the file. [`Graph::open`] checks this length first, then every checksum, then
-//! every id. Searches check ids again where that costs nothing, because a mapped file can change. So a damaged file never
-//! causes reads out of bounds.
+//! The entry is a vertex of the top layer. The header has 192 bytes, so layer 0 starts on a cache line of a
+//! mapped file. The counts in the header determine the length of the file. [`Graph::open`] checks this length
+//! first, then every checksum, then every id. Searches check ids again where that costs nothing, because a
+//! mapped file can change. So a damaged file never causes reads out of bounds.
 
 use std::collections::HashSet;
 use std::sync::OnceLock;
@@ -53,8 +53,8 @@ pub(super) struct LayerParts {
 }
 
 impl Graph {
-    /// Creates the frozen graph from finished layers, bottom first, and the words of its [`Duplicates`]. `entry` is a vertex of the
-    /// last layer.
+    /// Creates the frozen graph from finished layers, bottom first, and the words of its [`Duplicates`].
+    /// `entry` is a vertex of the last layer.
     pub(super) fn freeze(m: usize, entry: u32, layers: &[LayerParts], duplicates: &[u32]) -> Self {
         let has_duplicates = !duplicates.is_empty();
         let mut header =
@@ -93,7 +93,8 @@ impl Graph {
         }
     }
 
-    /// Opens a graph over bytes: in place if they are aligned to 4 bytes, as in a memory map, otherwise as a copy.
+    /// Opens a graph over bytes: in place if they are aligned to 4 bytes, as in a memory map, otherwise as a
+    /// copy.
     ///
     /// # Errors
     /// [`IndexError`] if the bytes are not a graph or were changed.
@@ -139,7 +140,8 @@ impl Graph {
         GraphView { words: self.words.words(), header: &self.header }
     }
 
-    /// Returns the sketches of vertices of the upper layers, those of higher layers first. `codes` must be the same in all calls.
+    /// Returns the sketches of vertices of the upper layers, those of higher layers first. `codes` must be
+    /// the same in all calls.
     pub(super) fn start_sketches(&self, codes: &Codes) -> &PackedCodes {
         self.start_sketches.get_or_init(|| {
             let view = self.view();
@@ -318,8 +320,8 @@ impl GraphHeader {
         self.check_duplicates(words, &view)
     }
 
-    /// Checks the groups of equal rows, and that the graph contains only their first rows. Otherwise a search could return a row
-    /// twice.
+    /// Checks the groups of equal rows, and that the graph contains only their first rows. Otherwise a search
+    /// could return a row twice.
     fn check_duplicates(&self, words: &[u32], view: &GraphView<'_>) -> Result<(), IndexError> {
         if !self.has_duplicates {
             return Ok(());

@@ -1,8 +1,9 @@
-//! Several searches of one graph in alternating steps, so that one computes while the memory for the other is loaded.
+//! Several searches of one graph in alternating steps, so that one computes while the memory for the other is
+//! loaded.
 //!
-//! Each search expands the same vertices as alone, so it has the same result. For 100,000 x 384 (2026-12), two interleaved searches
-//! needed 11 % less time with 48 candidates, and about the same time with 160. More than two were not faster, because a single
-//! search already prefetches the links of several vertices.
+//! Each search expands the same vertices as alone, so it has the same result. For 100,000 x 384 (2026-12),
+//! two interleaved searches needed 11 % less time with 48 candidates, and about the same time with 160. More
+//! than two were not faster, because a single search already prefetches the links of several vertices.
 
 use super::super::codes::{CodeKind, ScalarQuery};
 use super::super::{Codes, IndexSearch, Neighbor, RowFilter, Stats};
@@ -45,8 +46,8 @@ impl RunningSearch<'_> {
 }
 
 impl Graph {
-    /// Returns the results of [`Graph::search_codes`] for two searches. Returns `None` if they cannot be interleaved: this requires
-    /// scalar codes, and searches without a filter.
+    /// Returns the results of [`Graph::search_codes`] for two searches. Returns `None` if they cannot be
+    /// interleaved: this requires scalar codes, and searches without a filter.
     pub(crate) fn search_pair(
         &self,
         searches: &[IndexSearch<'_>; 2],

@@ -1,9 +1,9 @@
 //! Selects the links of a vertex from its candidates.
 //!
-//! A selected link **shadows** a further candidate if it is nearer to the candidate than the vertex is: a search reaches the
-//! candidate through that link. The essential links are those without a shadow, as in algorithm 4 of the HNSW paper, so they lead
-//! in different directions. Candidates with few shadows fill the remaining slots, because a search checks the sketches of all
-//! slots at once.
+//! A selected link **shadows** a further candidate if it is nearer to the candidate than the vertex is: a
+//! search reaches the candidate through that link. The essential links are those without a shadow, as in
+//! algorithm 4 of the HNSW paper, so they lead in different directions. Candidates with few shadows fill the
+//! remaining slots, because a search checks the sketches of all slots at once.
 
 use super::cells::Candidate;
 use super::metric::RowMetric;
@@ -53,8 +53,8 @@ impl<'a, M: RowMetric> LinkSelector<'a, M> {
         }
     }
 
-    /// Selects candidates with at most `shadows_max` shadows, nearest first, until there are `count` links. Returns all links in the
-    /// order of their selection.
+    /// Selects candidates with at most `shadows_max` shadows, nearest first, until there are `count` links.
+    /// Returns all links in the order of their selection.
     pub(super) fn select(&mut self, shadows_max: usize, count: usize) -> &[Candidate] {
         let LinkSelector { metric, rows, selected, selected_rows, remaining } = self;
         remaining.retain_mut(|next| {
@@ -83,7 +83,8 @@ impl<'a, M: RowMetric> LinkSelector<'a, M> {
         &self.selected
     }
 
-    /// Returns up to `count` of these candidates that no selected link shadows. They do not join the selection.
+    /// Returns up to `count` of these candidates that no selected link shadows. They do not join the
+    /// selection.
     pub(super) fn unshadowed(&mut self, candidates: &[Candidate], count: usize) -> Vec<u32> {
         let candidates = candidates.iter().map(|candidate| Shadowed::new(*candidate));
         let remaining = std::mem::replace(&mut self.remaining, candidates.collect());

@@ -1,13 +1,15 @@
-//! Distances between rows, for the build of a graph: from one row to others, and from many rows to a block of rows.
+//! Distances between rows, for the build of a graph: from one row to others, and from many rows to a block of
+//! rows.
 
 use super::query_distance::{Probe, QueryDistance};
 use crate::distance::Kernel;
 use crate::{Device, Distance, PackedMetric, Rows};
 
-/// Maximum relative difference between the squared norms of normalised vectors, which is the rounding of 32-bit floats.
+/// Maximum relative difference between the squared norms of normalised vectors, which is the rounding of
+/// 32-bit floats.
 ///
-/// If the norms differ more, links by Euclidean distance can reduce the recall: with differences up to 0.1 % and 60 % almost
-/// equal rows, from 1.00 to 0.97 (4,000 x 32, 2026-12).
+/// If the norms differ more, links by Euclidean distance can reduce the recall: with differences up to 0.1 %
+/// and 60 % almost equal rows, from 1.00 to 0.97 (4,000 x 32, 2026-12).
 const SQUARED_NORM_TOLERANCE: f32 = 2e-5;
 
 /// The distances between rows.
@@ -23,8 +25,8 @@ pub(super) trait RowMetric: Sync + Sized {
     /// Creates a query from a row.
     fn from(&self, row: u32) -> Self::From<'_>;
 
-    /// Returns the metric that divides the rows into cells. It differs for the dot product, by which all rows would be nearest to
-    /// the same few long rows: cells then contain rows of similar direction.
+    /// Returns the metric that divides the rows into cells. It differs for the dot product, by which all rows
+    /// would be nearest to the same few long rows: cells then contain rows of similar direction.
     fn for_cells(&self) -> Self;
 
     /// Returns the Euclidean distance if this metric is a dot product.
@@ -51,9 +53,9 @@ pub(super) struct VectorMetric<'a> {
 }
 
 impl<'a> VectorMetric<'a> {
-    /// Returns the metric that determines the links for searches by `distance`. Between rows of equal norm, the Euclidean distance
-    /// has the same order as the dot product. It is also exact between almost equal vectors, where rounding errors of the dot
-    /// product would hide which one is nearer.
+    /// Returns the metric that determines the links for searches by `distance`. Between rows of equal norm,
+    /// the Euclidean distance has the same order as the dot product. It is also exact between almost equal
+    /// vectors, where rounding errors of the dot product would hide which one is nearer.
     pub(super) fn for_links(rows: Rows<'a>, distance: Distance) -> VectorMetric<'a> {
         let distance = match distance {
             Distance::Cosine => Distance::Euclidean,

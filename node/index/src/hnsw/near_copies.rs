@@ -1,12 +1,14 @@
 //! Detects almost equal vectors in searches.
 //!
-//! An embedding model returns slightly different vectors for the same text, for example in batches of different sizes. Unlike
-//! [equal rows](crate::duplicates), each of them is a vertex. All have almost the same distance to the query, so they fill the beam and
-//! displace the candidates that lead to nearer rows. A search then scans the rows instead.
+//! An embedding model returns slightly different vectors for the same text, for example in batches of
+//! different sizes. Unlike [equal rows](crate::duplicates), each of them is a vertex. All have almost the
+//! same distance to the query, so they fill the beam and displace the candidates that lead to nearer rows. A
+//! search then scans the rows instead.
 //!
-//! **Tight clusters** have the same effect on a query outside of them, for example if the rows near the query are deleted or fail the
-//! filter. The beam fills with one cluster, and only far links lead to the others. The calibration cannot measure this, because its
-//! queries are rows. So a search also scans if its candidates are much nearer to each other than to the query, and the scan is short.
+//! **Tight clusters** have the same effect on a query outside of them, for example if the rows near the query
+//! are deleted or fail the filter. The beam fills with one cluster, and only far links lead to the others.
+//! The calibration cannot measure this, because its queries are rows. So a search also scans if its
+//! candidates are much nearer to each other than to the query, and the scan is short.
 
 use super::super::neighbor::from_ordered;
 use super::super::{Distance, PackedMetric, VectorQuery};
@@ -15,7 +17,8 @@ use super::super::{Distance, PackedMetric, VectorQuery};
 pub(super) const CANDIDATES_MIN: usize = 8;
 /// With fewer dimensions, ordinary neighbours are also very close to each other.
 const DIMS_MIN: usize = 8;
-/// Maximum relative difference between the distances of near copies to the query. It includes the error of quantized codes.
+/// Maximum relative difference between the distances of near copies to the query. It includes the error of
+/// quantized codes.
 const DISTANCE_TOLERANCE: f32 = 0.02;
 /// Maximum ratio of the squared distance between near copies to their squared distance to the query.
 const SQUARED_RATIO_MAX: f32 = 0.01;
@@ -25,15 +28,15 @@ const CLUSTER_CANDIDATES_MIN: usize = 64;
 /// Number of candidates that are compared with the next ones, and how many of them may be far from those.
 const CLUSTER_PROBES: usize = 6;
 const ISOLATED_PROBES_MAX: usize = 2;
-/// For each of the next candidates: the maximum ratio of its distance from the probe to that of the query. Ordinary neighbours have a
-/// ratio of 1 to 2. The later ones detect a beam with several clusters.
+/// For each of the next candidates: the maximum ratio of its distance from the probe to that of the query.
+/// Ordinary neighbours have a ratio of 1 to 2. The later ones detect a beam with several clusters.
 const CLUSTER_RATIOS_MAX: [f32; 6] = [0.65, 0.45, 0.45, 0.45, 0.45, 0.45];
 /// Limits of a short scan: rows with codes, and words without codes.
 const SCANNED_CODES_MAX: usize = 250_000;
 const SCANNED_WORDS_MAX: usize = 8 << 20;
 
-/// Whether near copies or a tight cluster fill the second half of the candidates. `found` contains rows and their distances, nearest
-/// first. `has_codes` is true if a scan would read codes instead of vectors.
+/// Whether near copies or a tight cluster fill the second half of the candidates. `found` contains rows and
+/// their distances, nearest first. `has_codes` is true if a scan would read codes instead of vectors.
 pub(super) fn fill_beam(query: &VectorQuery<'_>, found: &[(u32, u32)], has_codes: bool) -> bool {
     let rows = query.rows;
     let is_scan_short = if has_codes {

@@ -8,13 +8,14 @@ use super::format::Graph;
 use super::layer::Layer;
 use super::visited::Visited;
 
-/// Cache lines of a row to prefetch; the hardware prefetcher loads the rest. Of 2, 6, 8, 12 and 24 lines (a whole row of 384
-/// dims), 24 was 10 % slower and the others were equal (2026-11, AVX2).
+/// Cache lines of a row to prefetch; the hardware prefetcher loads the rest. Of 2, 6, 8, 12 and 24 lines (a
+/// whole row of 384 dims), 24 was 10 % slower and the others were equal (2026-11, AVX2).
 const LINES_AHEAD: usize = 8;
 /// Maximum number of vertices of an upper layer that a search scans, for each candidate of its beam.
 const SCANNED_PER_CANDIDATE: usize = 4;
 
-/// The distances of the `k`-th and the last candidate of a search. Each is infinite until there are that many candidates.
+/// The distances of the `k`-th and the last candidate of a search. Each is infinite until there are that many
+/// candidates.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bounds {
     /// Nearer vertices change the result.
@@ -49,8 +50,9 @@ pub(super) trait QueryDistance: Sized {
         }
     }
 
-    /// Adds vertices of layer 0 where a search with a beam of `width` starts to `starts`, with their distances. A wider beam
-    /// scans a lower layer before it descends, which finds clusters that no link leads towards.
+    /// Adds vertices of layer 0 where a search with a beam of `width` starts to `starts`, with their
+    /// distances. A wider beam scans a lower layer before it descends, which finds clusters that no link
+    /// leads towards.
     fn find_starts(
         &mut self,
         graph: &Graph,
@@ -75,12 +77,13 @@ pub(super) trait QueryDistance: Sized {
         starts.push(start);
     }
 
-    /// Maximum number of vertices that a search expands together, so that it waits only once for their memory. The
-    /// disadvantage: it may expand vertices that the links of the others would have made unnecessary.
+    /// Maximum number of vertices that a search expands together, so that it waits only once for their
+    /// memory. The disadvantage: it may expand vertices that the links of the others would have made
+    /// unnecessary.
     const EXPAND_BATCH: usize = 1;
 
-    /// Calls `found` with the unvisited vertices that `vertices` of layer 0 link to. It may skip those that are unlikely to be
-    /// within the bounds. `fresh` is used as a buffer.
+    /// Calls `found` with the unvisited vertices that `vertices` of layer 0 link to. It may skip those that
+    /// are unlikely to be within the bounds. `fresh` is used as a buffer.
     #[inline]
     fn expand<L: Layer>(
         &mut self,

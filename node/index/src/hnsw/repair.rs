@@ -1,9 +1,9 @@
 //! Makes every row reachable, except rows that are equal to an earlier one.
 //!
-//! The selection of links can leave a vertex or a whole cluster without incoming links. So one thread marks all vertices of
-//! layer 0 that are reachable from the entry. For each remaining row, it adds a link from a near reachable vertex with a free
-//! slot. If all are full, it changes the last link `v -> w` of the nearest one to `v -> row -> w`. Reachable vertices stay
-//! reachable, so one pass over the rows is sufficient.
+//! The selection of links can leave a vertex or a whole cluster without incoming links. So one thread marks
+//! all vertices of layer 0 that are reachable from the entry. For each remaining row, it adds a link from a
+//! near reachable vertex with a free slot. If all are full, it changes the last link `v -> w` of the nearest
+//! one to `v -> row -> w`. Reachable vertices stay reachable, so one pass over the rows is sufficient.
 
 use super::super::{Bitset, Cancelled, Duplicates, Progress};
 use super::NONE;
@@ -67,7 +67,8 @@ fn link_row(layer: &mut BottomLayer, row: u32, nearest: impl Iterator<Item = u32
     }
 }
 
-/// Layer 0 during its repair. As a [`Layer`], it has only the essential links, so a new link may replace one of the others.
+/// Layer 0 during its repair. As a [`Layer`], it has only the essential links, so a new link may replace one
+/// of the others.
 pub(super) struct BottomLayer {
     pub slots: Vec<u32>,
     /// Number of essential links of each row.
@@ -76,8 +77,8 @@ pub(super) struct BottomLayer {
 }
 
 impl BottomLayer {
-    /// `rows` and `links` belong to the members of the layer; the other of the `len` rows have no links. Each item of `links`
-    /// contains the number of essential links, and all links.
+    /// `rows` and `links` belong to the members of the layer; the other of the `len` rows have no links. Each
+    /// item of `links` contains the number of essential links, and all links.
     pub(super) fn new(
         len: usize,
         stride: usize,

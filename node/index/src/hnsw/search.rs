@@ -17,12 +17,13 @@ use super::query_distance::{Bounds, Probe, QueryDistance};
 use super::{coarse_codes, near_copies};
 
 impl Graph {
-    /// Returns the `k` nearest vectors of accepted rows that a beam of `ef` (at least `k`) finds, nearest first. For several equal
-    /// rows, it returns only the first one, if any of them is accepted.
+    /// Returns the `k` nearest vectors of accepted rows that a beam of `ef` (at least `k`) finds, nearest
+    /// first. For several equal rows, it returns only the first one, if any of them is accepted.
     ///
-    /// The search expands rejected rows too, but collects only accepted ones. It ends when it has `ef` accepted vectors and no
-    /// nearer vertex remains. It returns fewer than `k` rows only if the filter accepts fewer vectors, or if `rows` is not the
-    /// block that the graph was built over: the search skips missing rows.
+    /// The search expands rejected rows too, but collects only accepted ones. It ends when it has `ef`
+    /// accepted vectors and no nearer vertex remains. It returns fewer than `k` rows only if the filter
+    /// accepts fewer vectors, or if `rows` is not the block that the graph was built over: the search skips
+    /// missing rows.
     pub fn search_vectors(
         &self,
         query: &VectorQuery<'_>,
@@ -41,8 +42,9 @@ impl Graph {
         nearest.map(|(row, distance)| Neighbor { row, distance: from_ordered(distance) }).collect()
     }
 
-    /// Like [`Graph::search_vectors`], but uses quantized codes, and then re-ranks the best candidates with the full vectors. If
-    /// the codes are too coarse near this query, it repeats the search with the full vectors.
+    /// Like [`Graph::search_vectors`], but uses quantized codes, and then re-ranks the best candidates with
+    /// the full vectors. If the codes are too coarse near this query, it repeats the search with the full
+    /// vectors.
     pub fn search_codes(
         &self,
         query: &VectorQuery<'_>,
@@ -75,7 +77,8 @@ impl Graph {
         }
     }
 
-    /// Returns the result of a search with codes. `found` contains the rows and distances of its candidates, nearest first.
+    /// Returns the result of a search with codes. `found` contains the rows and distances of its candidates,
+    /// nearest first.
     pub(super) fn rerank(
         &self,
         search: &IndexSearch<'_>,
@@ -87,7 +90,8 @@ impl Graph {
         let IndexSearch { ref query, k, effort } = *search;
         let duplicates = Duplicates::default();
         let is_complete = found.len() < self.beam_size(k, effort.width).width;
-        // The error bounds of codes hold only with a high probability. A search that has found all rows compares all of them.
+        // The error bounds of codes hold only with a high probability. A search that has found all rows
+        // compares all of them.
         let rerank_count = effort.rerank_count.or(is_complete.then_some(found.len()));
         let scan = CodeScan { codes, duplicates, query, k, rerank_count, error_factor: ERROR_FACTOR };
         if near_copies::fill_beam(query, found, true) {
@@ -113,7 +117,8 @@ impl Graph {
         nearest
     }
 
-    /// Returns the first row of each group of equal rows that has an accepted one, among the first `rows` rows.
+    /// Returns the first row of each group of equal rows that has an accepted one, among the first `rows`
+    /// rows.
     fn accepted_vertices<'a>(&'a self, rows: usize, filter: RowFilter<'a>) -> impl Iterator<Item = u32> + 'a {
         let duplicates = self.duplicates();
         let len = rows.min(self.view().layer(0).len());
@@ -177,8 +182,8 @@ impl Graph {
     }
 }
 
-/// Searches layer 0 through all vertices and collects the `width` nearest accepted ones. Returns them and the number of
-/// expanded vertices.
+/// Searches layer 0 through all vertices and collects the `width` nearest accepted ones. Returns them and the
+/// number of expanded vertices.
 fn search_filtered<M: QueryDistance>(
     layer: &FrozenLayer<'_>,
     probe: &mut M,

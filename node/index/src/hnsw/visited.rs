@@ -1,7 +1,8 @@
 //! The set of vertices that a search has visited.
 
-/// One bit per vertex, and a list of the set bits, so that the next search can clear them. For 100,000 vertices the bits take
-/// 12.5 KB, which fits into the L1 cache. With a 2-byte counter per vertex instead, every access was a cache miss (2026-11).
+/// One bit per vertex, and a list of the set bits, so that the next search can clear them. For 100,000
+/// vertices the bits take 12.5 KB, which fits into the L1 cache. With a 2-byte counter per vertex instead,
+/// every access was a cache miss (2026-11).
 #[derive(Debug, Default)]
 pub(super) struct Visited {
     bits: Vec<u64>,
@@ -23,8 +24,8 @@ impl Visited {
         self.len = len;
     }
 
-    /// Marks a vertex as visited. Returns true on the first visit in this search. Returns false for later visits and for
-    /// vertices outside the range.
+    /// Marks a vertex as visited. Returns true on the first visit in this search. Returns false for later
+    /// visits and for vertices outside the range.
     #[inline]
     pub(super) fn first(&mut self, vertex: u32) -> bool {
         if vertex as usize >= self.len {

@@ -13,7 +13,8 @@ pub(super) struct Workers<'a> {
 }
 
 impl Workers<'_> {
-    /// Calls `work` for chunks of the items on all threads, and concatenates the results in the order of the items.
+    /// Calls `work` for chunks of the items on all threads, and concatenates the results in the order of the
+    /// items.
     pub(super) fn map_chunks<T: Sync, R: Send>(
         self,
         items: &[T],

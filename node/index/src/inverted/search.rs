@@ -104,7 +104,8 @@ impl<'a> SparseList<'a> {
         (position as i64 + distance).max(0).min(self.postings.len() as i64 - 1) as usize
     }
 
-    /// Returns the position of the first posting from `row` on. The time is logarithmic in the error of `estimate`.
+    /// Returns the position of the first posting from `row` on. The time is logarithmic in the error of
+    /// `estimate`.
     #[inline(always)]
     fn find(&self, estimate: usize, row: u32) -> usize {
         let mut start = estimate.saturating_sub(NEAR / 2);

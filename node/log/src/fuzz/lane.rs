@@ -16,13 +16,14 @@ const STEPS_MAX: usize = 64;
 /// Maximum number of segments in a script.
 const SEGMENTS_MAX: u32 = 6;
 
-/// Fuzzes the recovery of a lane. If the first byte is even, the input is a script that writes a lane and then damages its
-/// files. If it is odd, the input contains records with arbitrary fields and valid checksums.
+/// Fuzzes the recovery of a lane. If the first byte is even, the input is a script that writes a lane and
+/// then damages its files. If it is odd, the input contains records with arbitrary fields and valid
+/// checksums.
 ///
-/// **Property.** Opening never fails or panics. The content of each group that is not quarantined equals its content at some
-/// earlier moment. If that is not the last moment, recovery reports a torn tail, unless the rest of the file contains only
-/// zeros or the file is missing. Without damage recovery reports nothing. A second recovery returns the same result and no
-/// torn tail.
+/// **Property.** Opening never fails or panics. The content of each group that is not quarantined equals its
+/// content at some earlier moment. If that is not the last moment, recovery reports a torn tail, unless the
+/// rest of the file contains only zeros or the file is missing. Without damage recovery reports nothing. A
+/// second recovery returns the same result and no torn tail.
 pub fn log_recovery(bytes: &[u8]) {
     let mut input = Input::new(bytes);
     if input.read_u8().is_multiple_of(2) {
@@ -251,8 +252,8 @@ fn recover_crafted_records(input: &mut Input<'_>) {
     let (mut offset, mut seq) = (0, first_seq);
     while records.len() >= offset + HEADER_BYTES {
         let record = &mut records[offset..];
-        // Valid sequence numbers, few groups, known record types, and small indexes, so that the slots of a group fit into
-        // memory. The fuzzer controls the other fields.
+        // Valid sequence numbers, few groups, known record types, and small indexes, so that the slots of a
+        // group fit into memory. The fuzzer controls the other fields.
         record[20..28].copy_from_slice(&seq.to_le_bytes());
         record[12] %= 4;
         record[13..20].fill(0);

@@ -16,8 +16,8 @@ const UNUSED_DIVISOR: u64 = 8;
 const QUIET_BYTES_MAX: u64 = 256 << 10;
 
 impl Lanes {
-    /// Compacts the lanes with much unused space. Skips lanes with many writes since the previous call, because they soon need
-    /// their large files again, unless `is_urgent` is set.
+    /// Compacts the lanes with much unused space. Skips lanes with many writes since the previous call,
+    /// because they soon need their large files again, unless `is_urgent` is set.
     ///
     /// # Errors
     /// The first error of a lane, as for [`Lanes::compact`].
@@ -35,7 +35,8 @@ impl Lanes {
         result
     }
 
-    /// Compacts all lanes. Afterwards no file contains an entry that was purged, truncated or removed before the call.
+    /// Compacts all lanes. Afterwards no file contains an entry that was purged, truncated or removed before
+    /// the call.
     ///
     /// # Errors
     /// [`Error::LacksSpace`] or [`Error::KeepsDamage`]; the lane then continues with its present files.

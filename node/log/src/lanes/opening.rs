@@ -1,7 +1,7 @@
 //! Opens the log folder: its lock, its `FORMAT` file, and each lane.
 //!
-//! `FORMAT` stores the number of lanes. A new log writes it last, after every lane has its first segment. Without the file
-//! there are therefore no records; with it every lane has a segment.
+//! `FORMAT` stores the number of lanes. A new log writes it last, after every lane has its first segment.
+//! Without the file there are therefore no records; with it every lane has a segment.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! Damage tests: truncate or flip every byte of a small log, delete files, and tear writes. Every loss of synced data must be
-//! reported.
+//! Damage tests: truncate or flip every byte of a small log, delete files, and tear writes. Every loss of
+//! synced data must be reported.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,8 +9,8 @@ use crate::{DamageScope, Error};
 
 type Logs = BTreeMap<u64, Vec<LogEntry>>;
 
-/// Writes three groups to a log with several segments and returns the acknowledged entries. If `is_clean`, the log is closed
-/// before the folder is copied.
+/// Writes three groups to a log with several segments and returns the acknowledged entries. If `is_clean`,
+/// the log is closed before the folder is copied.
 async fn write_crashed_log(dir: &Path, is_clean: bool) -> Logs {
     let source = dir.join("source");
     let (lanes, _) = open(&source, small_options());
@@ -35,8 +35,8 @@ async fn write_crashed_log(dir: &Path, is_clean: bool) -> Logs {
     logs
 }
 
-/// Opens the folder and checks that it returns only written entries and reports every loss. Returns the number of quarantined
-/// groups.
+/// Opens the folder and checks that it returns only written entries and reports every loss. Returns the
+/// number of quarantined groups.
 async fn check_recovery(folder: &Path, logs: &Logs, context: &str) -> usize {
     let (lanes, recovery) = open(folder, small_options());
     let mut quarantined_count = 0;
@@ -186,7 +186,8 @@ async fn lost_segment_quarantines_groups_until_removed() {
         }
         lanes.close().await;
         for _ in 0..3 {
-            // No group depends on the old segments now, so the log deletes them and later recoveries report no quarantine.
+            // No group depends on the old segments now, so the log deletes them and later recoveries report
+            // no quarantine.
             let (lanes, recovery) = open(&folder, small_options());
             assert!(recovery.quarantined.is_empty(), "{recovery:?}");
             assert_eq!(read_all(&lanes.group(2).unwrap()).len(), 40);
@@ -310,7 +311,8 @@ async fn damage_before_torn_tail_persists_after_recovery() {
     }
 }
 
-/// Flips a bit first in the last run, and then in the new last run. Recovery has read and synced the second one again.
+/// Flips a bit first in the last run, and then in the new last run. Recovery has read and synced the second
+/// one again.
 #[tokio::test]
 async fn damage_is_detected_after_torn_tail_was_removed() {
     let dir = memory_dir();

@@ -29,7 +29,8 @@ async fn write_waits_for_free_disk_space() {
                 }
             }
         });
-        // The first failed write may be the `Durable` record after entry 0, before entry 1 exists. Reads continue.
+        // The first failed write may be the `Durable` record after entry 0, before entry 1 exists. Reads
+        // continue.
         wait_until(|| log.disk_full_reason().is_some() && read_all(&log).len() >= 2).await;
         assert!(log.disk_full_reason().unwrap().contains("No space"), "{op:?}");
         assert!(log.poison_error().is_none() && fault.failed_calls() > 0);

@@ -128,8 +128,8 @@ async fn run(steps: Vec<Step>) {
                 lanes = reopened;
             }
             Step::Crash => {
-                // Copying a folder during writes would mix several states. So the loops end first, and the test then adds
-                // half a record at the end of a lane.
+                // Copying a folder during writes would mix several states. So the loops end first, and the
+                // test then adds half a record at the end of a lane.
                 lanes.close().await;
                 let next = root.path().join(format!("{}", number + 1));
                 copy_folder(&folder, &next);

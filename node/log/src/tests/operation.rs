@@ -192,7 +192,8 @@ async fn slow_group_does_not_keep_old_segments() {
     assert_eq!(read_all(&lanes.group(1).unwrap()), expected);
 }
 
-/// The log copied the oldest entries behind newer ones, while entries in between were still in older segments.
+/// The log copied the oldest entries behind newer ones, while entries in between were still in older
+/// segments.
 #[tokio::test]
 async fn slow_group_with_new_entries_survives_restart() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,5 +1,5 @@
-//! Power failure after every step: the simulated disk stops after the first, second, third ... change. After the restart the
-//! log contains all acknowledged writes and nothing that was never written.
+//! Power failure after every step: the simulated disk stops after the first, second, third ... change. After
+//! the restart the log contains all acknowledged writes and nothing that was never written.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -88,7 +88,8 @@ async fn check_power_cut(changes: u64, cut: PowerCut) -> bool {
     let (lanes, recovery) =
         Lanes::open(&folder, small_options()).unwrap_or_else(|error| panic!("{context}: {error}"));
     assert!(recovery.damage.is_empty() && recovery.quarantined.is_empty(), "{context}: {recovery:?}");
-    // After an interrupted compaction, entries exist twice. The first repetition can copy both into one segment.
+    // After an interrupted compaction, entries exist twice. The first repetition can copy both into one
+    // segment.
     lanes.compact().await.unwrap();
     lanes.compact().await.unwrap();
     for (id, state) in &states {

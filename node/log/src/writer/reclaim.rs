@@ -1,11 +1,11 @@
 //! Deletes old segments, starting with the oldest.
 //!
-//! A segment can be deleted when it contains no live entries. Before the deletion, the writer copies the marks with their
-//! newest record in this segment to the end of the log, and adds a `Reclaimed` record. Both are durable before the file is
-//! deleted, and each deletion is durable before the next one.
+//! A segment can be deleted when it contains no live entries. Before the deletion, the writer copies the
+//! marks with their newest record in this segment to the end of the log, and adds a `Reclaimed` record. Both
+//! are durable before the file is deleted, and each deletion is durable before the next one.
 //!
-//! Live entries are copied to the end if they would keep too many segments alive, and in a *compaction*, which deletes all
-//! segments that existed before it.
+//! Live entries are copied to the end if they would keep too many segments alive, and in a *compaction*,
+//! which deletes all segments that existed before it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,14 +27,16 @@ impl Writer {
         self.delete_old_segments(Writer::is_worth_copying).await.map(drop)
     }
 
-    /// Starts a segment for the live records, copies them, and deletes all earlier segments. The outer error poisons the lane.
+    /// Starts a segment for the live records, copies them, and deletes all earlier segments. The outer error
+    /// poisons the lane.
     pub(super) async fn compact(&mut self) -> io::Result<Result<(), Error>> {
         let keeps_damage = Error::KeepsDamage { lane: self.lane.number };
         // Otherwise each attempt would add a segment.
         if self.must_keep_segments() || self.unreadable.is_some_and(|number| self.numbers.contains(&number)) {
             return Ok(Err(keeps_damage));
         }
-        // The addition is for the marks. A compaction that waits for space would also block the deletes that free it.
+        // The addition is for the marks. A compaction that waits for space would also block the deletes that
+        // free it.
         let needed = self.lane.lock().live_bytes() + SMALL_FILE_BYTES;
         let free_bytes = self.free_bytes();
         let missing_bytes = (needed + SMALL_FILE_BYTES).saturating_sub(free_bytes);
@@ -50,8 +52,8 @@ impl Writer {
         Ok(if is_complete { Ok(()) } else { Err(keeps_damage) })
     }
 
-    /// Deletes the segments before the active one. Stops at a segment with live entries unless `may_copy` returns true for it.
-    /// Returns whether all of them are deleted.
+    /// Deletes the segments before the active one. Stops at a segment with live entries unless `may_copy`
+    /// returns true for it. Returns whether all of them are deleted.
     async fn delete_old_segments(&mut self, may_copy: fn(&Writer, u32) -> bool) -> io::Result<bool> {
         // Copying can start new segments. The fixed bound keeps the loop from copying those again.
         let active = self.active.header.number;
@@ -94,7 +96,8 @@ impl Writer {
         for (group, kind, index, body) in self.live_index.marks_in(number) {
             self.push(kind, group, index, &body).await?;
         }
-        // The next existing segment. Numbers in between may be missing after a loss that no longer affects any group.
+        // The next existing segment. Numbers in between may be missing after a loss that no longer affects
+        // any group.
         let next = self.numbers.range(number + 1..).next().copied().unwrap_or(number + 1);
         self.push(RecordKind::Reclaimed, 0, u64::from(next), &Bytes::new()).await?;
         self.flush(true).await?;

@@ -1,4 +1,5 @@
-//! Compares the decisions over one simulated day with a golden file, and checks general properties with random loads.
+//! Compares the decisions over one simulated day with a golden file, and checks general properties with
+//! random loads.
 
 use std::fmt::Write as _;
 
@@ -28,7 +29,8 @@ fn clock(second: u64) -> String {
     format!("{:02}:{:02}:{:02}", second / 3_600, second / 60 % 60, second % 60)
 }
 
-/// Queries per second: low at night, a ramp from 06:00 to 09:00, a peak from 12:00 to 13:00, a decline from 17:00 to 21:00.
+/// Queries per second: low at night, a ramp from 06:00 to 09:00, a peak from 12:00 to 13:00, a decline from
+/// 17:00 to 21:00.
 fn demand(hour: f64) -> f64 {
     let ramp = |from: f64, to: f64| ((hour - from) / (to - from)).clamp(0.0, 1.0);
     let day = 2_000.0 + 12_000.0 * (ramp(6.0, 9.0) - ramp(17.0, 21.0));
@@ -249,7 +251,8 @@ fn changes_by_hand_are_adopted_and_gaps_reset_history() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// For any load: limits hold, scaling in removes one node at a time, and changes keep their minimum distance.
+    /// For any load: limits hold, scaling in removes one node at a time, and changes keep their minimum
+    /// distance.
     #[test]
     fn decisions_stay_in_bounds_without_flapping(
         shares in prop::collection::vec((0.0..1.2_f64, 0..120_u64, 0..200_u64, any::<bool>(), 1..5_u32), 1..40),

@@ -1,4 +1,5 @@
-//! Aliases: further names of collections. Routers resolve them when a call starts, so a change does not affect the partitions.
+//! Aliases: further names of collections. Routers resolve them when a call starts, so a change does not
+//! affect the partitions.
 
 use std::collections::BTreeMap;
 

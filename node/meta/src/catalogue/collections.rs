@@ -17,7 +17,8 @@ use flotilla_model::tenant::Tenancy;
 use super::moves::MoveKind;
 use super::{Catalogue, ChangeError, Outcome, Owner, replica_placement};
 
-/// A limit on a part of the descriptions of all collections, because the placement map must fit into one message.
+/// A limit on a part of the descriptions of all collections, because the placement map must fit into one
+/// message.
 struct SpecQuota {
     field: &'static str,
     items: &'static str,
@@ -195,8 +196,8 @@ impl Catalogue {
         Ok(Outcome::Epoch(self.next_epoch()))
     }
 
-    /// Adds partitions, which own no slots at first. With strategy `range`, splits ranges first; both halves keep their
-    /// owner.
+    /// Adds partitions, which own no slots at first. With strategy `range`, splits ranges first; both halves
+    /// keep their owner.
     pub(super) fn grow(
         &mut self,
         name: &str,

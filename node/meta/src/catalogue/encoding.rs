@@ -1,8 +1,9 @@
 //! Encodes changes, outcomes and states of the catalogue, so that data of version 0.1.0 remains readable.
 //!
-//! postcard stores no field names, so a new field inside a value would make existing logs and files unreadable. Newer settings
-//! therefore follow the value as an extension. A value without such settings has no extension, and the same bytes as in 0.1.0.
-//! Older nodes would ignore an extension, so the leader proposes one only if all nodes are upgraded.
+//! postcard stores no field names, so a new field inside a value would make existing logs and files
+//! unreadable. Newer settings therefore follow the value as an extension. A value without such settings has
+//! no extension, and the same bytes as in 0.1.0. Older nodes would ignore an extension, so the leader
+//! proposes one only if all nodes are upgraded.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,8 @@ use super::{Catalogue, Change, ChangeError, Outcome};
 
 /// A value with settings that its own serialization omits.
 pub trait Extended: Serialize + DeserializeOwned {
-    /// The omitted settings: maps with target recalls, text settings, annotations and derived vectors. The default is empty.
+    /// The omitted settings: maps with target recalls, text settings, annotations and derived vectors. The
+    /// default is empty.
     type Extension: Default + PartialEq + Serialize + DeserializeOwned;
 
     /// Returns a copy of the omitted settings.

@@ -1,4 +1,5 @@
-//! Removes nodes that are lost for good, although they have replicas. The last step of `flotilla ctl recover`.
+//! Removes nodes that are lost for good, although they have replicas. The last step of
+//! `flotilla ctl recover`.
 
 use std::collections::BTreeSet;
 
@@ -9,11 +10,12 @@ use flotilla_raft::forced_membership::has_quorum;
 use super::moves::MoveControl;
 use super::{Catalogue, ChangeError, Outcome, replica_placement};
 
-/// Number of epochs that the removal skips. Routers and partitions can have epochs that only the lost nodes had stored, and would
-/// ignore a map with a lower one.
+/// Number of epochs that the removal skips. Routers and partitions can have epochs that only the lost nodes
+/// had stored, and would ignore a map with a lower one.
 const EPOCH_GAP: u64 = 1_000_000;
 
-/// Whether the voters of a partition have a quorum without the nodes in `lost`, before and after its running change.
+/// Whether the voters of a partition have a quorum without the nodes in `lost`, before and after its running
+/// change.
 pub fn keeps_quorum(partition: &Partition, lost: &BTreeSet<NodeId>) -> bool {
     has_quorum(&partition.replicas, lost) && has_quorum(&partition.target_replicas(), lost)
 }
@@ -24,8 +26,8 @@ impl Catalogue {
         self.removed_nodes.values().any(|removed| *removed == node)
     }
 
-    /// Removes the nodes and their replicas, and aborts all moves. Replaces each partition without a remaining replica with an
-    /// empty one. Has no effect if the map contains none of the nodes.
+    /// Removes the nodes and their replicas, and aborts all moves. Replaces each partition without a
+    /// remaining replica with an empty one. Has no effect if the map contains none of the nodes.
     pub(super) fn remove_lost_nodes(&mut self, lost: &BTreeSet<NodeId>) -> Result<Outcome, ChangeError> {
         let (removed, survivors): (Vec<Node>, Vec<Node>) =
             self.map.nodes.iter().cloned().partition(|node| lost.contains(&node.id));
@@ -65,8 +67,8 @@ impl Catalogue {
         Ok(Outcome::Epoch(epoch))
     }
 
-    /// Replaces each partition without replicas with a new one that owns the same slots. It gets a new id, so that it never mixes
-    /// with remains of the former Raft group.
+    /// Replaces each partition without replicas with a new one that owns the same slots. It gets a new id, so
+    /// that it never mixes with remains of the former Raft group.
     fn replace_empty_partitions(&mut self) {
         let map = self.map.share();
         let mut nodes: Vec<&Node> = map.nodes.iter().filter(|node| node.accepts_replicas()).collect();
@@ -90,7 +92,8 @@ fn partitions_mut(map: &mut PlacementMap) -> impl Iterator<Item = &mut Partition
     map.collections.iter_mut().flat_map(|collection| &mut collection.partitions)
 }
 
-/// Returns a read replica that must become a shard node, because a partition or the whole cluster has no other.
+/// Returns a read replica that must become a shard node, because a partition or the whole cluster has no
+/// other.
 fn needed_read_replica(map: &PlacementMap) -> Option<NodeId> {
     let mut without_voters = map.partitions().filter(|(_, partition)| partition.replicas.is_empty());
     let only_copy = without_voters.find_map(|(_, partition)| partition.learners.first().copied());

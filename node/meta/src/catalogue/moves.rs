@@ -1,8 +1,9 @@
 //! Moves of replicas between nodes, and of slots between partitions.
 //!
-//! A move is queued, started and ended. A started move is part of the map, and the leader of its partition carries it out.
-//! Moves start in the order of their ids: one at a time per partition, and one slot move at a time per collection. An abort
-//! removes the change from the map, and the leader then undoes it. Ended moves cannot be aborted.
+//! A move is queued, started and ended. A started move is part of the map, and the leader of its partition
+//! carries it out. Moves start in the order of their ids: one at a time per partition, and one slot move at a
+//! time per collection. An abort removes the change from the map, and the leader then undoes it. Ended moves
+//! cannot be aborted.
 
 use std::collections::BTreeMap;
 
@@ -262,7 +263,8 @@ impl Catalogue {
                     return Err(format!("node {unknown} is not a member"));
                 }
                 if let Some(learner) = add.or(remove).filter(|node| learners.contains(node)) {
-                    // A learner has no vote: the map changes at once, and the move ends when the Raft group matches the map.
+                    // A learner has no vote: the map changes at once, and the move ends when the Raft group
+                    // matches the map.
                     partition.learners.retain(|node| *node != learner);
                     partition.learners.extend(add);
                     partition.change = Some(ReplicaChange { id, add: None, remove: None });

@@ -12,8 +12,8 @@ use super::{Catalogue, ChangeError, Outcome, scaling};
 const META_VOTERS: usize = 3;
 
 impl Catalogue {
-    /// Adds a node, or updates a known one. A new node gets an id. Rejects a removed node, an ordinal that belongs to
-    /// another node, and a known identity with another id.
+    /// Adds a node, or updates a known one. A new node gets an id. Rejects a removed node, an ordinal that
+    /// belongs to another node, and a known identity with another id.
     pub(super) fn add_node(&mut self, mut node: Node) -> Result<Outcome, ChangeError> {
         if let Some(id) = self.removed_nodes.get(&node.uuid) {
             let reason =
@@ -139,12 +139,13 @@ impl Catalogue {
         Ok(Outcome::Epoch(self.map.epoch))
     }
 
-    /// Returns the replicas that the meta group should have: voters on three shard nodes, or on one if fewer than three can vote, and
-    /// learners on all other nodes. `leader` is one of the present `voters`.
+    /// Returns the replicas that the meta group should have: voters on three shard nodes, or on one if fewer
+    /// than three can vote, and learners on all other nodes. `leader` is one of the present `voters`.
     ///
-    /// Active nodes vote first. The voters are spread over the zones, so that the group survives the loss of one of three zones.
-    /// Otherwise, present voters stay. A draining node can vote as long as it stores replicas, so that three running nodes have three
-    /// voters. An unreachable voter stays until a reachable node can replace it.
+    /// Active nodes vote first. The voters are spread over the zones, so that the group survives the loss of
+    /// one of three zones. Otherwise, present voters stay. A draining node can vote as long as it stores
+    /// replicas, so that three running nodes have three voters. An unreachable voter stays until a reachable
+    /// node can replace it.
     pub fn desired_meta_group(
         &self,
         voters: &BTreeSet<NodeId>,

@@ -1,20 +1,24 @@
-//! Atomic replacement of the records that match a filter: every reader sees either the old records or the new ones.
+//! Atomic replacement of the records that match a filter: every reader sees either the old records or the new
+//! ones.
 //!
 //! 1. **Open** registers the replacement. The partitions then stage the new records.
-//! 2. **Commit** creates a new generation of the collection, and with it a new epoch. Each partition applies its staged
-//!    records before it answers requests with that epoch. It then rejects requests with the former epoch, and the router
-//!    repeats them. So no reader sees a partial replacement.
-//! 3. **Close** cancels a replacement. The router that opened it does this, or a partition that waited too long. A change of
-//!    the collection's fields or slots also cancels it, as the staged records no longer fit.
+//! 2. **Commit** creates a new generation of the collection, and with it a new epoch. Each partition applies
+//!    its staged records before it answers requests with that epoch. It then rejects requests with the former
+//!    epoch, and the router repeats them. So no reader sees a partial replacement.
+//! 3. **Close** cancels a replacement. The router that opened it does this, or a partition that waited too
+//!    long. A change of the collection's fields or slots also cancels it, as the staged records no longer
+//!    fit.
 //!
-//! A client can repeat its request. Each attempt is a replacement of its own, and the newest one cancels the others, so that the
-//! staged records of two attempts never mix. After the commit, every attempt returns the committed replacement.
+//! A client can repeat its request. Each attempt is a replacement of its own, and the newest one cancels the
+//! others, so that the staged records of two attempts never mix. After the commit, every attempt returns the
+//! committed replacement.
 //!
-//! **Slot moves.** No replacement opens while slots of the collection move, and a move only begins after all open replacements
-//! have ended. The order of the changes in this catalogue decides which of both waits, so they never block each other.
+//! **Slot moves.** No replacement opens while slots of the collection move, and a move only begins after all
+//! open replacements have ended. The order of the changes in this catalogue decides which of both waits, so
+//! they never block each other.
 //!
-//! Only the newest replacements are stored. A commit contains the generation that all partitions have reached, so that a
-//! replacement is kept until every partition has applied it.
+//! Only the newest replacements are stored. A commit contains the generation that all partitions have
+//! reached, so that a replacement is kept until every partition has applied it.
 
 use flotilla_model::ids::CollectionId;
 use flotilla_model::limits::{REPLACES_KEPT_MAX, REPLACES_OPEN_MAX};
@@ -48,8 +52,8 @@ pub enum ReplacementPhase {
 }
 
 impl Catalogue {
-    /// Applies a step of a replacement. Steps are idempotent: they return a committed replacement unchanged. `Open` also
-    /// returns it if another attempt of the request was committed.
+    /// Applies a step of a replacement. Steps are idempotent: they return a committed replacement unchanged.
+    /// `Open` also returns it if another attempt of the request was committed.
     pub(super) fn replace(
         &mut self,
         collection: CollectionId,

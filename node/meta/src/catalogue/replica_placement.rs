@@ -17,8 +17,8 @@ pub struct PlacementLoad {
     pub leaders: f64,
 }
 
-/// Returns the number of replicas for a replication factor in a cluster with this number of nodes. The factor 0 means one replica
-/// per node, up to the default.
+/// Returns the number of replicas for a replication factor in a cluster with this number of nodes. The factor
+/// 0 means one replica per node, up to the default.
 pub fn replica_count(replication_factor: u32, nodes: usize) -> u32 {
     match replication_factor {
         0 => u32::try_from(nodes).unwrap_or(u32::MAX).clamp(1, REPLICATION_FACTOR_DEFAULT),
@@ -58,8 +58,8 @@ pub fn loads(map: &PlacementMap) -> BTreeMap<NodeId, PlacementLoad> {
     loads
 }
 
-/// Chooses nodes for the replicas of `count` new partitions. `nodes` must contain at least `replicas` nodes. The first node
-/// of each partition is its preferred leader.
+/// Chooses nodes for the replicas of `count` new partitions. `nodes` must contain at least `replicas` nodes.
+/// The first node of each partition is its preferred leader.
 pub fn place_replicas(
     map: &PlacementMap,
     nodes: &[&Node],

@@ -25,7 +25,8 @@ pub struct RestoredCollection {
 }
 
 impl Catalogue {
-    /// The new collection receives the present aliases of the replaced one. An error changes nothing. Idempotent.
+    /// The new collection receives the present aliases of the replaced one. An error changes nothing.
+    /// Idempotent.
     pub(super) fn restore_over(
         &mut self,
         mut restored: RestoredCollection,
@@ -74,7 +75,8 @@ impl Catalogue {
         let placement = placement.clone();
         for alias in aliases {
             if self.map.resolve(&alias).is_none() {
-                // The collection exists already. The caller finds the aliases that exceed the limit in the map.
+                // The collection exists already. The caller finds the aliases that exceed the limit in the
+                // map.
                 let _skipped =
                     self.update_aliases(vec![AliasChange::Set { alias, collection: name.clone() }]);
             }

@@ -1,12 +1,13 @@
 //! Scaling of shard nodes: the requested number, and the number that is safe.
 //!
-//! As in a StatefulSet, the nodes with the highest ordinals leave first. An operator requests a number of nodes
-//! ([`ScaleTarget::target`]). The nodes beyond it are drained: `MetaController` moves their replicas away. A node is **released**
-//! when it is draining, holds no voting replica and has no vote in the meta group. Only then may its process stop for good.
-//! The **floor** is the highest ordinal that is not released, plus one. With fewer nodes, data would be lost.
+//! As in a StatefulSet, the nodes with the highest ordinals leave first. An operator requests a number of
+//! nodes ([`ScaleTarget::target`]). The nodes beyond it are drained: `MetaController` moves their replicas
+//! away. A node is **released** when it is draining, holds no voting replica and has no vote in the meta
+//! group. Only then may its process stop for good. The **floor** is the highest ordinal that is not released,
+//! plus one. With fewer nodes, data would be lost.
 //!
-//! Raising or cancelling a request reactivates nodes and aborts their moves. It does not affect nodes that an operator
-//! drained manually.
+//! Raising or cancelling a request reactivates nodes and aborts their moves. It does not affect nodes that an
+//! operator drained manually.
 
 use std::collections::BTreeSet;
 
@@ -54,7 +55,8 @@ pub fn replicas_per_partition_max(map: &PlacementMap) -> u32 {
     u32::try_from(replicas.max().unwrap_or(0)).unwrap_or(u32::MAX)
 }
 
-/// Number of partitions with a voting replica on the node, including replicas that are being added or removed.
+/// Number of partitions with a voting replica on the node, including replicas that are being added or
+/// removed.
 pub fn voting_replicas(map: &PlacementMap, node: NodeId) -> usize {
     let on_node = map.partitions().filter(|(_, partition)| {
         partition.replicas.contains(&node)
@@ -78,8 +80,8 @@ pub fn is_scale_in_safe(map: &PlacementMap) -> bool {
     floor(map) < ordinals_end(shards(map))
 }
 
-/// Returns the highest ordinal plus one, or the number of nodes if that is larger (some may have no ordinal). A draining node without
-/// an ordinal does not count: it has usually lost its ordinal to its successor.
+/// Returns the highest ordinal plus one, or the number of nodes if that is larger (some may have no ordinal).
+/// A draining node without an ordinal does not count: it has usually lost its ordinal to its successor.
 fn ordinals_end<'a>(nodes: impl Iterator<Item = &'a Node>) -> u32 {
     let nodes = nodes.filter(|node| node.ordinal.is_some() || node.accepts_replicas());
     let (count, ordinal) = nodes.fold((0_u32, 0), |(count, highest), node| {

@@ -1,7 +1,7 @@
 //! Tenants: the owners of collections, and their limits.
 //!
-//! Each collection stores the limits of its tenant, so a change of the limits updates the collections. The catalogue has no
-//! entry for a tenant without collections.
+//! Each collection stores the limits of its tenant, so a change of the limits updates the collections. The
+//! catalogue has no entry for a tenant without collections.
 
 use std::collections::BTreeSet;
 

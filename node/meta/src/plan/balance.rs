@@ -1,7 +1,7 @@
 //! Evens out the replicas and the leaders of the nodes, relative to their weights.
 //!
-//! The cost of a replica is the sum of three parts, each 1 on average: its existence, its bytes and its requests. So few large or busy
-//! partitions are spread first, and many small ones by their number.
+//! The cost of a replica is the sum of three parts, each 1 on average: its existence, its bytes and its
+//! requests. So few large or busy partitions are spread first, and many small ones by their number.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +13,8 @@ use super::{MOVES_MAX, PlanInput, Planner};
 /// Partitions that are smaller or less busy than this on average differ too little to be worth a move.
 const MEAN_BYTES_MIN: f64 = (16 << 20) as f64;
 const MEAN_REQUESTS_PER_SECOND_MIN: f64 = 10.0;
-/// Two nodes must differ by this many times the cost of a partition before it moves. Above 1, so that it does not move back when its
-/// cost changes a little.
+/// Two nodes must differ by this many times the cost of a partition before it moves. Above 1, so that it does
+/// not move back when its cost changes a little.
 const GAP_MIN: f64 = 1.5;
 /// The cluster moves replicas by itself if two nodes differ by more than this share of the mean.
 const IMBALANCE_MAX: f64 = 0.2;
@@ -84,7 +84,8 @@ impl Distribution {
         *self.sums.entry(to).or_default() += cost;
     }
 
-    /// Returns the next transfer: the most costly partition that `can_move` allows between the two nodes that differ most.
+    /// Returns the next transfer: the most costly partition that `can_move` allows between the two nodes that
+    /// differ most.
     fn next_transfer<'a>(
         &self,
         nodes: &[&'a Node],
@@ -138,7 +139,8 @@ pub fn preferred_leaders(map: &PlacementMap, input: &PlanInput) -> BTreeMap<Part
 }
 
 impl Planner<'_> {
-    /// Moves one replica at a time from a fuller to an emptier node, until that no longer helps. Includes the planned moves.
+    /// Moves one replica at a time from a fuller to an emptier node, until that no longer helps. Includes the
+    /// planned moves.
     pub(super) fn balance_replicas(&mut self, moves_max: usize) {
         let map = self.map;
         let nodes = self.input.available_nodes(map);

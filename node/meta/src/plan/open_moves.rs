@@ -11,8 +11,8 @@ use super::{Goal, Plan, PlanInput, plan_from};
 use crate::catalogue::moves::{Move, MoveKind, MoveState};
 use crate::catalogue::replica_placement;
 
-/// Returns the moves that `goal` still requires after the open moves, without queuing them. The plan also contains the open moves that
-/// serve the same goal, and those that have become impossible.
+/// Returns the moves that `goal` still requires after the open moves, without queuing them. The plan also
+/// contains the open moves that serve the same goal, and those that have become impossible.
 pub fn plan_behind(
     open: &[Move],
     map: Arc<PlacementMap>,
@@ -93,7 +93,8 @@ fn serves_goal(kind: &MoveKind, goal: &Goal) -> bool {
     }
 }
 
-/// Returns the map as it will be when these moves of voting replicas have ended. All other changes are removed.
+/// Returns the map as it will be when these moves of voting replicas have ended. All other changes are
+/// removed.
 fn map_after(open: &[&Move], mut map: Arc<PlacementMap>) -> Arc<PlacementMap> {
     let mut changes: BTreeMap<PartitionId, Vec<ReplicaChange>> = BTreeMap::new();
     for m in open {

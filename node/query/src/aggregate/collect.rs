@@ -1,8 +1,8 @@
 //! Computes one aggregation over one segment, block by block.
 //!
-//! A collector computes a separate result for each group of its parent aggregation; at the top level, all rows are in one
-//! group. Each row is passed with the number of its parent group. Texts are counted by number; the texts themselves are read
-//! once at the end.
+//! A collector computes a separate result for each group of its parent aggregation; at the top level, all
+//! rows are in one group. Each row is passed with the number of its parent group. Texts are counted by
+//! number; the texts themselves are read once at the end.
 
 use std::collections::hash_map::Entry;
 
@@ -18,8 +18,8 @@ use super::field_reader::{FieldReader, FieldReaders, datum};
 use super::prefixes::Prefixes;
 use super::{AggregateError, check_bytes, too_many_groups};
 
-/// Maximum number of values of one step, unless a single row has more. At least the rows of a block. With lists and nested groups,
-/// a block can have billions of values.
+/// Maximum number of values of one step, unless a single row has more. At least the rows of a block. With
+/// lists and nested groups, a block can have billions of values.
 const STEP_VALUES: usize = 4_096;
 /// Minimum number of values between two measurements of the memory of a collector.
 const MEASUREMENT_VALUES: usize = 64 << 10;
@@ -82,7 +82,8 @@ pub(super) enum GroupValue {
 }
 
 impl<'a> Collector<'a> {
-    /// Creates a collector for `groups` parent groups: 1 at the top level, 0 for nested aggregations, which grow later.
+    /// Creates a collector for `groups` parent groups: 1 at the top level, 0 for nested aggregations, which
+    /// grow later.
     pub(super) fn new(
         named: &'a NamedAggregation,
         readers: &mut FieldReaders<'a>,
@@ -122,8 +123,8 @@ impl<'a> Collector<'a> {
         })
     }
 
-    /// Adds rows of the current block, as pairs of (position in the block, parent group) in order of position. `total_bytes` is the
-    /// measured memory of all collectors.
+    /// Adds rows of the current block, as pairs of (position in the block, parent group) in order of
+    /// position. `total_bytes` is the measured memory of all collectors.
     pub(super) fn collect(
         &mut self,
         mut rows: &[(u32, u32)],

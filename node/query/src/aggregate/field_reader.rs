@@ -203,8 +203,8 @@ impl FieldReader<'_> {
         self.cells.get(start as usize..end as usize).unwrap_or_default()
     }
 
-    /// Calls `callback` with the group and each cell of these rows. `rows` contains pairs of (position in the block, group) in
-    /// order of position. Rows without cells cost nothing if most rows have none.
+    /// Calls `callback` with the group and each cell of these rows. `rows` contains pairs of (position in the
+    /// block, group) in order of position. Rows without cells cost nothing if most rows have none.
     pub(super) fn for_each(&self, rows: &[(u32, u32)], mut callback: impl FnMut(u32, ColumnValue)) {
         if let Some(cells) = self.singles() {
             let pairs =

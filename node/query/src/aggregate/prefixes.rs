@@ -1,8 +1,10 @@
-//! Groups texts by their prefix: assigns a prefix to each term of a column, and to each text that exists only in payloads.
+//! Groups texts by their prefix: assigns a prefix to each term of a column, and to each text that exists only
+//! in payloads.
 //!
-//! The terms of a column are sorted, so the terms with the same prefix form a range of ordinals. Every row needs a lookup of
-//! its ordinal, in random order. A small table with the start of each search fits into the L1 cache; a table with an entry for
-//! each term would not. For 400,000 terms with 40 prefixes, it takes 8 KB instead of 1.6 MB.
+//! The terms of a column are sorted, so the terms with the same prefix form a range of ordinals. Every row
+//! needs a lookup of its ordinal, in random order. A small table with the start of each search fits into the
+//! L1 cache; a table with an entry for each term would not. For 400,000 terms with 40 prefixes, it takes 8 KB
+//! instead of 1.6 MB.
 
 use flotilla_model::aggregate::truncate_chars;
 use flotilla_storage::Fault;

@@ -1,4 +1,5 @@
-//! Converts the intermediate results of collectors to results that can be merged with those of other segments.
+//! Converts the intermediate results of collectors to results that can be merged with those of other
+//! segments.
 
 use flotilla_model::aggregate::{
     DistinctCounter, DistinctMode, Group, GroupName, Groups, PartialAggregation,

@@ -468,7 +468,8 @@ fn records_without_a_group_are_counted() {
 
 #[test]
 fn order_by_metric_is_exact_over_partitions() {
-    // In each partition, 20,000 groups have more records than the group with the largest sum, and another is larger there.
+    // In each partition, 20,000 groups have more records than the group with the largest sum, and another is
+    // larger there.
     let rows = |decoy: i64| {
         let row = |n: i64, x: i64| {
             Payload::from([("whole".to_owned(), Value::Int(n)), ("free".to_owned(), Value::Int(x))])

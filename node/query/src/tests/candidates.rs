@@ -32,7 +32,8 @@ fn segment_with_most_hits_is_searched_with_all_candidates() {
     let result = search(&views(&segments), &spec(Distance::Dot), &request, &|| false).unwrap();
     let keys: Vec<Key> = result.hits.into_iter().map(|hit| hit.key).collect();
     assert_eq!(keys, (18_000..18_010).map(Key::Number).collect::<Vec<_>>());
-    // 90 % of the rows need 100 * 0.9 ^ 0.4 candidates. The other segment was searched with 40 candidates first.
+    // 90 % of the rows need 100 * 0.9 ^ 0.4 candidates. The other segment was searched with 40 candidates
+    // first.
     assert_eq!(result.plan.steps, [SegmentPlan::Graph { ef: 96 }, SegmentPlan::Graph { ef: 100 }]);
 
     // The second search of a segment must not count as another use of the filter.

@@ -1,4 +1,5 @@
-//! Compares grouped searches of one partition with a simple implementation that assigns all hits to their groups.
+//! Compares grouped searches of one partition with a simple implementation that assigns all hits to their
+//! groups.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,8 @@ fn in_groups(
     PartitionSearch { limit: groups, grouping: Some(Grouping { by: by(), size, only }), ..request }
 }
 
-/// Assigns the records to a few groups of very different sizes. Some records are in several groups, some in none.
+/// Assigns the records to a few groups of very different sizes. Some records are in several groups, some in
+/// none.
 fn regrouped(mut segments: Vec<NaiveSegment>) -> Vec<NaiveSegment> {
     for row in segments.iter_mut().flat_map(|segment| &mut segment.rows) {
         let value = match row.version % 101 {

@@ -1,5 +1,5 @@
-//! Measures the recall of planned searches over real stores: with filters of different selectivity and correlation with the
-//! query, and after many deletions.
+//! Measures the recall of planned searches over real stores: with filters of different selectivity and
+//! correlation with the query, and after many deletions.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -121,7 +121,8 @@ impl RecallFixture {
     }
 }
 
-/// Returns queries distributed like the records, sorted by their first value and cut to this range in thousandths.
+/// Returns queries distributed like the records, sorted by their first value and cut to this range in
+/// thousandths.
 fn queries(thousandths: std::ops::Range<usize>) -> Vec<Vec<f32>> {
     let mut all: Vec<Vec<f32>> = (0..QUERIES * 4).map(|n| vector(500_000 + n)).collect();
     all.sort_by(|a, b| a[0].total_cmp(&b[0]));
@@ -163,8 +164,8 @@ fn filtered_search_has_high_recall() {
     }
 }
 
-/// The records form 6 large clusters of random vectors, which are hard for quantized codes: with 1 or 2 candidates per hit, the
-/// recall of binary and product codes is 0.2 to 0.3 lower than with 10.
+/// The records form 6 large clusters of random vectors, which are hard for quantized codes: with 1 or 2
+/// candidates per hit, the recall of binary and product codes is 0.2 to 0.3 lower than with 10.
 #[test]
 #[ignore = "slow"]
 fn default_search_reaches_the_target_recall_at_every_limit() {
@@ -192,7 +193,8 @@ fn default_search_reaches_the_target_recall_at_every_limit() {
     }
 }
 
-/// After half of the records were deleted and as many inserted, the recall must be that of a newly built graph.
+/// After half of the records were deleted and as many inserted, the recall must be that of a newly built
+/// graph.
 #[test]
 fn recall_survives_deletes_and_inserts() {
     const ROWS: u64 = 4_000;
@@ -222,7 +224,8 @@ fn recall_survives_deletes_and_inserts() {
     }
 }
 
-/// Returns the recall of searches over all fixtures, which each contain one partition, and the number of computed distances.
+/// Returns the recall of searches over all fixtures, which each contain one partition, and the number of
+/// computed distances.
 fn measure_partitions(fixtures: &[RecallFixture], queries: &[Vec<f32>]) -> (f64, u64) {
     let mut found = 0;
     let mut distances = 0;
@@ -387,7 +390,8 @@ fn multi_vector_search_has_high_recall() {
     }
 }
 
-/// The best records are moderately similar to all vectors of the query, so the nearest vectors of each miss half of them.
+/// The best records are moderately similar to all vectors of the query, so the nearest vectors of each miss
+/// half of them.
 #[test]
 #[ignore = "slow"]
 fn multivectors_with_unrelated_members_reach_the_target() {

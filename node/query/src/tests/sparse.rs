@@ -1,4 +1,5 @@
-//! Compares searches by a sparse vector, and their inverse document frequencies, with a simple implementation over all records.
+//! Compares searches by a sparse vector, and their inverse document frequencies, with a simple implementation
+//! over all records.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

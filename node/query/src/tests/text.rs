@@ -1,5 +1,6 @@
-//! Compares text searches over real stores (growing, frozen, sealed, compacted, with deleted rows) with a simple implementation
-//! over all records. Also checks that one partition and several return identical scores.
+//! Compares text searches over real stores (growing, frozen, sealed, compacted, with deleted rows) with a
+//! simple implementation over all records. Also checks that one partition and several return identical
+//! scores.
 
 mod exhaustive;
 mod pruning;
@@ -137,7 +138,8 @@ impl TextFixture {
     }
 }
 
-/// Applies random steps, which depend only on `rng`. The field is first declared as `before`, later as `kind`.
+/// Applies random steps, which depend only on `rng`. The field is first declared as `before`, later as
+/// `kind`.
 fn build(rng: &mut TestRandom, before: Option<&FieldType>, kind: &FieldType) -> TextFixture {
     let mut fixture = TextFixture::new(before);
     for step in 0..14 {
@@ -289,7 +291,8 @@ fn search_alone(segments: &[&dyn SegmentView], case: &Case) -> Result<SearchResu
     search(segments, &spec(None), &request, &|| false)
 }
 
-/// Returns the best hits of all partitions: keys and the bits of their scores. A partition is a list of segments.
+/// Returns the best hits of all partitions: keys and the bits of their scores. A partition is a list of
+/// segments.
 fn best_of_partitions(partitions: &[Vec<&dyn SegmentView>], case: &Case) -> Vec<(Key, u32)> {
     let counts = (0..case.query.terms.fields.len()).map(|field| field_counts(partitions, case, field));
     let text = Some(case.query.with_counts(counts.collect()).0);
@@ -377,7 +380,8 @@ fn beginning_of_a_word_finds_its_records() {
     }
 }
 
-/// Searches for all beginnings of the words, of which each record contains one. Half of the records are sealed.
+/// Searches for all beginnings of the words, of which each record contains one. Half of the records are
+/// sealed.
 fn check_beginnings(kind: &FieldType, words: &[&str]) {
     let mut parts = [TextFixture::new(Some(kind)), TextFixture::new(Some(kind))];
     for (n, word) in words.iter().enumerate() {

@@ -34,13 +34,13 @@ const NAMES: [&str; 16] = [
 const REPLICA_FILES: [(&str, &[u8]); 2] = [("MANIFEST", b"the replica's own"), ("seg-1/keys", b"its keys")];
 const UNRELATED_CONTENT: &[u8] = b"somebody else's";
 
-/// Fuzzes the receiver of a snapshot. The input selects the offered files, the received pieces, and whether the transfer
-/// completes.
+/// Fuzzes the receiver of a snapshot. The input selects the offered files, the received pieces, and whether
+/// the transfer completes.
 ///
-/// **Property.** Before the transfer is complete, it changes only the staging folder; afterwards only the replica's folder.
-/// An interrupted transfer changes nothing, even after a restart. After a complete transfer the folder contains exactly the
-/// offered files with their lengths and checksums. The receiver never panics, and it does not allocate memory for a length
-/// that is only announced.
+/// **Property.** Before the transfer is complete, it changes only the staging folder; afterwards only the
+/// replica's folder. An interrupted transfer changes nothing, even after a restart. After a complete transfer
+/// the folder contains exactly the offered files with their lengths and checksums. The receiver never panics,
+/// and it does not allocate memory for a length that is only announced.
 pub fn snapshot(bytes: &[u8]) {
     let mut input = Input::new(bytes);
     let root = fuzz::temp_folder();

@@ -1,5 +1,5 @@
-//! `applied-in-order`: a replica applies entry n directly after entry n - 1. A gap loses writes and a repetition applies them
-//! twice; in both cases the replicas diverge.
+//! `applied-in-order`: a replica applies entry n directly after entry n - 1. A gap loses writes and a
+//! repetition applies them twice; in both cases the replicas diverge.
 
 use flotilla_model::ids::LogIndex;
 

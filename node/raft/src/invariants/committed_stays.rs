@@ -1,5 +1,5 @@
-//! `committed-stays`: a committed entry is never truncated from the log. Otherwise the replica loses an acknowledged write or
-//! replaces it with another one.
+//! `committed-stays`: a committed entry is never truncated from the log. Otherwise the replica loses an
+//! acknowledged write or replaces it with another one.
 
 use flotilla_model::ids::LogIndex;
 
@@ -8,7 +8,8 @@ use super::InvariantViolation;
 /// Id of the invariant.
 pub const ID: &str = "committed-stays";
 
-/// Checks a truncation of all entries after `last` (all entries if `None`). `committed` is the last committed entry.
+/// Checks a truncation of all entries after `last` (all entries if `None`). `committed` is the last committed
+/// entry.
 ///
 /// # Errors
 /// If the truncation would remove a committed entry.

@@ -1,5 +1,5 @@
-//! `purge-behind-state`: an entry is purged from the log only after its effect is durable in the state machine. Otherwise the
-//! write is lost after a restart.
+//! `purge-behind-state`: an entry is purged from the log only after its effect is durable in the state
+//! machine. Otherwise the write is lost after a restart.
 
 use flotilla_model::ids::LogIndex;
 

@@ -1,5 +1,5 @@
-//! `vote-goes-forward`: a replica never replaces its vote with an earlier one. Otherwise it could vote twice in one term, and
-//! two leaders would acknowledge contradicting writes.
+//! `vote-goes-forward`: a replica never replaces its vote with an earlier one. Otherwise it could vote twice
+//! in one term, and two leaders would acknowledge contradicting writes.
 
 use std::cmp::Ordering;
 use std::fmt::Debug;

@@ -1,11 +1,11 @@
 //! Sends the appends of many groups to one other node over a single stream.
 //!
-//! All waiting appends are sent as one message, and so are the responses, because a message costs much more than its content.
-//! A heartbeat may wait a short time ([`Append::delay_max`]); the next message then includes it. If the stream breaks, all its
-//! pending appends fail, and the next append opens a new stream.
+//! All waiting appends are sent as one message, and so are the responses, because a message costs much more
+//! than its content. A heartbeat may wait a short time ([`Append::delay_max`]); the next message then
+//! includes it. If the stream breaks, all its pending appends fail, and the next append opens a new stream.
 //!
-//! Measured on 2026-11-21: with separate calls, the heartbeats of 68 idle groups on three nodes used 33 % of a node's CPU
-//! time.
+//! Measured on 2026-11-21: with separate calls, the heartbeats of 68 idle groups on three nodes used 33 % of
+//! a node's CPU time.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -66,8 +66,8 @@ struct QueuedAppend {
 }
 
 impl AppendQueue {
-    /// Creates a queue over `channel` to the recipient `to`. Opens the stream with the first append. `guard` receives the
-    /// marks in the responses.
+    /// Creates a queue over `channel` to the recipient `to`. Opens the stream with the first append. `guard`
+    /// receives the marks in the responses.
     pub fn new(channel: AuthenticatedChannel, to: peer::To, guard: Arc<RollbackGuard>) -> AppendQueue {
         let (queue, receiver) = mpsc::channel(QUEUE_MAX);
         let command_set = SharedCommandSet::default();
@@ -75,7 +75,8 @@ impl AppendQueue {
         AppendQueue { queue, command_set }
     }
 
-    /// Returns the newest set of commands that the other node can apply, or `None` if it has not responded yet.
+    /// Returns the newest set of commands that the other node can apply, or `None` if it has not responded
+    /// yet.
     pub fn command_set(&self) -> Option<u32> {
         *self.command_set.lock()
     }
@@ -250,7 +251,8 @@ mod tests {
 
     use super::*;
 
-    /// Responds to each append with its own head, rejects those of group 7, and closes the stream on the head `end`.
+    /// Responds to each append with its own head, rejects those of group 7, and closes the stream on the head
+    /// `end`.
     #[derive(Clone, Default)]
     struct Echo(Arc<Mutex<Vec<usize>>>);
 

@@ -18,8 +18,8 @@ pub fn simulate(connect: fn(&Endpoint) -> Channel) {
     let _ = SIMULATED.set(connect);
 }
 
-/// Returns a channel that connects on first use and reconnects after a failure. It authenticates with the credentials in
-/// `trust`.
+/// Returns a channel that connects on first use and reconnects after a failure. It authenticates with the
+/// credentials in `trust`.
 pub fn connect_lazy(endpoint: &Endpoint, trust: &ClusterTrust) -> AuthenticatedChannel {
     #[cfg(any(test, feature = "sim"))]
     if let Some(connect) = SIMULATED.get() {

@@ -1,8 +1,10 @@
-//! Stores the rejected records of requests that were decided record by record, so that a repeated request returns them again.
+//! Stores the rejected records of requests that were decided record by record, so that a repeated request
+//! returns them again.
 //!
-//! The window stores the number of written records with each request ([`super`]). Most requests have no rejected records, so
-//! their lists are stored separately here, with at most [`BYTES_MAX`] per window. If a window exceeds this size, it evicts
-//! the oldest list by log index. It still marks the request, so that the reply never claims that all records were written.
+//! The window stores the number of written records with each request ([`super`]). Most requests have no
+//! rejected records, so their lists are stored separately here, with at most [`BYTES_MAX`] per window. If a
+//! window exceeds this size, it evicts the oldest list by log index. It still marks the request, so that the
+//! reply never claims that all records were written.
 
 use std::collections::{BTreeMap, BTreeSet};
 

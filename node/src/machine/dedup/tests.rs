@@ -67,7 +67,8 @@ fn key(number: u64) -> Vec<u8> {
     Key::Number(number).to_bytes()
 }
 
-/// Returns the area of these slots. Slot 0 contains the keys below 10, slot 1 the other keys below 20, and so on.
+/// Returns the area of these slots. Slot 0 contains the keys below 10, slot 1 the other keys below 20, and so
+/// on.
 fn area_of_tens(slots: &[usize]) -> KeySet {
     let splits = vec![10.into(), 20.into(), 30.into()];
     KeySet::of(&Strategy::Range { splits }, slots.iter().copied())
@@ -155,7 +156,8 @@ fn filter_requests_are_counted_where_applied() {
         second.record(window, id(1, 2), 8, 3);
     }
     assert_eq!(reported_count(&second, id(1, 2)), 6);
-    // Moves one part of the piece to another partition, and then the rest. Changes made here are still counted here, once.
+    // Moves one part of the piece to another partition, and then the rest. Changes made here are still
+    // counted here, once.
     for (n, slot) in (2..).zip([1, 2]) {
         second
             .export_replies(&area_of_tens(&[slot]))

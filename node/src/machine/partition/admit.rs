@@ -1,7 +1,8 @@
-//! The first step of every write: separates new requests from repeated ones, and checks whether the keys can be written here.
+//! The first step of every write: separates new requests from repeated ones, and checks whether the keys can
+//! be written here.
 //!
-//! Repeated requests are answered from the deduplication windows of their keys ([`dedup`](crate::machine::dedup)). Keys that
-//! are moving are rejected ([`moves`](crate::machine::moves)).
+//! Repeated requests are answered from the deduplication windows of their keys
+//! ([`dedup`](crate::machine::dedup)). Keys that are moving are rejected ([`moves`](crate::machine::moves)).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +26,8 @@ pub(super) struct AdmittedItems<T> {
 }
 
 impl PartitionMachine {
-    /// Returns the keys that cannot be written here, because the partition gave them away or does not own them yet.
+    /// Returns the keys that cannot be written here, because the partition gave them away or does not own
+    /// them yet.
     fn closed(&self) -> &KeySet {
         #[cfg(feature = "sim")]
         if flotilla_env::planted::has(flotilla_env::planted::Bug::EpochUnchecked) {
@@ -34,7 +36,8 @@ impl PartitionMachine {
         &self.presence.write_closed
     }
 
-    /// Separates the new items of a command from the repeated ones. Rejects the command if a new item cannot be written here.
+    /// Separates the new items of a command from the repeated ones. Rejects the command if a new item cannot
+    /// be written here.
     pub(super) fn admit<T>(
         &self,
         request: Option<RequestId>,
@@ -79,8 +82,8 @@ impl PartitionMachine {
         Ok(admitted)
     }
 
-    /// Like [`PartitionMachine::admit`], for a request by filter, which applies to all keys. The previous owner of a piece
-    /// reports the changes that it made itself.
+    /// Like [`PartitionMachine::admit`], for a request by filter, which applies to all keys. The previous
+    /// owner of a piece reports the changes that it made itself.
     pub(super) fn admit_all_keys(&self, request: Option<RequestId>) -> Result<AdmittedItems<Key>, Rejection> {
         let mut admitted = AdmittedItems {
             new_items: Vec::new(),
@@ -105,7 +108,8 @@ impl PartitionMachine {
         Ok(admitted)
     }
 
-    /// Adds the keys that match the filter to the windows in `admitted`. Skips windows that have already seen the request.
+    /// Adds the keys that match the filter to the windows in `admitted`. Skips windows that have already seen
+    /// the request.
     pub(super) fn select_matching(
         &mut self,
         index: LogIndex,

@@ -1,12 +1,13 @@
 //! The last step of every write: changes the rows, and stores the result of the request for deduplication.
 //!
-//! **Versions.** Only a user's write gives a record a new version, which is higher than all earlier versions of its key. The
-//! server's own writes (fills, slot moves, restores, merges) keep the version. So conditional writes and replacements, which compare
-//! versions, see only the writes of users. Storage and backups, which must see every change, compare the
-//! [write index](flotilla_storage::SegmentView::write_index) of rows instead.
+//! **Versions.** Only a user's write gives a record a new version, which is higher than all earlier versions
+//! of its key. The server's own writes (fills, slot moves, restores, merges) keep the version. So conditional
+//! writes and replacements, which compare versions, see only the writes of users. Storage and backups, which
+//! must see every change, compare the [write index](flotilla_storage::SegmentView::write_index) of rows
+//! instead.
 //!
-//! A new version is the log index of the write. Keys that came from another partition add an offset, because the log of that
-//! partition can be longer.
+//! A new version is the log index of the write. Keys that came from another partition add an offset, because
+//! the log of that partition can be longer.
 
 use flotilla_model::ids::LogIndex;
 use flotilla_model::record::Key;

@@ -1,22 +1,24 @@
-//! Writes that are decided record by record, based on the record that each key has at the command's position in the log.
+//! Writes that are decided record by record, based on the record that each key has at the command's position
+//! in the log.
 //!
-//! The records of a command are decided in order, so that each one sees the effects of those before it. The decision depends
-//! only on the command and the stored rows. All replicas therefore decide equally.
+//! The records of a command are decided in order, so that each one sees the effects of those before it. The
+//! decision depends only on the command and the stored rows. All replicas therefore decide equally.
 //!
-//! **During slot moves,** a decision always uses the newest row of the key. Otherwise the command is rejected:
+//! **During slot moves,** a decision always uses the newest row of the key. Otherwise the command is
+//! rejected:
 //!
-//! * Keys that the partition is receiving are *closed* until the move is committed, because their rows are an incomplete copy
-//!   and the source partition still decides. [`PartitionMachine::admit`] rejects the whole command, like an unconditional
-//!   write.
-//! * Keys that the partition is giving away are decided here until their area is frozen: all their rows are here, and changes
-//!   are transferred. From then on the keys are closed, also after the move.
+//! * Keys that the partition is receiving are *closed* until the move is committed, because their rows are an
+//!   incomplete copy and the source partition still decides. [`PartitionMachine::admit`] rejects the whole
+//!   command, like an unconditional write.
+//! * Keys that the partition is giving away are decided here until their area is frozen: all their rows are
+//!   here, and changes are transferred. From then on the keys are closed, also after the move.
 //! * Other keys have no rows in other partitions. Rows that readers must not see either have
 //!   closed keys, or belong to a received or leaving area and are the newest.
 //!
-//! **Repeated requests.** The deduplication window stores the rejected records of a request, by key and by position among the
-//! command's records of that key. All others were written. A partition can therefore answer for exactly the records that it
-//! receives, even if some records of the first request have moved away since. The number of written and rejected records
-//! equals the number of records in the request.
+//! **Repeated requests.** The deduplication window stores the rejected records of a request, by key and by
+//! position among the command's records of that key. All others were written. A partition can therefore
+//! answer for exactly the records that it receives, even if some records of the first request have moved away
+//! since. The number of written and rejected records equals the number of records in the request.
 
 use std::collections::BTreeMap;
 
@@ -67,7 +69,8 @@ fn to_items<T>(changes: impl Iterator<Item = (Vec<u8>, T)>) -> Vec<CommandItem<T
 }
 
 impl PartitionMachine {
-    /// Writes each row if its condition holds. With `record_condition`, an existing record must also match it.
+    /// Writes each row if its condition holds. With `record_condition`, an existing record must also match
+    /// it.
     pub(super) fn upsert_if(
         &mut self,
         index: LogIndex,
@@ -109,8 +112,8 @@ impl PartitionMachine {
         })
     }
 
-    /// Decides the new items, one window at a time, and returns the reply for all items. `decide` returns the number of inserted
-    /// records and the rejected items.
+    /// Decides the new items, one window at a time, and returns the reply for all items. `decide` returns the
+    /// number of inserted records and the rejected items.
     pub(super) fn decide_items<T>(
         &mut self,
         index: LogIndex,

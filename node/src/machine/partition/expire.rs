@@ -1,8 +1,9 @@
 //! Deletes expired records.
 //!
-//! The leader reads its clock and proposes the keys. The state machine then decides from the log alone which records to
-//! delete: those that still exist at the command's position, and expire at or before the time in the command. If a record was
-//! rewritten in the meantime, its new expiry time counts. The target of a slot move deletes the records that are moving.
+//! The leader reads its clock and proposes the keys. The state machine then decides from the log alone which
+//! records to delete: those that still exist at the command's position, and expire at or before the time in
+//! the command. If a record was rewritten in the meantime, its new expiry time counts. The target of a slot
+//! move deletes the records that are moving.
 
 use flotilla_model::ids::LogIndex;
 use flotilla_model::record::Key;

@@ -1,12 +1,14 @@
 //! Patches: changes existing records at the command's position in the log.
 //!
-//! A patch applies to the record that results from all earlier commands. The state machine therefore publishes these commands
-//! first, and keeps the command's own changes separately. A record is rejected and stays unchanged if it does not exist, does
-//! not have the required version, cannot be changed as requested, or would violate a rule of the collection. The command
-//! contains these rules, because replicas apply changes to the collection's fields at different times.
+//! A patch applies to the record that results from all earlier commands. The state machine therefore
+//! publishes these commands first, and keeps the command's own changes separately. A record is rejected and
+//! stays unchanged if it does not exist, does not have the required version, cannot be changed as requested,
+//! or would violate a rule of the collection. The command contains these rules, because replicas apply
+//! changes to the collection's fields at different times.
 //!
-//! A patch by filter changes all matching records at once. Their number and total size are therefore limited. If they exceed
-//! a limit, the command is rejected and changes nothing. The leader then proposes the patch in steps ([`PatchStep`]).
+//! A patch by filter changes all matching records at once. Their number and total size are therefore limited.
+//! If they exceed a limit, the command is rejected and changes nothing. The leader then proposes the patch in
+//! steps ([`PatchStep`]).
 
 use std::collections::BTreeMap;
 
@@ -229,7 +231,8 @@ impl PartitionMachine {
         Ok(combined_reply(affected, log_index, rejected))
     }
 
-    /// Applies a step of a large patch by filter. Ignores the keys of windows that have already seen the request.
+    /// Applies a step of a large patch by filter. Ignores the keys of windows that have already seen the
+    /// request.
     pub(super) fn patch_step(
         &mut self,
         index: LogIndex,
@@ -267,7 +270,8 @@ impl PartitionMachine {
         !self.presence.write_closed.contains(key) && admitted.new_items.iter().any(|(new, _)| *new == window)
     }
 
-    /// Changes those of the records that match the filter. Rejects the command if they are too large together.
+    /// Changes those of the records that match the filter. Rejects the command if they are too large
+    /// together.
     fn patch_if_matching(
         &mut self,
         index: LogIndex,
@@ -296,7 +300,8 @@ impl PartitionMachine {
         Ok(combined_reply(self.write(index, rows)?.affected, index, vec![rejected]))
     }
 
-    /// Stores the result of all steps in the first new window, and an empty result in the others. Returns the reply to the request.
+    /// Stores the result of all steps in the first new window, and an empty result in the others. Returns the
+    /// reply to the request.
     fn finish_steps(
         &mut self,
         index: LogIndex,

@@ -1,5 +1,6 @@
-//! Writes with a record limit. The limit is checked at the command's position in the log, against the records stored at that
-//! point. Two writes can therefore not both use the last free place, and all replicas decide equally.
+//! Writes with a record limit. The limit is checked at the command's position in the log, against the records
+//! stored at that point. Two writes can therefore not both use the last free place, and all replicas decide
+//! equally.
 
 use std::collections::BTreeSet;
 

@@ -90,8 +90,8 @@ impl PartitionMachine {
         }
     }
 
-    /// Copies the stored records of these keys to the open replacements that have staged them as unchanged. Must precede each
-    /// write of a user and each delete.
+    /// Copies the stored records of these keys to the open replacements that have staged them as unchanged.
+    /// Must precede each write of a user and each delete.
     pub(super) fn stage_copies<'a>(
         &mut self,
         index: LogIndex,
@@ -114,8 +114,8 @@ impl PartitionMachine {
         Ok(())
     }
 
-    /// Writes the largest buffer to disk if the buffers are full. Returns false if the disk lacks the space; the rows then stay in
-    /// memory, which changes no result, and the leader rejects further parts.
+    /// Writes the largest buffer to disk if the buffers are full. Returns false if the disk lacks the space;
+    /// the rows then stay in memory, which changes no result, and the leader rejects further parts.
     fn write_full_buffer(&mut self, index: LogIndex) -> Result<bool, Fault> {
         let is_full = self.store.is_worth_staging(self.replaces.buffered_rows(), self.replaces.bytes);
         let Some(position) = is_full.then(|| self.replaces.largest_buffer()).flatten() else {

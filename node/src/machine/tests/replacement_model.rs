@@ -1,5 +1,5 @@
-//! Compares replacements and versions with a plain model. The store stages segments, merges, lacks disk space and loses power at
-//! random times, none of which may change a result.
+//! Compares replacements and versions with a plain model. The store stages segments, merges, lacks disk space
+//! and loses power at random times, none of which may change a result.
 
 use flotilla_env::sim::{Disk, PowerCut};
 use flotilla_index::Progress;

@@ -68,7 +68,8 @@ fn replacement_is_atomic_and_keeps_newer_records() {
     replica.seal();
     assert_eq!(written(&mut replica, 3, begin(A, 7)), 0);
     assert_eq!(written(&mut replica, 4, stage(A, 1, rows(4..7, 7, 1))), 3);
-    // Key 10 moves from the other set to this one. Keys 3 and 5 are written after `Begin`, so they stay unchanged.
+    // Key 10 moves from the other set to this one. Keys 3 and 5 are written after `Begin`, so they stay
+    // unchanged.
     replica.apply(5, Operation::Upsert(rows(5..6, 7, 9)));
     replica.apply(6, Operation::Upsert(rows(3..4, 7, 9)));
     assert_eq!(written(&mut replica, 7, stage(A, 2, rows(10..11, 7, 1))), 1);

@@ -1,8 +1,8 @@
 //! Compares random sequences of writes that are decided record by record with a simple model.
 //!
-//! Two state machines apply the same log, but end their batches, seal, merge and restart at different times. Each reply must
-//! equal that of the model, repeated requests must return their first reply, and both machines must end with the same
-//! records.
+//! Two state machines apply the same log, but end their batches, seal, merge and restart at different times.
+//! Each reply must equal that of the model, repeated requests must return their first reply, and both
+//! machines must end with the same records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -325,7 +325,8 @@ fn random_command(rng: &mut TestRandom, model: &WriteModel) -> ModelCommand {
         (key(rng), n(rng), expires_at)
     };
     match rng.below(13) {
-        // Includes keys that have not expired: the leader's clock may be ahead, and records may have been rewritten.
+        // Includes keys that have not expired: the leader's clock may be ahead, and records may have been
+        // rewritten.
         11 => {
             let until = rng.below(200) as u64;
             ModelCommand::Expire(until, (0..12).map(Key::Number).filter(|_| rng.one_in(2)).collect())

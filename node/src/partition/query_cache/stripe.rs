@@ -1,4 +1,5 @@
-//! One stripe of the query cache: stored results by request hash, recently seen requests, and running computations.
+//! One stripe of the query cache: stored results by request hash, recently seen requests, and running
+//! computations.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};

@@ -1,7 +1,7 @@
 //! The newest recall samples of one vector, and the test whether they are below the target.
 //!
-//! The recall of single searches varies widely: with a limit of 10, it has steps of 0.1. A mean below the target is therefore only
-//! reported if a one-sided confidence bound is below the target too.
+//! The recall of single searches varies widely: with a limit of 10, it has steps of 0.1. A mean below the
+//! target is therefore only reported if a one-sided confidence bound is below the target too.
 
 use std::collections::VecDeque;
 
@@ -9,11 +9,13 @@ use std::collections::VecDeque;
 const SAMPLES_MAX: usize = 100;
 /// With fewer samples, the standard error is unreliable.
 const SAMPLES_MIN: usize = 10;
-/// Distance of the upper bound from the mean. Each new sample repeats the test, so 3 would cause false alarms over time.
+/// Distance of the upper bound from the mean. Each new sample repeats the test, so 3 would cause false alarms
+/// over time.
 const STANDARD_ERRORS: f64 = 4.0;
 /// Largest possible variance of a value from 0 to 1.
 const SHARE_VARIANCE_MAX: f64 = 0.25;
-/// The upper bound is at least the mean of this many newest samples, so that it follows a recovery before the window is replaced.
+/// The upper bound is at least the mean of this many newest samples, so that it follows a recovery before the
+/// window is replaced.
 const RECOVERY_SAMPLES: usize = 20;
 
 /// The recall of a vector in one replica. All shares are 0 to 1.
@@ -47,8 +49,8 @@ struct WindowEntry {
 }
 
 impl SampleWindow {
-    /// Adds the recall of the search with this fingerprint. A repeated search replaces its former sample, because its results are
-    /// not independent.
+    /// Adds the recall of the search with this fingerprint. A repeated search replaces its former sample,
+    /// because its results are not independent.
     pub(super) fn add(&mut self, fingerprint: u64, recall: f64) {
         self.0.retain(|entry| entry.fingerprint != fingerprint);
         if self.0.len() == SAMPLES_MAX {
@@ -86,8 +88,8 @@ impl SampleWindow {
 mod tests {
     use super::*;
 
-    /// Adds `count` searches for `limit` hits, in which each hit is correct with the probability `recall`. Returns whether the window
-    /// is below the target after each one.
+    /// Adds `count` searches for `limit` hits, in which each hit is correct with the probability `recall`.
+    /// Returns whether the window is below the target after each one.
     fn search(window: &mut SampleWindow, count: u64, limit: u64, recall: f64, target: f32) -> Vec<bool> {
         let first = window.0.back().map_or(0, |entry| entry.fingerprint + 1);
         let is_correct =

@@ -13,7 +13,8 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use super::Registry;
 use crate::partition::Replica;
 
-/// Time for which one call waits for replicas to open and to catch up. The next call continues with the others.
+/// Time for which one call waits for replicas to open and to catch up. The next call continues with the
+/// others.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 const CONCURRENT_REPLICAS_MAX: usize = 16;
 
@@ -40,8 +41,9 @@ impl ReplicaProgress {
 }
 
 impl Registry {
-    /// Starts or continues to remove the dead data of a collection, or of all present and deleted ones. Partitions without an entry
-    /// in `log_indexes` start at their present state. Call [`Registry::compact_log`] when no work is pending.
+    /// Starts or continues to remove the dead data of a collection, or of all present and deleted ones.
+    /// Partitions without an entry in `log_indexes` start at their present state. Call
+    /// [`Registry::compact_log`] when no work is pending.
     ///
     /// # Errors
     /// [`ApiError::DataLoss`] if a replica is quarantined.
@@ -104,7 +106,8 @@ impl Registry {
         let log_index = match log_index {
             Some(log_index) => log_index,
             None => {
-                // Until the end of a move, a partition has hidden copies of records that the other one may have deleted.
+                // Until the end of a move, a partition has hidden copies of records that the other one may
+                // have deleted.
                 let is_moving =
                     || collection.slot_move.is_some() || !replica.published_state().moves().is_settled();
                 if is_moving() {
@@ -133,7 +136,8 @@ impl Registry {
         }
     }
 
-    /// Removes the purged entries of all groups from the files of the log. Returns the reason if it must be repeated later.
+    /// Removes the purged entries of all groups from the files of the log. Returns the reason if it must be
+    /// repeated later.
     ///
     /// # Errors
     /// [`ApiError::Unavailable`] if a lane is damaged or has failed.

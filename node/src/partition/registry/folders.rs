@@ -6,9 +6,9 @@
 //! <data>/tenants/acme/18.old   temporary states have a suffix: see `snapshot_receiver`, and `.dropped` for a folder that is being removed
 //! ```
 //!
-//! The collection's tenant determines where a new folder is created. An existing folder stays where it is, even if the
-//! configuration changes later. The name of a tenant becomes a folder name, so it is validated first
-//! ([`check_tenant`](flotilla_model::tenant::check_tenant)).
+//! The collection's tenant determines where a new folder is created. An existing folder stays where it is,
+//! even if the configuration changes later. The name of a tenant becomes a folder name, so it is validated
+//! first ([`check_tenant`](flotilla_model::tenant::check_tenant)).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -38,8 +38,8 @@ pub(in crate::partition) struct ReplicaFolders {
     tenants: PathBuf,
     /// Folders of partitions in separate tenant storage. All others are in `partitions`.
     tenant_folders: RwLock<BTreeMap<PartitionId, PathBuf>>,
-    /// Partitions that had a folder with a suffix at the start, after an interrupted replacement or removal, and were not removed
-    /// since.
+    /// Partitions that had a folder with a suffix at the start, after an interrupted replacement or removal,
+    /// and were not removed since.
     interrupted: RwLock<BTreeSet<PartitionId>>,
 }
 
@@ -65,7 +65,8 @@ impl ReplicaFolders {
         tenant_folder.unwrap_or_else(|| self.partitions.join(id.to_string()))
     }
 
-    /// Returns the folder for a partition that is about to be opened. New partitions can get separate storage.
+    /// Returns the folder for a partition that is about to be opened. New partitions can get separate
+    /// storage.
     pub fn assign(&self, id: PartitionId, tenancy: Option<&Tenancy>) -> PathBuf {
         let tenancy = tenancy.filter(|tenancy| tenancy.isolation == Isolation::Storage);
         if let Some(tenancy) = tenancy.filter(|tenancy| check_tenant("tenant", &tenancy.tenant).is_ok())
@@ -77,12 +78,14 @@ impl ReplicaFolders {
         self.of(id)
     }
 
-    /// Records that all files of the partition were removed. If it is created again, its tenant determines the folder.
+    /// Records that all files of the partition were removed. If it is created again, its tenant determines
+    /// the folder.
     pub fn mark_removed(&self, id: PartitionId) {
         self.interrupted.write().remove(&id);
     }
 
-    /// Whether the partition has a folder. Does not list the folders, because the start calls this for thousands of partitions.
+    /// Whether the partition has a folder. Does not list the folders, because the start calls this for
+    /// thousands of partitions.
     fn is_on_disk(&self, id: PartitionId) -> bool {
         let tenant_folder = self.tenant_folders.read().get(&id).cloned();
         self.interrupted.read().contains(&id)
@@ -90,13 +93,14 @@ impl ReplicaFolders {
             || exists_under_any_name(&self.partitions.join(id.to_string()))
     }
 
-    /// Returns the partitions that have a folder here, including folders with a suffix. After a power failure, such a folder
-    /// can be the only remainder of an incomplete removal.
+    /// Returns the partitions that have a folder here, including folders with a suffix. After a power
+    /// failure, such a folder can be the only remainder of an incomplete removal.
     pub fn on_disk(&self) -> BTreeSet<PartitionId> {
         self.names().iter().filter_map(|name| partition_of_name(name)).collect()
     }
 
-    /// Returns the partitions that have a folder with a suffix, such as a Raft snapshot that is being sent or received.
+    /// Returns the partitions that have a folder with a suffix, such as a Raft snapshot that is being sent or
+    /// received.
     pub fn with_temporary_folders(&self) -> BTreeSet<PartitionId> {
         self.names()
             .iter()

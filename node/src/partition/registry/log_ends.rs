@@ -14,7 +14,8 @@ impl Registry {
         self.shared.home.peers.guard().own_mark(self.lanes.synced_records())
     }
 
-    /// Returns the ends of all logs, also of groups that are not open. Omits learners: they cannot win an election with their log.
+    /// Returns the ends of all logs, also of groups that are not open. Omits learners: they cannot win an
+    /// election with their log.
     pub fn log_ends(&self, meta: &Group) -> Result<Vec<peer::LogEnd>, ApiError> {
         let serving = self.serving();
         let groups = serving.iter().map(|replica| replica.group()).chain([meta]);

@@ -1,9 +1,10 @@
 //! Opens replicas on first use, and closes those without records when they are idle.
 //!
-//! A node that runs alone opens no replica without need. New partitions cost nothing until the first request: they have no
-//! files, no log entries and no Raft group. After a restart, requests open the replicas that they use, and the node opens the
-//! others with data in the background ([`Registry::open_used`]): it must delete their expired records and check their files.
-//! A replica without records is closed again when no request has used it for one to two idle intervals.
+//! A node that runs alone opens no replica without need. New partitions cost nothing until the first request:
+//! they have no files, no log entries and no Raft group. After a restart, requests open the replicas that
+//! they use, and the node opens the others with data in the background ([`Registry::open_used`]): it must
+//! delete their expired records and check their files. A replica without records is closed again when no
+//! request has used it for one to two idle intervals.
 //!
 //! Members of a cluster open all their replicas immediately, because other nodes may need their votes.
 
@@ -36,8 +37,8 @@ pub(super) fn has_single_node(map: &PlacementMap) -> bool {
     matches!(map.nodes.as_slice(), [node] if node.peer_address.is_empty())
 }
 
-/// Whether the partitions of the collection can stay closed. Slot moves and replacements also need partitions without
-/// requests.
+/// Whether the partitions of the collection can stay closed. Slot moves and replacements also need partitions
+/// without requests.
 fn can_stay_closed(collection: &CollectionPlacement) -> bool {
     collection.slot_move.is_none() && collection.replacements == Replacements::default()
 }
@@ -52,8 +53,8 @@ fn is_outdated(entry: Option<&ReplicaEntry>, collection: &CollectionPlacement) -
 }
 
 impl Registry {
-    /// Adds the partitions in the map of a node that runs alone, without opening them. Starts to open those that cannot stay
-    /// closed.
+    /// Adds the partitions in the map of a node that runs alone, without opening them. Starts to open those
+    /// that cannot stay closed.
     pub(super) fn add_closed(&self, map: &PlacementMap) {
         for collection in &map.collections {
             if !can_stay_closed(collection) {
@@ -162,8 +163,9 @@ impl Registry {
         }
     }
 
-    /// Starts the task that opens the closed replicas with data, and then closes idle replicas. Returns when the former are
-    /// open, or after [`START_TIMEOUT`]. Only for a node that runs alone. `maps` receives the maps that the registry follows.
+    /// Starts the task that opens the closed replicas with data, and then closes idle replicas. Returns when
+    /// the former are open, or after [`START_TIMEOUT`]. Only for a node that runs alone. `maps` receives the
+    /// maps that the registry follows.
     pub async fn start_on_use_task(
         self: &Arc<Registry>,
         maps: watch::Receiver<Arc<PlacementMap>>,

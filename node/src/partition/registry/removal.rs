@@ -1,12 +1,13 @@
 //! Decides whether a replica that the placement map no longer assigns to this node can be removed.
 //!
-//! The map alone is not sufficient. An aborted move can leave this node with a vote in the group, and with writes that the
-//! group acknowledged because of that vote. A node that applies maps late may also read that it lost a replica which it has
-//! received again since. The registry therefore removes a replica only when the **leader of its group** confirms that this
-//! node is not a member. Until then the replica keeps running and voting, while the leader adapts the group to the map.
+//! The map alone is not sufficient. An aborted move can leave this node with a vote in the group, and with
+//! writes that the group acknowledged because of that vote. A node that applies maps late may also read that
+//! it lost a replica which it has received again since. The registry therefore removes a replica only when
+//! the **leader of its group** confirms that this node is not a member. Until then the replica keeps running
+//! and voting, while the leader adapts the group to the map.
 //!
-//! The registry asks the leader twice: while the replica is running, and after it has stopped. The second answer is final,
-//! because a node that does not respond cannot become a voter.
+//! The registry asks the leader twice: while the replica is running, and after it has stopped. The second
+//! answer is final, because a node that does not respond cannot become a voter.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,8 +29,8 @@ use super::{CONCURRENT_OPENS_MAX, Registry, ReplicaEntry};
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Registry {
-    /// Removes replicas that now belong to other nodes, and quarantined replicas that must be rebuilt, if their groups do not
-    /// contain this node. Returns false if some remain.
+    /// Removes replicas that now belong to other nodes, and quarantined replicas that must be rebuilt, if
+    /// their groups do not contain this node. Returns false if some remain.
     pub(crate) async fn remove_departed(&self, map: &PlacementMap) -> bool {
         let mut local_ids: BTreeSet<PartitionId> = self.replicas.read().keys().copied().collect();
         local_ids.extend(self.folders.on_disk());
@@ -100,7 +101,8 @@ impl Registry {
     }
 }
 
-/// Returns whether the leader of the partition's group confirms that this node is not a member; `false` if no leader answers.
+/// Returns whether the leader of the partition's group confirms that this node is not a member; `false` if no
+/// leader answers.
 async fn is_removed_from_group(peers: &Peers, partition: &Partition) -> bool {
     let others = partition.replica_nodes().filter(|node| *node != peers.node());
     let requests = others.map(|node| async move {

@@ -1,5 +1,5 @@
-//! Several searches in one view. The short ones run in one pass on the calling thread; the others run in parallel on CPU threads.
-//! If the GPU is faster, all searches by vector run in one pass on a CPU thread.
+//! Several searches in one view. The short ones run in one pass on the calling thread; the others run in
+//! parallel on CPU threads. If the GPU is faster, all searches by vector run in one pass on a CPU thread.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -84,7 +84,8 @@ impl Replica {
         try_join_all(results).await
     }
 
-    /// Runs searches of the same view, and passes their results to the cache. Each result reports an equal share of the time.
+    /// Runs searches of the same view, and passes their results to the cache. Each result reports an equal
+    /// share of the time.
     async fn run_pass(
         &self,
         pass: Vec<(Arc<ViewSearch>, Option<InFlightWriter>)>,

@@ -1,4 +1,5 @@
-//! Writes wait if they arrive faster than graphs are built, so that searches scan a limited number of vectors.
+//! Writes wait if they arrive faster than graphs are built, so that searches scan a limited number of
+//! vectors.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! The query cache never returns a result that is older than the search permits, and identical searches share one
-//! computation.
+//! The query cache never returns a result that is older than the search permits, and identical searches share
+//! one computation.
 
 use flotilla_query::PartitionSearch;
 use flotilla_tests::wait::eventually;

@@ -30,7 +30,8 @@ async fn write(replica: &Replica, keys: std::ops::Range<u64>) {
     replica.write(None, WriteOperation::Upsert(records.into()), &all_keys()).await.unwrap();
 }
 
-/// Writes the records 0 to [`RECORDS`] - 1. Most of them are then in sealed segments, the others in the growing segment.
+/// Writes the records 0 to [`RECORDS`] - 1. Most of them are then in sealed segments, the others in the
+/// growing segment.
 async fn fill(replica: &Replica) {
     write(replica, 0..65).await;
     write(replica, 65..130).await;

@@ -1,6 +1,7 @@
-//! A simulated cluster: partitions with real state machines and stores but logs in memory, a placement map instead of the
-//! meta group, and clients that route like the router. Everything runs on one task, in an order drawn from a seed. Other
-//! events occur before and after each step of a slot move, and some steps fail, with or without taking effect.
+//! A simulated cluster: partitions with real state machines and stores but logs in memory, a placement map
+//! instead of the meta group, and clients that route like the router. Everything runs on one task, in an
+//! order drawn from a seed. Other events occur before and after each step of a slot move, and some steps
+//! fail, with or without taking effect.
 
 mod clients;
 
@@ -130,7 +131,8 @@ impl SimulatedPartition {
         self.running().store.view()
     }
 
-    /// Like the node's check of a request: returns the ownership at the caller's epoch, or an error if the epoch is stale.
+    /// Like the node's check of a request: returns the ownership at the caller's epoch, or an error if the
+    /// epoch is stale.
     fn owned(&mut self, caller: &PlacementMap, newest: &PlacementMap) -> Result<Ownership, ApiError> {
         if self.map.epoch < caller.epoch {
             self.map = newest.clone();
@@ -293,7 +295,8 @@ impl SimulatedCluster {
         }
     }
 
-    /// Reads all records at one epoch with every kind of read. Returns early if a partition rejects the epoch as stale.
+    /// Reads all records at one epoch with every kind of read. Returns early if a partition rejects the epoch
+    /// as stale.
     fn read(&self) {
         let caller = self.router_map();
         let newest = self.map.lock().clone();
@@ -326,7 +329,8 @@ impl SimulatedCluster {
         }
     }
 
-    /// Returns the fault of a step: `None` if it succeeds, otherwise whether the step takes effect despite the error.
+    /// Returns the fault of a step: `None` if it succeeds, otherwise whether the step takes effect despite
+    /// the error.
     fn fault(&self) -> Option<bool> {
         let faults = u64::from(*self.faults.lock());
         (faults > 0 && self.one_in(faults)).then(|| self.one_in(2))

@@ -1,5 +1,5 @@
-//! Moves slots between partitions while clients write and read and processes crash. No record is lost or duplicated, no
-//! deleted record returns, and repeated requests change nothing.
+//! Moves slots between partitions while clients write and read and processes crash. No record is lost or
+//! duplicated, no deleted record returns, and repeated requests change nothing.
 
 use std::sync::Arc;
 

@@ -9,8 +9,8 @@ use flotilla_model::tenant::{Isolation, Tenancy, TenantClass};
 use crate::partition::test_node::{ReplicaTestNode, TEST_TIMEOUT, linearizable_terms, placement, upsert};
 use crate::worker;
 
-/// After a restart, the first map is that of the last checkpoint. It may lack a collection that was created and written to
-/// since.
+/// After a restart, the first map is that of the last checkpoint. It may lack a collection that was created
+/// and written to since.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stale_map_removes_no_replicas() {
     let dir = tempfile::tempdir().unwrap();
@@ -45,9 +45,9 @@ async fn tenant_determines_the_folder_after_an_interrupted_removal() {
     node.close().await;
 }
 
-/// Cuts the power at each sync during the removal of a replica. With a map from before the removal, the node must find the
-/// replica either complete or absent. It must never find it without its log, which contains the acknowledged writes and the
-/// votes.
+/// Cuts the power at each sync during the removal of a replica. With a map from before the removal, the node
+/// must find the replica either complete or absent. It must never find it without its log, which contains the
+/// acknowledged writes and the votes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removed_replica_never_reopens_without_log() {
     for (sync, is_done) in (1..).flat_map(|sync| [(sync, false), (sync, true)]) {

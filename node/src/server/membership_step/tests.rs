@@ -176,8 +176,8 @@ impl MetaGroupModel {
         self.has_quorum(&voters)
     }
 
-    /// Performs all steps that are possible now. `are_lost` is whether the stopped nodes have been silent for so long that others
-    /// replace them. Returns the last decision.
+    /// Performs all steps that are possible now. `are_lost` is whether the stopped nodes have been silent for
+    /// so long that others replace them. Returns the last decision.
     fn reconcile(&mut self, are_lost: bool) -> MembershipStep {
         for _ in 0..20 {
             let is_responsive = |node: NodeId| !self.stopped.contains(&node);
@@ -210,7 +210,8 @@ fn subsets() -> impl Iterator<Item = BTreeSet<NodeId>> {
     (0..1_u64 << NODES).map(|bits| (1..=NODES).filter(|id| bits >> (id - 1) & 1 == 1).map(NodeId).collect())
 }
 
-/// Stops, drains and replaces nodes in all combinations: a meta group with a quorum keeps it, and accepts changes.
+/// Stops, drains and replaces nodes in all combinations: a meta group with a quorum keeps it, and accepts
+/// changes.
 #[test]
 fn meta_group_never_gives_up_its_quorum() {
     for (draining, with_replicas) in subsets().flat_map(|a| subsets().map(move |b| (a.clone(), b))) {

@@ -62,9 +62,11 @@ impl Default for AvailableNodes {
 }
 
 impl MetaController {
-    /// Moves the replicas away from failed and leaving nodes, and removes the nodes that have stopped for good.
+    /// Moves the replicas away from failed and leaving nodes, and removes the nodes that have stopped for
+    /// good.
     pub(super) async fn heal(&self, state: &mut LeaderState, input: &PlanInput) -> Result<(), ApiError> {
-        // `last_heard` is older than the survey, which can have waited seconds for a node that has just failed.
+        // `last_heard` is older than the survey, which can have waited seconds for a node that has just
+        // failed.
         let group = self.meta.group();
         let silent = state.last_heard.iter().filter(|(node, _)| !group.is_responsive(**node));
         let silence = silent.map(|(node, at)| (*node, at.elapsed())).collect();

@@ -1,7 +1,8 @@
-//! Metrics for the number of shard nodes: recommended, minimum, whether scaling in is safe, and failures of its protection.
+//! Metrics for the number of shard nodes: recommended, minimum, whether scaling in is safe, and failures of
+//! its protection.
 //!
-//! Only the leader of the meta group exports the recommendation. The other values are computed from this node's map, so they
-//! may be outdated on a disconnected node.
+//! Only the leader of the meta group exports the recommendation. The other values are computed from this
+//! node's map, so they may be outdated on a disconnected node.
 
 use std::sync::Arc;
 

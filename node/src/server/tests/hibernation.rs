@@ -8,8 +8,8 @@ impl TestCluster {
         self.members[member].node.registry.serving()[0].clone()
     }
 
-    /// Waits until all replicas hibernate and the leader has received no response for the duration of a lease. Returns the leader
-    /// and the followers. Does not wake the partition.
+    /// Waits until all replicas hibernate and the leader has received no response for the duration of a
+    /// lease. Returns the leader and the followers. Does not wake the partition.
     async fn hibernating_roles(&self) -> (usize, Vec<usize>) {
         let find_roles = async {
             loop {

@@ -1,4 +1,5 @@
-//! Queues the moves that the cluster plans by itself. Periodic calls continue the work after failed or aborted moves.
+//! Queues the moves that the cluster plans by itself. Periodic calls continue the work after failed or
+//! aborted moves.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +17,8 @@ use super::MovePlanner;
 const BALANCING_MOVES_MAX: usize = 64;
 
 impl MovePlanner {
-    /// Queues the remaining moves away from the nodes in `failed`, and from those that a scale-in request drains. Returns why a
-    /// replica of a failed node cannot move, or an empty text.
+    /// Queues the remaining moves away from the nodes in `failed`, and from those that a scale-in request
+    /// drains. Returns why a replica of a failed node cannot move, or an empty text.
     pub async fn queue_evacuations(
         &self,
         failed: &BTreeSet<NodeId>,

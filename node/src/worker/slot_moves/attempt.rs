@@ -12,7 +12,8 @@ use flotilla_storage::row::StoredRow;
 use super::{MoveContext, MoveSource, MoveTarget, SlotMover, StepResult, rows};
 use crate::machine::moves::{ImportBatch, ImportCursor, MoveStep, OutgoingMove, StepRejection};
 
-/// Number of rounds after which the area is frozen in any case, because clients write faster than the rounds can send.
+/// Number of rounds after which the area is frozen in any case, because clients write faster than the rounds
+/// can send.
 const ROUNDS_MAX: usize = 32;
 enum AttemptError {
     Rejected(StepRejection),
@@ -161,7 +162,8 @@ impl<H: MoveSource, R: MoveContext> MoveAttempt<'_, H, R> {
         }
     }
 
-    /// Sends the touched keys in rounds, until few are left. Returns the log index up to which the target has all changes.
+    /// Sends the touched keys in rounds, until few are left. Returns the log index up to which the target has
+    /// all changes.
     async fn send_touched_keys(&mut self, mut sent_index: LogIndex) -> Result<LogIndex, AttemptError> {
         for _ in 0..ROUNDS_MAX {
             let outgoing = self.check_move()?;
@@ -221,7 +223,8 @@ impl<H: MoveSource, R: MoveContext> MoveAttempt<'_, H, R> {
         keys.take(self.mover.limits.rows).map(|(key, _)| key.clone()).collect()
     }
 
-    /// Sends the replies to client requests, so that the target can recognize repeated requests. This completes the import.
+    /// Sends the replies to client requests, so that the target can recognize repeated requests. This
+    /// completes the import.
     async fn send_replies(&mut self) -> Result<(), AttemptError> {
         let published_state = self.mover.source.published_state();
         let replies = published_state.export_replies(&self.area).into_iter();
@@ -239,7 +242,8 @@ impl<H: MoveSource, R: MoveContext> MoveAttempt<'_, H, R> {
         Ok(())
     }
 
-    /// Returns the cursor of an incomplete import. If another slot mover continues the move, it repeats the last round.
+    /// Returns the cursor of an incomplete import. If another slot mover continues the move, it repeats the
+    /// last round.
     fn import_cursor(&self) -> ImportCursor {
         ImportCursor::Tail(
             self.mover.outgoing(self.id).and_then(|outgoing| outgoing.frozen).unwrap_or(self.fence),

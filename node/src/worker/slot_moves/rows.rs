@@ -32,7 +32,8 @@ pub(super) async fn run_on_cpu<T: Send + 'static>(
     }
 }
 
-/// Scans the rows after `after`, until `visit` returns false. Returns the last scanned key, or `None` at the end of the view.
+/// Scans the rows after `after`, until `visit` returns false. Returns the last scanned key, or `None` at the
+/// end of the view.
 fn scan_rows(
     view: &View,
     after: Option<Vec<u8>>,
@@ -98,7 +99,8 @@ pub(super) fn next_keys(
 /// Current rows, keys without a row, and the number of keys examined.
 type CurrentRows = (Vec<StoredRow>, Vec<Vec<u8>>, usize);
 
-/// Returns the current rows of these keys, and the keys without a row. Stops at approximately `bytes_max` bytes.
+/// Returns the current rows of these keys, and the keys without a row. Stops at approximately `bytes_max`
+/// bytes.
 pub(super) fn rows_of_keys(view: &View, keys: &[Vec<u8>], bytes_max: usize) -> Result<CurrentRows, Fault> {
     let mut rows = Vec::new();
     let mut missing = Vec::new();

@@ -1,8 +1,8 @@
 //! The content digest of records: covers key, payload, expiry time and vectors, but not the version.
 //!
-//! It is a wrapping sum of 128-bit hashes (XXH3), so it does not depend on order, segments or partitions. Each vector column has its
-//! own sum, because a dropped vector leaves the rows only with a later merge. The definition never changes: backups store it. It
-//! detects faults, not manipulation.
+//! It is a wrapping sum of 128-bit hashes (XXH3), so it does not depend on order, segments or partitions.
+//! Each vector column has its own sum, because a dropped vector leaves the rows only with a later merge. The
+//! definition never changes: backups store it. It detects faults, not manipulation.
 
 use flotilla_model::schema::CollectionSpec;
 use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};

@@ -1,12 +1,13 @@
 //! Describes a view as blobs, and reads them.
 //!
-//! A complete export contains the files of the sealed segments, a manifest with their deleted rows, and pages with the rows in
-//! memory. If most rows of a segment are deleted, pages contain its other rows instead of its files. An export of changes compares
-//! two views, and contains only pages. So its size depends on the writes between the views, and not on the merges.
-//! [`lost_base`] describes the changes if the earlier view is not available.
+//! A complete export contains the files of the sealed segments, a manifest with their deleted rows, and pages
+//! with the rows in memory. If most rows of a segment are deleted, pages contain its other rows instead of
+//! its files. An export of changes compares two views, and contains only pages. So its size depends on the
+//! writes between the views, and not on the merges. [`lost_base`] describes the changes if the earlier view
+//! is not available.
 //!
-//! Large vector files are blobs of their own, with the same fingerprint in each segment that links them. So a complete export after a
-//! merge shares them with the previous one.
+//! Large vector files are blobs of their own, with the same fingerprint in each segment that links them. So a
+//! complete export after a merge shares them with the previous one.
 //!
 //! An export stores only the positions of rows. Its views keep the files and the rows alive.
 
@@ -122,7 +123,8 @@ impl Export {
         Export { rows, base: None, blobs: Vec::new(), records: 0, digest, pending_digest: None }
     }
 
-    /// Describes all records. Reads the rows of each sealed segment once per process, and all other rows each time.
+    /// Describes all records. Reads the rows of each sealed segment once per process, and all other rows each
+    /// time.
     pub fn complete(rows: OwnedRows) -> Result<Export, Fault> {
         let mut export = Export::new(rows.clone());
         let mut segments = Vec::new();
@@ -153,8 +155,8 @@ impl Export {
         Ok(export)
     }
 
-    /// Describes the changes since `base`, an export of an earlier state of the same partition. Without a base, all records are
-    /// changes.
+    /// Describes the changes since `base`, an export of an earlier state of the same partition. Without a
+    /// base, all records are changes.
     pub fn changes(rows: OwnedRows, base: Option<&Export>) -> Result<Export, Fault> {
         let mut export = Export::new(rows.clone());
         if let Some(base) = base {
@@ -194,7 +196,8 @@ impl Export {
             }
         }
         self.records += u64::from(segment.rows()) - deleted.len();
-        // The header contains the checksums of all files, also those of the keys and versions, which identify the rows.
+        // The header contains the checksums of all files, also those of the keys and versions, which identify
+        // the rows.
         let header = FileEntry::of(sealed.dir(), HEADER)?;
         // No other file contains the checksum of the header, so its entry would also match damaged bytes.
         SegmentHeader::read(sealed.dir())?;
@@ -268,7 +271,8 @@ impl Export {
     fn add_page(&mut self, kind: BlobKind, source: BlobSource) -> Result<(), Fault> {
         let mut blob = blob_of(kind, &self.encode_page(&source)?);
         if let BlobSource::Written(positions) = &source {
-            // XXH3 does not resist chosen collisions. Writers cannot choose the write indexes, which identify the rows too.
+            // XXH3 does not resist chosen collisions. Writers cannot choose the write indexes, which identify
+            // the rows too.
             let indexes =
                 positions.iter().map(|(ordinal, row)| Ok(self.rows.segment(*ordinal)?.write_index(*row)));
             let indexes: Vec<u64> = indexes.collect::<Result<_, Fault>>()?;
@@ -315,8 +319,9 @@ impl Export {
         PartitionContent { blobs, records: self.records, digests }
     }
 
-    /// Returns `len` bytes of a blob from `offset` on; `None` if the blob or the range does not exist. The first read of a
-    /// segment verifies all its files, and each read compares its bytes with those, so that damage never reaches a backup.
+    /// Returns `len` bytes of a blob from `offset` on; `None` if the blob or the range does not exist. The
+    /// first read of a segment verifies all its files, and each read compares its bytes with those, so that
+    /// damage never reaches a backup.
     pub fn read(&self, blob: usize, offset: u64, len: usize) -> Result<Option<Vec<u8>>, Fault> {
         let end = offset.saturating_add(len as u64);
         let Some((_, source)) = self.blobs.get(blob).filter(|(blob, _)| end <= blob.bytes) else {
@@ -352,7 +357,8 @@ impl Export {
     }
 }
 
-/// Fills `data` from the concatenation of `files`, from `offset` on. Passes each piece to `each`, with the index of its file.
+/// Fills `data` from the concatenation of `files`, from `offset` on. Passes each piece to `each`, with the
+/// index of its file.
 fn read_files(
     dir: &Path,
     files: &[FileEntry],

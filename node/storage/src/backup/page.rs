@@ -1,4 +1,5 @@
-//! Pages of changes. Layout: a version byte, followed by postcard. Pages of kept keys are also compressed with zstd.
+//! Pages of changes. Layout: a version byte, followed by postcard. Pages of kept keys are also compressed
+//! with zstd.
 
 use std::io::Read as _;
 

@@ -1,7 +1,7 @@
 //! A partition's folder that a restore builds: first from files, then from pages of changes.
 //!
-//! All steps can be repeated after a crash. The file `STAGED` marks the end of the first phase. From then on, the state machine's
-//! state in the manifest is the number of the last durable page.
+//! All steps can be repeated after a crash. The file `STAGED` marks the end of the first phase. From then on,
+//! the state machine's state in the manifest is the number of the last durable page.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,7 +20,8 @@ use crate::manifest::{MANIFEST, Manifest};
 use crate::{Digest, Fault, Options, Store, View, digest};
 
 const STAGED: &str = "STAGED";
-/// Size at which staged rows are sealed, in bytes. It is small, because a node can stage hundreds of partitions at once.
+/// Size at which staged rows are sealed, in bytes. It is small, because a node can stage hundreds of
+/// partitions at once.
 const SEAL_BYTES: usize = 8 << 20;
 
 /// See the module.
@@ -31,8 +32,8 @@ pub struct StagedFolder {
     options: Options,
     /// The store and the number of its last page, after the first phase.
     opened: Option<(Store, u64)>,
-    /// The rows of each segment in an unfinished series of [`KeptKeys`]. Nothing becomes durable during a series, so a crash repeats
-    /// it as a whole.
+    /// The rows of each segment in an unfinished series of [`KeptKeys`]. Nothing becomes durable during a
+    /// series, so a crash repeats it as a whole.
     kept: Vec<RoaringBitmap>,
 }
 
@@ -167,7 +168,8 @@ impl StagedFolder {
         Ok(())
     }
 
-    /// Applies a page of kept keys like [`StagedFolder::apply`]. The last page of a series deletes the other records.
+    /// Applies a page of kept keys like [`StagedFolder::apply`]. The last page of a series deletes the other
+    /// records.
     pub fn keep(&mut self, sequence: u64, page: &KeptKeys) -> Result<(), Fault> {
         if !self.is_next(sequence)? {
             return Ok(());
@@ -214,9 +216,11 @@ impl StagedFolder {
         Ok(self.store()?.0.view())
     }
 
-    /// Makes all records durable. `machine` encodes the state machine's state for a log index and a rolling digest.
+    /// Makes all records durable. `machine` encodes the state machine's state for a log index and a rolling
+    /// digest.
     ///
-    /// The log of the partition starts at `index_min` or later, and above all restored versions, so that new versions differ from them.
+    /// The log of the partition starts at `index_min` or later, and above all restored versions, so that new
+    /// versions differ from them.
     pub fn finish(
         mut self,
         index_min: LogIndex,

@@ -26,11 +26,12 @@ struct IntactSample {
     number: u64,
 }
 
-/// The first byte selects the change. 0: the following bytes damage the sample's files. 1: the same, but the header's checksums
-/// are recomputed, except the payload index's. 2: the following bytes replace the header's body.
+/// The first byte selects the change. 0: the following bytes damage the sample's files. 1: the same, but the
+/// header's checksums are recomputed, except the payload index's. 2: the following bytes replace the header's
+/// body.
 ///
-/// **Property.** The store opens or reports damage, and reads return data or report damage, without a panic. The full check finds
-/// damage that changes a result, unless the checksums were recomputed.
+/// **Property.** The store opens or reports damage, and reads return data or report damage, without a panic.
+/// The full check finds damage that changes a result, unless the checksums were recomputed.
 pub fn segment(bytes: &[u8]) {
     let mut input = Input::new(bytes);
     let change = input.read_u8() % 3;

@@ -90,8 +90,8 @@ impl Chunk {
         }
     }
 
-    /// Merges two neighbouring chunks. The new chunk does not see later deletion marks on the old ones, so only the writer, which
-    /// sets the marks, may merge chunks.
+    /// Merges two neighbouring chunks. The new chunk does not see later deletion marks on the old ones, so
+    /// only the writer, which sets the marks, may merge chunks.
     pub fn join(left: &Chunk, right: &Chunk) -> Chunk {
         let shift = left.len();
         assert_eq!(left.base + shift, right.base, "merged chunks must be neighbours");
@@ -131,7 +131,8 @@ impl Chunk {
         self.keys.len()
     }
 
-    /// Whether copying the vectors costs more than a merged chunk saves. Smaller chunks are merged so that they can have codes.
+    /// Whether copying the vectors costs more than a merged chunk saves. Smaller chunks are merged so that
+    /// they can have codes.
     pub fn is_large(&self) -> bool {
         let bytes: usize = self.columns.iter().map(|column| size_of_val(column.data.as_slice())).sum();
         bytes >= LARGE_VECTOR_BYTES && self.rows() >= *CODED_ROWS.start()
@@ -237,7 +238,8 @@ impl ColumnData {
     }
 }
 
-/// Merges two sorted lists of rows. Adds `shift` to the rows of the right list; left rows precede equal right rows.
+/// Merges two sorted lists of rows. Adds `shift` to the rows of the right list; left rows precede equal right
+/// rows.
 fn merge(left: &[u32], right: &[u32], shift: u32, order: impl Fn(u32, u32) -> Order) -> Vec<u32> {
     let mut merged = Vec::with_capacity(left.len() + right.len());
     let mut a = left.iter().peekable();

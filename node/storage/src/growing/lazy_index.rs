@@ -1,8 +1,8 @@
 //! Indexes of fields in a chunk, built on first use.
 //!
-//! Rows arrive too fast to index all fields, and few fields are queried while rows are in memory. So the first filter or search
-//! on a field reads it in every row of the chunk and stores the result for later ones. A merged chunk uses the indexes of its two
-//! parts, so that no row is read twice.
+//! Rows arrive too fast to index all fields, and few fields are queried while rows are in memory. So the
+//! first filter or search on a field reads it in every row of the chunk and stores the result for later ones.
+//! A merged chunk uses the indexes of its two parts, so that no row is read twice.
 //!
 //! The results must equal [`FieldCondition::matches`] for each row; a test compares them.
 
@@ -78,8 +78,9 @@ impl<K: Clone + PartialEq, T: FieldIndex> IndexSet<K, T> {
         self.built.lock().iter().any(|(other, slot)| other == key && slot.get().is_some())
     }
 
-    /// Returns the index for `key`. If it is missing, `build` builds it from the indexes of parts of the chunk, sorted by row.
-    /// Returns `None` if there are too many indexes already, or if `build` finds an invalid row.
+    /// Returns the index for `key`. If it is missing, `build` builds it from the indexes of parts of the
+    /// chunk, sorted by row. Returns `None` if there are too many indexes already, or if `build` finds an
+    /// invalid row.
     fn get(&self, key: &K, build: impl FnOnce(Vec<IndexPart<T>>) -> Option<T>) -> Option<Arc<T>> {
         let slot = {
             let mut built = self.built.lock();
@@ -127,7 +128,8 @@ fn visit_rows<T: FieldIndex>(
     (next..rows).try_for_each(|row| visit(row, None))
 }
 
-/// The rows in which a selector selects all values of its field. The Qdrant API uses selectors for all undeclared fields.
+/// The rows in which a selector selects all values of its field. The Qdrant API uses selectors for all
+/// undeclared fields.
 #[derive(Debug)]
 struct SelectedRows(Bitset);
 

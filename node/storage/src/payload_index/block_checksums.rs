@@ -1,7 +1,9 @@
-//! Block checksums for the files of a folder. They detect damage before it is used, and opening a folder reads little.
+//! Block checksums for the files of a folder. They detect damage before it is used, and opening a folder
+//! reads little.
 //!
-//! tantivy trusts its files: a flipped bit can cause a panic or a huge allocation. So the file `checks`, which is written last,
-//! contains the length of every file and the CRC-32 of each of its 64 KiB blocks. Each block is verified when it is first read.
+//! tantivy trusts its files: a flipped bit can cause a panic or a huge allocation. So the file `checks`,
+//! which is written last, contains the length of every file and the CRC-32 of each of its 64 KiB blocks. Each
+//! block is verified when it is first read.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,9 @@
 //! Reads declared fields by column: many rows at once, without their payloads.
 //!
-//! A column contains the values described in [`fields`](super::fields). A row with any other value in the field is *unindexed*:
-//! it has no complete cells here, and callers must read its payload. Text is represented by the ordinal of its term, in the byte
-//! order of the terms. The terms themselves are read afterwards, each once.
+//! A column contains the values described in [`fields`](super::fields). A row with any other value in the
+//! field is *unindexed*: it has no complete cells here, and callers must read its payload. Text is
+//! represented by the ordinal of its term, in the byte order of the terms. The terms themselves are read
+//! afterwards, each once.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -47,7 +48,8 @@ pub(super) struct Columns {
     readers: FastFieldReaders,
     /// Path, name in the index, and type of each field.
     fields: Vec<(String, String, FieldType)>,
-    /// For each field, the prefixes of its terms by their length in characters. They never change, so they are cached.
+    /// For each field, the prefixes of its terms by their length in characters. They never change, so they
+    /// are cached.
     prefixes: Vec<Arc<Mutex<BTreeMap<usize, TermPrefixes>>>>,
 }
 
@@ -150,7 +152,8 @@ fn has_column(kind: &FieldType) -> bool {
 }
 
 impl FieldColumn {
-    /// Whether the field had this type when the segment was written. After a change of the declaration, readers must not use the column.
+    /// Whether the field had this type when the segment was written. After a change of the declaration,
+    /// readers must not use the column.
     pub fn has_type(&self, kind: Option<&FieldType>) -> bool {
         Some(&self.kind) == kind
     }
@@ -165,8 +168,9 @@ impl FieldColumn {
         self.is_complete
     }
 
-    /// Passes each cell of these rows (ascending) to `each`, with the position of its row among them. Cells are sorted by this
-    /// position, then in column order. Unindexed rows are read like others; the caller must skip them.
+    /// Passes each cell of these rows (ascending) to `each`, with the position of its row among them. Cells
+    /// are sorted by this position, then in column order. Unindexed rows are read like others; the caller
+    /// must skip them.
     pub fn read(&self, rows: &[u32], buffers: &mut ColumnBuffers, mut each: impl FnMut(u32, ColumnValue)) {
         let ColumnBuffers { locations, integers, floats, bools, ordinals } = buffers;
         match &self.values {
@@ -213,8 +217,8 @@ impl FieldColumn {
         }
     }
 
-    /// Appends the cell of each of these rows (ascending) if every row of the column has exactly one; otherwise appends nothing
-    /// and returns false.
+    /// Appends the cell of each of these rows (ascending) if every row of the column has exactly one;
+    /// otherwise appends nothing and returns false.
     pub fn read_singles(
         &self,
         rows: &[u32],
@@ -254,7 +258,8 @@ impl FieldColumn {
         }
     }
 
-    /// Returns the ordinal of a term; if the column does not contain it, `Err` with the ordinal of the next term.
+    /// Returns the ordinal of a term; if the column does not contain it, `Err` with the ordinal of the next
+    /// term.
     pub fn ordinal_of(&self, term: &[u8]) -> Result<Result<u64, u64>, Fault> {
         let Some(column) = self.dictionary() else { return Ok(Err(0)) };
         let found = column.dictionary().term_ord(term).map_err(|error| io_fault(&self.dir, &error))?;
@@ -325,8 +330,8 @@ impl FieldColumn {
         let mut text = String::new();
         while ordinal < self.terms() && column.ord_to_str(ordinal, &mut text).map_err(io)? {
             let prefix = flotilla_model::aggregate::truncate_chars(&text, chars).to_owned();
-            // The smallest byte string above all terms with this prefix: text never contains the byte 0xff. A prefix shorter than
-            // `chars` is a whole term, and the next term follows directly.
+            // The smallest byte string above all terms with this prefix: text never contains the byte 0xff. A
+            // prefix shorter than `chars` is a whole term, and the next term follows directly.
             let mut upper = prefix.clone().into_bytes();
             if prefix.chars().count() < chars {
                 upper.push(0);

@@ -1,8 +1,9 @@
 //! Implements tantivy's `Directory` on `flotilla_env`: files are written once and mapped for reading.
 //!
-//! While a folder is **built**, it is not durable and nothing refers to it; [`BlockChecksums::seal`] syncs all of it at
-//! the end. A **sealed** folder is read-only, and each block's checksum is verified before its bytes are returned. There are no
-//! lock files or file watchers, because a folder has only one writer and is written only once.
+//! While a folder is **built**, it is not durable and nothing refers to it; [`BlockChecksums::seal`] syncs
+//! all of it at the end. A **sealed** folder is read-only, and each block's checksum is verified before its
+//! bytes are returned. There are no lock files or file watchers, because a folder has only one writer and is
+//! written only once.
 
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
@@ -21,7 +22,8 @@ use super::super::Fault;
 use super::VerifyMode;
 use super::block_checksums::{BlockChecksums, BlockVerifier};
 
-/// Size of the buffer of a file that is written. With 8 KiB, the system calls took 12 % of the CPU time of a node under writes.
+/// Size of the buffer of a file that is written. With 8 KiB, the system calls took 12 % of the CPU time of a
+/// node under writes.
 const WRITE_BUFFER_BYTES: usize = 256 << 10;
 
 /// A folder with tantivy files.

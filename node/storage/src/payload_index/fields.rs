@@ -10,14 +10,15 @@
 //! | uuid | canonical text, indexed like a keyword | same as keyword |
 //! | geo | columns of f64: latitudes, longitudes | within, if the row has one point; else candidates |
 //!
-//! Two more fields contain the ordinals of declared fields as terms. `exists` marks rows in which the field reaches any value.
-//! `odd` marks *unindexed* rows, in which it reaches a value that the index above cannot represent. It does not mark invalid
-//! points, because no region contains them.
+//! Two more fields contain the ordinals of declared fields as terms. `exists` marks rows in which the field
+//! reaches any value. `odd` marks *unindexed* rows, in which it reaches a value that the index above cannot
+//! represent. It does not mark invalid points, because no region contains them.
 //!
-//! Older versions indexed texts in tantivy. Their text fields and the marks `hidden` and `several` are no longer read or filled.
+//! Older versions indexed texts in tantivy. Their text fields and the marks `hidden` and `several` are no
+//! longer read or filled.
 //!
-//! tantivy field names contain the ordinal (to be unique and valid) and a hash of the path (to detect a segment that is opened
-//! with other fields than it was written for).
+//! tantivy field names contain the ordinal (to be unique and valid) and a hash of the path (to detect a
+//! segment that is opened with other fields than it was written for).
 
 use std::collections::BTreeMap;
 
@@ -27,8 +28,8 @@ use tantivy::schema::{Field, IndexRecordOption, NumericOptions, Schema, TextFiel
 
 use super::word_index::TextField;
 
-/// Maximum size of a keyword that becomes a term, in bytes; rows with longer ones are unindexed. tantivy's own limit is 65,530
-/// bytes.
+/// Maximum size of a keyword that becomes a term, in bytes; rows with longer ones are unindexed. tantivy's
+/// own limit is 65,530 bytes.
 pub(super) const TERM_BYTES_MAX: usize = 32 << 10;
 
 /// The tantivy fields of one segment.
@@ -93,8 +94,9 @@ impl IndexLayout {
         IndexLayout { schema: schema.build(), exists, unindexed, declared }
     }
 
-    /// Returns the layout of a segment in which an older version indexed the same fields, and the texts in tantivy. It had a second
-    /// field for some texts, so the fields have other numbers. Returns `None` if the segment has other fields.
+    /// Returns the layout of a segment in which an older version indexed the same fields, and the texts in
+    /// tantivy. It had a second field for some texts, so the fields have other numbers. Returns `None` if the
+    /// segment has other fields.
     pub(super) fn with_older_texts(mut self, schema: Schema) -> Option<IndexLayout> {
         let stored = schema.fields().filter(|(_, entry)| !entry.name().ends_with("_forms"));
         if stored.count() != self.schema.num_fields() {
@@ -143,7 +145,8 @@ pub(super) enum IndexValue<'a> {
 }
 
 impl IndexValue<'_> {
-    /// Returns the cell of `value` in a field of type `kind`. Not used for points and texts, which have their own structures.
+    /// Returns the cell of `value` in a field of type `kind`. Not used for points and texts, which have their
+    /// own structures.
     pub(super) fn of<'a>(kind: &FieldType, value: &'a Value) -> IndexValue<'a> {
         match (kind, value) {
             (FieldType::Keyword, Value::Text(text)) if text.len() <= TERM_BYTES_MAX => IndexValue::Text(text),

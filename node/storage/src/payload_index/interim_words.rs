@@ -1,7 +1,9 @@
-//! Word indexes for a sealed segment that lacks them: the field was declared later, or an older version wrote the segment.
+//! Word indexes for a sealed segment that lacks them: the field was declared later, or an older version wrote
+//! the segment.
 //!
-//! The background rewrites such a segment. Until then, the first read of a field indexes its texts, and all later ones use that index.
-//! A cancelled read leaves its progress to the next one. Large indexes are in temporary files, so that memory stays bounded.
+//! The background rewrites such a segment. Until then, the first read of a field indexes its texts, and all
+//! later ones use that index. A cancelled read leaves its progress to the next one. Large indexes are in
+//! temporary files, so that memory stays bounded.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -94,7 +94,8 @@ impl FieldIndexes {
         Ok(FieldIndexes { rows, exists, unindexed, is_regular, fields })
     }
 
-    /// Returns the rows in which a field reaches a value that its index cannot represent; all rows if the field is not indexed.
+    /// Returns the rows in which a field reaches a value that its index cannot represent; all rows if the
+    /// field is not indexed.
     pub(super) fn unindexed_rows(&self, field: &str) -> tantivy::Result<Bitset> {
         match self.fields.get(field) {
             Some((declared, _)) => self.rows_with(&self.unindexed, declared.ordinal),
@@ -110,8 +111,8 @@ impl FieldIndexes {
             && (is_word_test || !matches!(values, FieldStructure::Text))
     }
 
-    /// Returns the number of rows for each term of a keyword field. Returns `None` if the field has more than `terms_max` terms or
-    /// any unindexed rows.
+    /// Returns the number of rows for each term of a keyword field. Returns `None` if the field has more than
+    /// `terms_max` terms or any unindexed rows.
     pub(super) fn term_counts(&self, field: &str, terms_max: usize) -> tantivy::Result<Option<TermCounts>> {
         let Some((declared, FieldStructure::Terms(terms))) = self.fields.get(field) else { return Ok(None) };
         let terms = terms.postings();
@@ -131,8 +132,8 @@ impl FieldIndexes {
         Ok(Some(TermCounts { terms: counts, rows }))
     }
 
-    /// Returns the rows in which an indexed value passes, and a superset of rows that may pass if some are undecided. Returns
-    /// `None` if the index cannot evaluate the test.
+    /// Returns the rows in which an indexed value passes, and a superset of rows that may pass if some are
+    /// undecided. Returns `None` if the index cannot evaluate the test.
     fn evaluate_regular(
         &self,
         declared: &DeclaredField,
@@ -163,7 +164,8 @@ impl FieldIndexes {
         Ok(is_supported.then_some((found, None)))
     }
 
-    /// Returns the rows that satisfy the leaf, ascending, if posting lists contain them and there are at most `max`.
+    /// Returns the rows that satisfy the leaf, ascending, if posting lists contain them and there are at most
+    /// `max`.
     pub(super) fn matching_list(
         &self,
         leaf: &FieldCondition,
@@ -203,8 +205,8 @@ impl FilterIndex for FieldIndexes {
         self.rows as usize
     }
 
-    /// Leaves these rows undecided: all, if the field is not indexed; those with the field, if the index cannot evaluate the
-    /// test; otherwise only unindexed rows and possible matches.
+    /// Leaves these rows undecided: all, if the field is not indexed; those with the field, if the index
+    /// cannot evaluate the test; otherwise only unindexed rows and possible matches.
     fn evaluate(&self, leaf: &FieldCondition) -> tantivy::Result<PartialMatch> {
         let Some((declared, values)) = self.fields.get(&leaf.field) else {
             return Ok(PartialMatch::undecided(self.rows()));

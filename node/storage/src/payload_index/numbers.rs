@@ -1,8 +1,8 @@
 //! Converts conditions on numbers to ranges of a column, with exactly the order of [`Scalar::compare`].
 //!
-//! A column contains one class of numbers, but a filter may contain the other: a float bound on integers, or an integer beyond
-//! 2^53 on floats. Each bound is replaced by the nearest number of the column's class inside the range, so that an inclusive
-//! range gives the exact result without rounding.
+//! A column contains one class of numbers, but a filter may contain the other: a float bound on integers, or
+//! an integer beyond 2^53 on floats. Each bound is replaced by the nearest number of the column's class
+//! inside the range, so that an inclusive range gives the exact result without rounding.
 
 use std::cmp::Ordering;
 use std::fmt::Debug;
@@ -34,7 +34,8 @@ pub(super) enum AcceptedValues<T> {
 }
 
 impl AcceptedValues<i64> {
-    /// Returns the values of an integer column that `test` accepts; `None` if a column cannot evaluate the test.
+    /// Returns the values of an integer column that `test` accepts; `None` if a column cannot evaluate the
+    /// test.
     pub(super) fn integers(test: &Predicate, kind: &FieldType) -> Option<AcceptedValues<i64>> {
         let fits = if *kind == FieldType::Datetime { is_time } else { is_number };
         match test {
@@ -112,7 +113,8 @@ fn is_time(scalar: &&Scalar) -> bool {
 }
 
 impl AcceptedValues<bool> {
-    /// Returns the values of a boolean column that `test` accepts; `None` if a column cannot evaluate the test.
+    /// Returns the values of a boolean column that `test` accepts; `None` if a column cannot evaluate the
+    /// test.
     pub(super) fn booleans(test: &Predicate) -> Option<AcceptedValues<bool>> {
         match test {
             Predicate::In(_) | Predicate::Range { .. } | Predicate::OtherGroup(_) => {
@@ -132,7 +134,8 @@ impl AcceptedValues<bool> {
     }
 }
 
-/// Converts a bound to the column's class. Returns `unbounded` if there is no bound, and `None` if no value can satisfy it.
+/// Converts a bound to the column's class. Returns `unbounded` if there is no bound, and `None` if no value
+/// can satisfy it.
 fn convert_bound<T>(
     bound: &Option<(Scalar, bool)>,
     fits: impl Fn(&&Scalar) -> bool,
@@ -274,7 +277,8 @@ where
     let min = column.min_value();
     let max = column.max_value();
     if range.is_empty() || *range.end() < min || *range.start() > max {
-        // Required, not only faster: tantivy 0.27 treats a range below the smallest value as the smallest value itself.
+        // Required, not only faster: tantivy 0.27 treats a range below the smallest value as the smallest
+        // value itself.
         return;
     }
     let mut hits = Vec::new();

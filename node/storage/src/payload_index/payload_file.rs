@@ -1,12 +1,13 @@
 //! Stores the payload of each row separately, so that reading few rows is cheap.
 //!
-//! Most records of a collection have the same fields, so field names are stored only once. A *shape* contains the names of a
-//! payload's fields in their order; each payload contains the number of its shape and only the values. Longer payloads are compressed
-//! if that makes them smaller ([`writer`]).
+//! Most records of a collection have the same fields, so field names are stored only once. A *shape* contains
+//! the names of a payload's fields in their order; each payload contains the number of its shape and only the
+//! values. Longer payloads are compressed if that makes them smaller ([`writer`]).
 //!
-//! The file `rows` contains, in this order: the payloads; the end of each (u32, relative to the start of its group of [`GROUP`]
-//! rows); the start of each group (u64); the shapes; the symbol tables ([`symbols`]); and the footer
-//! ([`PayloadFooter`]). Each payload follows its CRC-32, which every read verifies, and starts with a type byte:
+//! The file `rows` contains, in this order: the payloads; the end of each (u32, relative to the start of its
+//! group of [`GROUP`] rows); the start of each group (u64); the shapes; the symbol tables ([`symbols`]); and
+//! the footer ([`PayloadFooter`]). Each payload follows its CRC-32, which every read verifies, and starts
+//! with a type byte:
 //!
 //! | byte | content |
 //! |---|---|
@@ -16,10 +17,10 @@
 //! | 3, 4 | uncompressed length, then one of the above compressed with LZ4 (3) or zstd (4) |
 //! | 5 | one of the types 0 to 2, compressed with the symbol table of its row |
 //!
-//! tantivy's own document store compresses whole blocks and finds a block through a skip list. Measured on 2026-11-23 with 4,100
-//! scattered rows of 120 bytes: it spent 40 % of the call's time on finding blocks, on decompressing other rows in them, and on
-//! allocations. The field names in every row also took more space than compression saved. See
-//! `benches/results/2026-11-23-records-3.txt`.
+//! tantivy's own document store compresses whole blocks and finds a block through a skip list. Measured on
+//! 2026-11-23 with 4,100 scattered rows of 120 bytes: it spent 40 % of the call's time on finding blocks, on
+//! decompressing other rows in them, and on allocations. The field names in every row also took more space
+//! than compression saved. See `benches/results/2026-11-23-records-3.txt`.
 
 mod symbols;
 mod writer;
@@ -123,7 +124,8 @@ pub(super) struct PayloadFile {
 }
 
 impl PayloadFile {
-    /// Opens the file of a sealed folder, and reads the starts of its groups, its shapes and its symbol tables.
+    /// Opens the file of a sealed folder, and reads the starts of its groups, its shapes and its symbol
+    /// tables.
     pub fn open(dir: &Path, folder: &TantivyFolder, rows: u32) -> Result<PayloadFile, Fault> {
         let file = PayloadFile::map(dir, folder)?;
         if file.rows != rows as usize {

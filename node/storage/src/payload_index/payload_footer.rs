@@ -1,12 +1,13 @@
-//! The footer of a payload file. It locates the parts of the file, and so also determines the format version of the folder.
+//! The footer of a payload file. It locates the parts of the file, and so also determines the format version
+//! of the folder.
 
 /// Name of the payload file.
 pub(crate) const ROWS: &str = "rows";
 /// Number of rows per group.
 pub(super) const GROUP: usize = 256;
 
-/// The size of the payloads in bytes, the number of rows, and the size of the shapes in bytes. The symbol tables fill the
-/// space between the shapes and the footer.
+/// The size of the payloads in bytes, the number of rows, and the size of the shapes in bytes. The symbol
+/// tables fill the space between the shapes and the footer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PayloadFooter {
     pub payloads: u64,
@@ -24,8 +25,8 @@ impl PayloadFooter {
         ends.is_some_and(|[.., shapes_end]| shapes_end < parts.len())
     }
 
-    /// Returns the ends of the payloads, the row offsets, the group offsets and the shapes; `None` if they exceed
-    /// `footer_start`.
+    /// Returns the ends of the payloads, the row offsets, the group offsets and the shapes; `None` if they
+    /// exceed `footer_start`.
     pub fn part_ends(&self, footer_start: usize) -> Option<[usize; 4]> {
         let rows = u32::try_from(self.rows).ok()? as usize;
         let payloads = usize::try_from(self.payloads).ok()?;

@@ -1,8 +1,8 @@
 //! Geographic points, stored as a column of latitudes and a column of longitudes.
 //!
-//! The index finds the rows with a latitude and a longitude in the region's ranges. If a row has one point, the columns contain
-//! it exactly, and it is compared with the region. If a row has several points, the columns do not connect latitudes with
-//! longitudes, so its payload decides.
+//! The index finds the rows with a latitude and a longitude in the region's ranges. If a row has one point,
+//! the columns contain it exactly, and it is compared with the region. If a row has several points, the
+//! columns do not connect latitudes with longitudes, so its payload decides.
 
 use flotilla_index::Bitset;
 use flotilla_model::geo::{Point, Region};
@@ -17,7 +17,8 @@ pub(super) struct Points {
 }
 
 impl Points {
-    /// Returns the rows that surely have a point in the region, and a superset with the rows that may have one.
+    /// Returns the rows that surely have a point in the region, and a superset with the rows that may have
+    /// one.
     pub(super) fn within(&self, region: &Region, rows: u32) -> (Bitset, Bitset) {
         let mut sure = Bitset::new(rows as usize);
         let mut maybe = Bitset::new(rows as usize);

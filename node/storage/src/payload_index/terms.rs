@@ -1,8 +1,8 @@
 //! The terms of a keyword field: a posting list for each term, and a column with each row's terms.
 //!
-//! Both sort terms by their bytes, so a prefix or a range is a range of ordinals. If the range contains many terms, one pass over
-//! the column finds their rows; if it contains few, their posting lists do. If few rows are undecided, each is looked up in the
-//! column.
+//! Both sort terms by their bytes, so a prefix or a range is a range of ordinals. If the range contains many
+//! terms, one pass over the column finds their rows; if it contains few, their posting lists do. If few rows
+//! are undecided, each is looked up in the column.
 
 use std::collections::BTreeSet;
 use std::ops::{Bound, Range};

@@ -151,7 +151,8 @@ fn value_of_type(kind: Option<FieldType>) -> BoxedStrategy<Value> {
     }
 }
 
-/// Returns a field's value: usually of the declared type, sometimes a list, a null, or a value written before the declaration.
+/// Returns a field's value: usually of the declared type, sometimes a list, a null, or a value written before
+/// the declaration.
 fn field(kind: FieldType) -> BoxedStrategy<Option<Value>> {
     let one = prop_oneof![
         12 => value_of_type(Some(kind)),

@@ -1,4 +1,5 @@
-//! The full-text index of one field in some rows. Sealed segments store it in a file, and growing ones build it in memory.
+//! The full-text index of one field in some rows. Sealed segments store it in a file, and growing ones build
+//! it in memory.
 //!
 //! ```text
 //! lengths    u16 for each row: its number of words, at most 65,535
@@ -10,8 +11,8 @@
 //! footer     u64 each: the ends of these sections, three for a dictionary; the rows with a word; the sum of their lengths
 //! ```
 //!
-//! So each position is stored once. Ranking reads one list per term, phrases read the lists of its forms, and prefixes and patterns
-//! search the forms. [`flotilla_index::postings`] describes the lists.
+//! So each position is stored once. Ranking reads one list per term, phrases read the lists of its forms, and
+//! prefixes and patterns search the forms. [`flotilla_index::postings`] describes the lists.
 //!
 //! One unused position lies between two texts of a row, so that no phrase spans them.
 

@@ -1,10 +1,11 @@
 //! Writes a payload index as a stream, with limited memory; the result is durable.
 //!
-//! tantivy's single-segment writer keeps terms and column values in memory until it finishes. To limit this, rows are written to
-//! *parts* of limited size, each an index in its own folder. At the end, the parts are merged as streams. If there is only one
-//! part, its files are moved instead.
+//! tantivy's single-segment writer keeps terms and column values in memory until it finishes. To limit this,
+//! rows are written to *parts* of limited size, each an index in its own folder. At the end, the parts are
+//! merged as streams. If there is only one part, its files are moved instead.
 //!
-//! If a segment consists of complete segments that index the same fields, their indexes are merged without reading the payloads.
+//! If a segment consists of complete segments that index the same fields, their indexes are merged without
+//! reading the payloads.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -35,11 +36,12 @@ const WRITER_BYTES: usize = 3 << 20;
 /// Bytes of payload between two checks of the writer's memory.
 const MEMORY_CHECK_BYTES: usize = 64 << 10;
 
-/// Writes the payload index of a segment to the empty folder `dir`: the payload of each row, and indexes for conditions on
-/// `fields`. When this function returns, everything is durable except the name of `dir` itself.
+/// Writes the payload index of a segment to the empty folder `dir`: the payload of each row, and indexes for
+/// conditions on `fields`. When this function returns, everything is durable except the name of `dir` itself.
 ///
 /// # Errors
-/// The first error of `payloads`, a payload that does not decode, or an I/O error. The folder is then unusable.
+/// The first error of `payloads`, a payload that does not decode, or an I/O error. The folder is then
+/// unusable.
 pub fn write(
     dir: &Path,
     fields: &BTreeMap<String, FieldType>,
@@ -49,8 +51,8 @@ pub fn write(
     write_parts(dir, fields, compression, payloads, PART_BYTES_MAX)
 }
 
-/// Like [`write`], for all rows of the folders `sources`, which must have been written for `fields`. Returns false and writes nothing
-/// if there are none, or if one has the layout of an older version.
+/// Like [`write`], for all rows of the folders `sources`, which must have been written for `fields`. Returns
+/// false and writes nothing if there are none, or if one has the layout of an older version.
 pub(crate) fn merge_complete(
     dir: &Path,
     fields: &BTreeMap<String, FieldType>,

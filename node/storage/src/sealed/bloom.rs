@@ -1,7 +1,7 @@
 //! A Bloom filter over the keys of a segment.
 //!
-//! It uses ten bits and seven probes per key: about 1 % false positives, and no false negatives. The two halves of the key's
-//! 64-bit hash determine the probed bits.
+//! It uses ten bits and seven probes per key: about 1 % false positives, and no false negatives. The two
+//! halves of the key's 64-bit hash determine the probed bits.
 
 use xxhash_rust::xxh3::xxh3_64;
 

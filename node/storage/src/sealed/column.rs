@@ -1,7 +1,9 @@
-//! The files of one vector in a sealed segment: its values in one or more **parts**, and the tables of its slots.
+//! The files of one vector in a sealed segment: its values in one or more **parts**, and the tables of its
+//! slots.
 //!
-//! A part contains the values of consecutive slots and nothing else, so it is valid in any segment that keeps these slots. A merge
-//! therefore links it instead of copying it: see [`column_writer`](super::column_writer).
+//! A part contains the values of consecutive slots and nothing else, so it is valid in any segment that keeps
+//! these slots. A merge therefore links it instead of copying it: see
+//! [`column_writer`](super::column_writer).
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -103,7 +105,8 @@ impl MappedColumn {
         self.values.bytes() + ends + self.inverted.as_ref().map_or(0, InvertedIndex::bytes)
     }
 
-    /// Iterates over the parts, each with its slots. An empty list between two parts belongs to the first one.
+    /// Iterates over the parts, each with its slots. An empty list between two parts belongs to the first
+    /// one.
     pub fn parts(&self) -> impl Iterator<Item = (&MappedPart, Range<u32>)> {
         let ends: Option<&[u32]> = self.ends.as_ref().and_then(|ends| cast(ends));
         let mut start = 0;
@@ -139,15 +142,16 @@ fn open_inverted(dir: &Path, header: &SegmentHeader, ordinal: usize) -> Result<I
 }
 
 impl MappedPart {
-    /// Whether a merge that keeps all its slots links the part. Sparse vectors are copied, because their inverted index is built
-    /// from verified values.
+    /// Whether a merge that keeps all its slots links the part. Sparse vectors are copied, because their
+    /// inverted index is built from verified values.
     pub fn is_linkable(&self, shape: &VectorShape, part_bytes_min: u64) -> bool {
         self.entry.len >= part_bytes_min.max(1) && !shape.is_dropped && shape.spec.form != VectorForm::Sparse
     }
 }
 
 impl SealedSegment {
-    /// Returns the size of the parts that a merge at the log index `floor` links, in bytes. They need no free disk space.
+    /// Returns the size of the parts that a merge at the log index `floor` links, in bytes. They need no free
+    /// disk space.
     pub fn linked_bytes(&self, floor: LogIndex, shapes: &[VectorShape], part_bytes_min: u64) -> u64 {
         let has_dead_rows = self.live() < self.rows();
         let mut bytes = 0;
@@ -163,8 +167,9 @@ impl SealedSegment {
         bytes
     }
 
-    /// Returns the parts that merges usually link, each with a fingerprint of its content that is the same in all segments of the
-    /// partition. Writers can choose vectors with any CRC, so it also covers the keys and write indexes of the rows.
+    /// Returns the parts that merges usually link, each with a fingerprint of its content that is the same in
+    /// all segments of the partition. Writers can choose vectors with any CRC, so it also covers the keys and
+    /// write indexes of the rows.
     pub fn shared_parts(&self) -> Result<Vec<(FileEntry, u128)>, Fault> {
         let mut parts = Vec::new();
         for (ordinal, mapped) in self.files.columns.iter().enumerate() {
@@ -196,8 +201,8 @@ impl SealedSegment {
         Ok(parts)
     }
 
-    /// Call this before each row of a pass over all rows in order. It requests the next vectors from the disk, and releases the
-    /// previous ones.
+    /// Call this before each row of a pass over all rows in order. It requests the next vectors from the
+    /// disk, and releases the previous ones.
     pub fn read_ahead(&self, row: u32) {
         if !row.is_multiple_of(READ_AHEAD_ROWS) {
             return;

@@ -1,8 +1,9 @@
 //! Writes the files of one vector for a new segment.
 //!
-//! A part of a sealed source becomes a hard link if all its slots are kept and it is not small. The merge does not read it: its
-//! length, its checksum and the checksums of its slots are carried over, so damage is still detected later. The kept slots of all
-//! other parts are copied into new parts of limited size. A deleted row therefore costs one part, and leaves the disk with the source.
+//! A part of a sealed source becomes a hard link if all its slots are kept and it is not small. The merge
+//! does not read it: its length, its checksum and the checksums of its slots are carried over, so damage is
+//! still detected later. The kept slots of all other parts are copied into new parts of limited size. A
+//! deleted row therefore costs one part, and leaves the disk with the source.
 
 use std::ops::Range;
 
@@ -20,7 +21,8 @@ use crate::growing::ChunkList;
 use crate::shape::VectorShape;
 use crate::{Fault, vectors};
 
-/// A new part ends at this multiple of [`DraftOptions::part_bytes_min`]. By default that is 48 MiB, so a seal writes one part.
+/// A new part ends at this multiple of [`DraftOptions::part_bytes_min`]. By default that is 48 MiB, so a seal
+/// writes one part.
 const PART_BYTES_FACTOR: u64 = 12;
 /// Size of the reads from a copied part, in bytes.
 const BLOCK_BYTES: usize = 1 << 20;
@@ -190,8 +192,9 @@ impl<'a> ColumnWriter<'a> {
     }
 }
 
-/// Reads a part sequentially from its file instead of its map, so that it does not become resident. It reads each byte once and
-/// verifies the checksum at the end: otherwise the copy would get a new, valid checksum for damaged data.
+/// Reads a part sequentially from its file instead of its map, so that it does not become resident. It reads
+/// each byte once and verifies the checksum at the end: otherwise the copy would get a new, valid checksum
+/// for damaged data.
 struct PartReader<'a> {
     part: &'a MappedPart,
     file: fs::File,

@@ -41,7 +41,8 @@ struct FileCursor {
 }
 
 impl FileCursor {
-    /// Verifies the next `budget` bytes, but no file twice. Returns the files that are damaged or cannot be read.
+    /// Verifies the next `budget` bytes, but no file twice. Returns the files that are damaged or cannot be
+    /// read.
     fn advance<'a>(
         &mut self,
         dir: &Path,
@@ -85,8 +86,9 @@ impl SealedSegment {
         self.check(&mut CheckProgress::default(), u64::MAX)
     }
 
-    /// Like [`SealedSegment::find_damage`], but reads at most `bytes_max` bytes of indexes and as many of data. The next call
-    /// continues there. Indexes have their own budget, so that their check does not wait for that of the vectors.
+    /// Like [`SealedSegment::find_damage`], but reads at most `bytes_max` bytes of indexes and as many of
+    /// data. The next call continues there. Indexes have their own budget, so that their check does not wait
+    /// for that of the vectors.
     pub fn find_damage_in_next(&self, bytes_max: u64) -> Result<SegmentDamage, Fault> {
         self.check(&mut self.checked.lock(), bytes_max)
     }

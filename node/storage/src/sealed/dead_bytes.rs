@@ -1,7 +1,8 @@
 //! Estimates the disk space that a rewrite of a segment frees.
 //!
-//! The number of deleted rows is not sufficient, because few large records can fill most of a segment. So the estimate uses the
-//! sizes of their keys, payloads and vectors, and assumes that the indexes shrink by the same share.
+//! The number of deleted rows is not sufficient, because few large records can fill most of a segment. So the
+//! estimate uses the sizes of their keys, payloads and vectors, and assumes that the indexes shrink by the
+//! same share.
 
 use flotilla_model::ids::LogIndex;
 
@@ -13,7 +14,8 @@ use crate::shape::VectorShape;
 const ROW_BYTES: usize = 32;
 
 impl SealedSegment {
-    /// Returns the approximate size on disk of the rows deleted at or before `at`, and of the vectors that are dropped in `shapes`.
+    /// Returns the approximate size on disk of the rows deleted at or before `at`, and of the vectors that
+    /// are dropped in `shapes`.
     pub fn dead_bytes(&self, at: LogIndex, shapes: &[VectorShape]) -> Result<u64, Fault> {
         let deleted: Vec<u32> = self.deleted_rows_at(at).collect();
         if deleted.len() == self.rows() as usize {

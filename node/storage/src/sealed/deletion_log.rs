@@ -1,7 +1,8 @@
 //! The deleted rows of a sealed segment in the order of their deletion, and cached sums over them.
 //!
-//! Statistics of words count only live rows, but an index also counts the deleted ones. The deleted rows of a view are a prefix of
-//! this log. So a sum over them differs from the cached sum of another view only by the rows between the ends of both prefixes.
+//! Statistics of words count only live rows, but an index also counts the deleted ones. The deleted rows of a
+//! view are a prefix of this log. So a sum over them differs from the cached sum of another view only by the
+//! rows between the ends of both prefixes.
 
 use std::hash::Hash;
 
@@ -34,7 +35,8 @@ pub(super) struct DeletionLog(Mutex<Deletions>);
 struct Deletions {
     rows: Vec<u32>,
     newest: LogIndex,
-    /// A new segment receives the deletions of its sources by row. Views before this log index may not see a prefix.
+    /// A new segment receives the deletions of its sources by row. Views before this log index may not see a
+    /// prefix.
     ordered_from: LogIndex,
     /// The length of a prefix, and the sum over it.
     sums: FxHashMap<SumKey, (usize, u64)>,

@@ -1,11 +1,12 @@
 //! Writes a sealed segment from others: from frozen segments (a seal), or from sealed ones (a compaction).
 //!
-//! **Which rows are kept.** The new segment contains every row that is live at the log index `floor`, which is durable once the
-//! manifest contains the segment. Rows deleted later are kept with their deletion marks, because a replay from `floor` expects
-//! them. Rows keep their order, source by source. All write indexes are at or below `floor`, so each key occurs at most once.
+//! **Which rows are kept.** The new segment contains every row that is live at the log index `floor`, which
+//! is durable once the manifest contains the segment. Rows deleted later are kept with their deletion marks,
+//! because a replay from `floor` expects them. Rows keep their order, source by source. All write indexes are
+//! at or below `floor`, so each key occurs at most once.
 //!
-//! **Memory.** Values are streamed through buffers, and most vectors are [linked](super::column_writer) instead of copied. Only a
-//! few integers per row stay in memory.
+//! **Memory.** Values are streamed through buffers, and most vectors are [linked](super::column_writer)
+//! instead of copied. Only a few integers per row stay in memory.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -223,8 +224,8 @@ impl Draft {
         writer.finish(self.rows, files)
     }
 
-    /// Returns the payload indexes of the source segments, if all sources are sealed and intact, index the same fields as the new
-    /// segment, and keep all their rows.
+    /// Returns the payload indexes of the source segments, if all sources are sealed and intact, index the
+    /// same fields as the new segment, and keep all their rows.
     fn complete_payload_folders(&self, options: &DraftOptions<'_>) -> Vec<PathBuf> {
         let folders = self.sources.iter().zip(&self.kept).map(|(source, kept)| match source {
             Source::Sealed(sealed) if sealed.rows() as usize == kept.len() && !sealed.needs_rewrite() => {

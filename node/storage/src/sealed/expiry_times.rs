@@ -1,7 +1,8 @@
-//! Expiry times of the rows of a sealed segment: one number per row, in a file that exists only if some row expires.
+//! Expiry times of the rows of a sealed segment: one number per row, in a file that exists only if some row
+//! expires.
 //!
-//! The stored payloads contain the expiry times too; the file avoids reading them. The earliest time is cached in memory, so that
-//! segments without due rows are skipped. Each scan for due rows updates it.
+//! The stored payloads contain the expiry times too; the file avoids reading them. The earliest time is
+//! cached in memory, so that segments without due rows are skipped. Each scan for due rows updates it.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -113,8 +113,8 @@ impl FileEntry {
         self.verify_next(dir, &mut RunningChecksum::default(), &mut budget).map(drop)
     }
 
-    /// Continues a verification after the bytes in `checksum`, and subtracts the bytes that it reads from `budget`. Returns false
-    /// if the budget ends before the file.
+    /// Continues a verification after the bytes in `checksum`, and subtracts the bytes that it reads from
+    /// `budget`. Returns false if the budget ends before the file.
     pub fn verify_next(
         &self,
         dir: &Path,
@@ -161,7 +161,8 @@ pub(crate) struct RunningChecksum {
 }
 
 impl RunningChecksum {
-    /// Adds the next bytes of the file, and subtracts them from `budget`. Returns whether it has reached the end of the file.
+    /// Adds the next bytes of the file, and subtracts them from `budget`. Returns whether it has reached the
+    /// end of the file.
     fn read(&mut self, path: &Path, budget: &mut u64) -> Result<bool, Fault> {
         let file = fs::open(path).map_err(|error| Fault::io(path, &error))?;
         let mut buffer = vec![0; 1 << 18];
@@ -180,8 +181,8 @@ impl RunningChecksum {
     }
 }
 
-/// Casts the bytes to numbers in place. Maps are page-aligned, so this fails only if the length is not a multiple of the number's
-/// size.
+/// Casts the bytes to numbers in place. Maps are page-aligned, so this fails only if the length is not a
+/// multiple of the number's size.
 pub(super) fn cast<T: AnyBitPattern>(bytes: &[u8]) -> Option<&[T]> {
     if bytes.is_empty() { Some(&[]) } else { bytemuck::try_cast_slice(bytes).ok() }
 }

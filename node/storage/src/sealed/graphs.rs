@@ -21,7 +21,8 @@ pub(crate) struct IndexBuild<'a> {
 }
 
 impl SealedSegment {
-    /// Builds the missing graphs and makes their files durable. The caller must add them to the manifest before they are used.
+    /// Builds the missing graphs and makes their files durable. The caller must add them to the manifest
+    /// before they are used.
     pub fn build_graphs(&self, options: IndexBuild<'_>) -> Result<Vec<GraphEntry>, Fault> {
         self.missing_graphs(options.rows_min).map(|ordinal| self.build_graph(ordinal, options)).collect()
     }
@@ -56,7 +57,8 @@ impl SealedSegment {
         Ok(GraphEntry { ordinal, file: FileEntry { name, ..entry } })
     }
 
-    /// Returns the average number of vectors per row in the largest index, at least 1. The pairs of sparse vectors do not count.
+    /// Returns the average number of vectors per row in the largest index, at least 1. The pairs of sparse
+    /// vectors do not count.
     pub fn vectors_per_row(&self) -> usize {
         let shapes = self.files.header.shapes.iter().enumerate();
         let indexed = shapes.filter(|(_, shape)| shape.has_index() && shape.spec.form != VectorForm::Sparse);
@@ -74,8 +76,8 @@ impl SealedSegment {
         })
     }
 
-    /// Creates hard links to the graphs of a segment with the same rows. The caller must add them to the manifest before they are
-    /// used.
+    /// Creates hard links to the graphs of a segment with the same rows. The caller must add them to the
+    /// manifest before they are used.
     pub fn link_graphs(&self, source: &SealedSegment) -> Result<Vec<GraphEntry>, Fault> {
         let from = &source.files.dir;
         let to = &self.files.dir;

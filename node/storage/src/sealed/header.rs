@@ -1,4 +1,5 @@
-//! `SEGMENT`, the header file of a sealed segment: its schema, and the length and checksum of each file. It is written last.
+//! `SEGMENT`, the header file of a sealed segment: its schema, and the length and checksum of each file. It
+//! is written last.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,7 +16,8 @@ pub(crate) const HEADER: &str = "SEGMENT";
 
 /// The format version applies to all files in the folder.
 pub(crate) const FORMAT: FileFormat = FileFormat { magic: *b"FLOTSEGM", version: 8 };
-/// The format of segments with one part per vector. Version 0.1.0 reads it, and reports the other one as a newer format.
+/// The format of segments with one part per vector. Version 0.1.0 reads it, and reports the other one as a
+/// newer format.
 const SINGLE_PART_FORMAT: FileFormat = FileFormat { version: 7, ..FORMAT };
 
 /// Name of a file with values of a vector. Parts are numbered from 0, and each vector has at least one.
@@ -107,7 +109,8 @@ impl SegmentHeader {
         Ok(header)
     }
 
-    /// Returns the files with the values of a vector, in the order of their slots. They are adjacent in [`SegmentHeader::files`].
+    /// Returns the files with the values of a vector, in the order of their slots. They are adjacent in
+    /// [`SegmentHeader::files`].
     pub fn parts(&self, ordinal: usize) -> &[FileEntry] {
         let Some(shape) = self.shapes.get(ordinal) else { return &[] };
         let first_name = part_name(ordinal, shape, 0);

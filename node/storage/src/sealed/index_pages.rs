@@ -1,7 +1,8 @@
 //! Requests the pages of a cluster index from the disk before a search reads them.
 //!
-//! A search reads about 100 short ranges. Without requests, it would wait for each of their pages in turn. A request is a system
-//! call, which costs as much as the scan of a list, so recently requested pages are not requested again.
+//! A search reads about 100 short ranges. Without requests, it would wait for each of their pages in turn. A
+//! request is a system call, which costs as much as the scan of a list, so recently requested pages are not
+//! requested again.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! The keys of a sealed segment, by row and in key order.
 //!
-//! The file `keys` contains the end of each row's key (u64 each), the rows in key order (u32 each), and the keys' bytes. For the
-//! file `bloom`, see [`bloom`](super::bloom). Each key occurs only once in a segment.
+//! The file `keys` contains the end of each row's key (u64 each), the rows in key order (u32 each), and the
+//! keys' bytes. For the file `bloom`, see [`bloom`](super::bloom). Each key occurs only once in a segment.
 
 use std::cmp::Ordering;
 use std::path::{Path, PathBuf};
@@ -26,12 +26,13 @@ pub(super) struct Keys {
     rows: usize,
     /// Length of each key, if all have the same length; the key ends then need not be read.
     key_len: Option<usize>,
-    /// The greatest key. Imports often write ascending keys, which then need no lookup in the Bloom filter of each segment.
+    /// The greatest key. Imports often write ascending keys, which then need no lookup in the Bloom filter of
+    /// each segment.
     last: Vec<u8>,
 }
 
-/// The first 16 bytes after the start that all keys share, in an order-preserving form. Sorting by them rarely has to compare whole
-/// keys.
+/// The first 16 bytes after the start that all keys share, in an order-preserving form. Sorting by them
+/// rarely has to compare whole keys.
 type KeyPrefix = [u64; 2];
 
 fn key_prefix(key: &[u8]) -> KeyPrefix {
@@ -82,7 +83,8 @@ pub(super) fn write<'a>(
 /// Returns the common length of all keys, computed from their ends; `None` if the lengths differ.
 fn common_key_len(ends: &[u8]) -> Option<usize> {
     let (ends, _) = ends.as_chunks::<8>();
-    // A key contains a tag byte and at most `KEY_BYTES_MAX` bytes. Larger values are damage and could overflow below.
+    // A key contains a tag byte and at most `KEY_BYTES_MAX` bytes. Larger values are damage and could
+    // overflow below.
     let first =
         Some(u64::from_le_bytes(*ends.first()?)).filter(|first| *first <= KEY_BYTES_MAX as u64 + 1)?;
     let is_uniform = ends.iter().zip(1..).all(|(end, count)| u64::from_le_bytes(*end) == first * count);

@@ -1,9 +1,11 @@
 //! The files with the values of one vector, and the two ways to read more of them than fits in memory.
 //!
-//! **Scattered rows.** An index with small codes reads few full vectors per search. [`VectorParts`] copies them with read calls,
-//! so they do not become resident, and requests all that are not cached from the disk before it waits for the first one.
+//! **Scattered rows.** An index with small codes reads few full vectors per search. [`VectorParts`] copies
+//! them with read calls, so they do not become resident, and requests all that are not cached from the disk
+//! before it waits for the first one.
 //!
-//! **All rows in order.** Builds and exact scans read through the maps. They announce the next rows, and release the finished ones.
+//! **All rows in order.** Builds and exact scans read through the maps. They announce the next rows, and
+//! release the finished ones.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -19,7 +21,8 @@ use crate::Fault;
 use crate::shape::VectorShape;
 use crate::vector_cache::{VectorCache, VectorFile};
 
-/// Size from which passes over an indexed vector release its pages, even if it does not stay on disk, in bytes.
+/// Size from which passes over an indexed vector release its pages, even if it does not stay on disk, in
+/// bytes.
 const LARGE_BYTES: u64 = 512 << 20;
 
 /// The mapped parts of one vector.
@@ -82,7 +85,8 @@ impl VectorParts {
         Ok(VectorParts { rows, parts, row_bytes, bytes, is_large, on_disk: OnceLock::new() })
     }
 
-    /// Prepares the files for searches that read few scattered rows, until they are closed. Does nothing if they are not mapped.
+    /// Prepares the files for searches that read few scattered rows, until they are closed. Does nothing if
+    /// they are not mapped.
     pub fn keep_on_disk(&self) {
         if !self.parts.iter().any(|part| part.map.is_mapped()) {
             return;

@@ -1,7 +1,8 @@
 //! The write index and the version of each row of a sealed segment: see [`SegmentView`](crate::SegmentView).
 //!
-//! Both are equal for most rows, so the second file is optional. A [staged](crate::store) segment is written before its rows
-//! become visible. Its rows count as written by the command that commits it, which only the manifest records.
+//! Both are equal for most rows, so the second file is optional. A [staged](crate::store) segment is written
+//! before its rows become visible. Its rows count as written by the command that commits it, which only the
+//! manifest records.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -24,8 +24,8 @@ use crate::{
     SparseStats, StoredRow, SumKey, TermCounts, TextField, WordIndexPart, cancellation, vectors,
 };
 
-/// Searches over records with several vectors re-rank this multiple of the limit, or of the candidate list size, whichever is
-/// more.
+/// Searches over records with several vectors re-rank this multiple of the limit, or of the candidate list
+/// size, whichever is more.
 const RERANK_FACTOR: usize = 8;
 const RERANK_FACTOR_OF_EF: usize = 2;
 
@@ -150,7 +150,8 @@ impl SealedView {
         Some(found.into_iter().map(|neighbor| column.in_segment(neighbor, 0)).collect())
     }
 
-    /// Runs graph searches together. Returns `None` unless all of them use the same graph and accept all of its rows.
+    /// Runs graph searches together. Returns `None` unless all of them use the same graph and accept all of
+    /// its rows.
     fn search_graph_batch(&self, requests: &[NearestQuery<'_>]) -> Option<Vec<(Vec<Neighbor>, Stats)>> {
         let vector = requests.first()?.vector;
         let ordinal = ordinal(&self.sealed.files.header.shapes, vector)?;
@@ -176,8 +177,8 @@ impl SealedView {
 }
 
 impl SealedView {
-    /// Searches a graph over the vectors of all records. One graph search per query vector finds candidate records, and the best
-    /// of them are compared in full, as in ColBERT (Khattab & Zaharia, SIGIR 2020).
+    /// Searches a graph over the vectors of all records. One graph search per query vector finds candidate
+    /// records, and the best of them are compared in full, as in ColBERT (Khattab & Zaharia, SIGIR 2020).
     fn search_members(
         &self,
         graph: &AnyIndex,
@@ -201,8 +202,8 @@ impl SealedView {
             members = Bitset::with_rows(column.rows.len(), rows);
             RowFilter::Bits(&members)
         };
-        // Minimum advantage of a record, summed over the query's vectors, over a record that no graph search found; and the last
-        // vector of the query that was added.
+        // Minimum advantage of a record, summed over the query's vectors, over a record that no graph search
+        // found; and the last vector of the query that was added.
         let mut gains: FxHashMap<u32, (f32, u32)> = FxHashMap::default();
         for index in (0..query.len() as u32).take_while(|_| !cancellation::is_requested()) {
             let vector = query.row(index);

@@ -14,8 +14,8 @@ use crate::row::StoredRow;
 use crate::shape::remove_dropped;
 use crate::{OwnershipDiff, SegmentView, digest};
 
-/// Maximum number of frozen states that wait for the background. When it is reached, the growing segment keeps growing, and
-/// [`Store::needs_seal`] makes the caller slow the writers down.
+/// Maximum number of frozen states that wait for the background. When it is reached, the growing segment
+/// keeps growing, and [`Store::needs_seal`] makes the caller slow the writers down.
 pub(super) const FROZEN_MAX: usize = 3;
 
 /// Number of records that a write changed.
@@ -57,11 +57,12 @@ enum RowLocation {
 }
 
 impl Store {
-    /// Stores the rows of the command at `index`. If a key occurs more than once, the last row wins and counts. Readers see the
-    /// rows after [`Store::publish`].
+    /// Stores the rows of the command at `index`. If a key occurs more than once, the last row wins and
+    /// counts. Readers see the rows after [`Store::publish`].
     ///
     /// # Errors
-    /// [`Fault::Damaged`] if a row does not fit the collection or a sealed segment cannot be read; then nothing is stored.
+    /// [`Fault::Damaged`] if a row does not fit the collection or a sealed segment cannot be read; then
+    /// nothing is stored.
     pub fn upsert(&self, index: LogIndex, rows: Vec<StoredRow>) -> Result<WriteCount, Fault> {
         let mut state = self.state.lock();
         let rows = last_per_key(rows);
@@ -112,7 +113,8 @@ impl Store {
         in_memory + state.sealed.iter().map(|sealed| u64::from(sealed.live())).sum::<u64>()
     }
 
-    /// Returns the version of the record with this key after all commands so far, published or not; `None` if it does not exist.
+    /// Returns the version of the record with this key after all commands so far, published or not; `None` if
+    /// it does not exist.
     ///
     /// # Errors
     /// If a sealed segment is damaged or cannot be read.
@@ -120,7 +122,8 @@ impl Store {
         Ok(self.state.lock().find(key)?.map(|live| live.version))
     }
 
-    /// Returns the record with this key after all commands so far, without its version; `None` if it does not exist.
+    /// Returns the record with this key after all commands so far, without its version; `None` if it does not
+    /// exist.
     ///
     /// # Errors
     /// If a sealed segment is damaged or cannot be read.
@@ -142,7 +145,8 @@ impl Store {
         Ok(Some(row))
     }
 
-    /// Returns when the record with this key expires, after all commands so far; `None` if it never expires or does not exist.
+    /// Returns when the record with this key expires, after all commands so far; `None` if it never expires
+    /// or does not exist.
     ///
     /// # Errors
     /// If a sealed segment is damaged or cannot be read.
@@ -158,8 +162,8 @@ impl Store {
             || state.sealed.iter().any(|sealed| sealed.has_expiring_rows())
     }
 
-    /// Returns the sorted keys of records that expire at or before `until` and are writable here: at most `keys_max` keys and
-    /// about `bytes_max` bytes, but at least one key if a record is due.
+    /// Returns the sorted keys of records that expire at or before `until` and are writable here: at most
+    /// `keys_max` keys and about `bytes_max` bytes, but at least one key if a record is due.
     ///
     /// # Errors
     /// If a sealed segment is damaged or cannot be read.
@@ -235,19 +239,20 @@ impl Store {
         self.published.store(Arc::new(state.published(state.last_applied)));
     }
 
-    /// Whether the growing segment is large enough to be frozen and sealed. If it stays true after [`Store::freeze`], the
-    /// background is behind: slow the writers down.
+    /// Whether the growing segment is large enough to be frozen and sealed. If it stays true after
+    /// [`Store::freeze`], the background is behind: slow the writers down.
     pub fn needs_seal(&self) -> bool {
         self.state.lock().needs_seal(&self.options)
     }
 
-    /// Freezes the state after `applied`, the last command. The background makes it durable, together with `machine`, the state
-    /// machine's state at that index. Returns immediately and publishes `applied`. Also works without new rows, so that deletions
-    /// and the state machine's state reach the manifest and the log can be purged.
+    /// Freezes the state after `applied`, the last command. The background makes it durable, together with
+    /// `machine`, the state machine's state at that index. Returns immediately and publishes `applied`. Also
+    /// works without new rows, so that deletions and the state machine's state reach the manifest and the log
+    /// can be purged.
     ///
-    /// Returns false and does nothing if this state is already frozen or durable, if a later command was applied, or if the queue
-    /// of frozen states is full. While seals lack disk space, the queue has no limit: only a later state contains the deletions that
-    /// free space.
+    /// Returns false and does nothing if this state is already frozen or durable, if a later command was
+    /// applied, or if the queue of frozen states is full. While seals lack disk space, the queue has no
+    /// limit: only a later state contains the deletions that free space.
     pub fn freeze(&self, applied: LogIndex, machine: Vec<u8>) -> bool {
         let mut state = self.state.lock();
         let last = state.frozen.back().map_or(state.durable, |frozen| frozen.applied);
@@ -255,7 +260,8 @@ impl Store {
             return false;
         }
         if state.is_seal_blocked {
-            // The new state includes those without rows. Writers stall while the queue is too long, so it stays short.
+            // The new state includes those without rows. Writers stall while the queue is too long, so it
+            // stays short.
             state.frozen.retain(|frozen| frozen.rows.rows() > 0);
         }
         state.last_applied = applied;
@@ -284,7 +290,8 @@ fn last_per_key(rows: Vec<StoredRow>) -> Vec<StoredRow> {
 }
 
 impl State {
-    /// Returns the live row of a key. A committed segment can contain it, although a growing one has a deleted row of that key.
+    /// Returns the live row of a key. A committed segment can contain it, although a growing one has a
+    /// deleted row of that key.
     pub(super) fn find(&self, key: &[u8]) -> Result<Option<LiveRow>, Fault> {
         let frozen = self.frozen.iter().enumerate().map(|(position, frozen)| (Some(position), &frozen.rows));
         for (position, rows) in frozen.chain([(None, &self.growing)]).rev() {

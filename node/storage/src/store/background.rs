@@ -47,14 +47,16 @@ impl SegmentChange {
 }
 
 impl Store {
-    /// Makes the oldest frozen state durable: writes its rows as a sealed segment and commits the manifest. Returns the log index
-    /// up to which the log is no longer needed; `None` if nothing is frozen. Builds no graphs.
+    /// Makes the oldest frozen state durable: writes its rows as a sealed segment and commits the manifest.
+    /// Returns the log index up to which the log is no longer needed; `None` if nothing is frozen. Builds no
+    /// graphs.
     ///
-    /// If the disk is too full for that state, and many of its rows were deleted later, seals all frozen states together.
+    /// If the disk is too full for that state, and many of its rows were deleted later, seals all frozen
+    /// states together.
     ///
     /// # Errors
-    /// An I/O error. No data is lost: the frozen state remains in memory and in the log. After a failed sync, the replica must
-    /// stop.
+    /// An I/O error. No data is lost: the frozen state remains in memory and in the log. After a failed sync,
+    /// the replica must stop.
     pub fn seal(&self) -> Result<Option<LogIndex>, Fault> {
         let _seal_guard = self.sealing.lock();
         let result = self.seal_frozen();
@@ -83,7 +85,8 @@ impl Store {
         Ok(Some(applied))
     }
 
-    /// Writes the first manifest, if the disk was full when the store was created. It must precede the first segment.
+    /// Writes the first manifest, if the disk was full when the store was created. It must precede the first
+    /// segment.
     pub(super) fn create_manifest(&self) -> Result<(), Fault> {
         let _commit_guard = self.commit.lock();
         if !self.has_manifest.load(Ordering::Relaxed) {
@@ -93,7 +96,8 @@ impl Store {
         Ok(())
     }
 
-    /// Returns the state after the next seal, the numbers of the frozen states that it includes, and their rows.
+    /// Returns the state after the next seal, the numbers of the frozen states that it includes, and their
+    /// rows.
     fn next_seal(&self) -> Result<Option<(DurableMachine, Vec<u64>, Draft)>, Fault> {
         let is_blocked = self.state.lock().is_seal_blocked;
         let free_bytes = if is_blocked { self.free_bytes()? } else { u64::MAX };
@@ -114,7 +118,8 @@ impl Store {
         Ok(Some((next, numbers, draft)))
     }
 
-    /// Builds missing graphs, in place or by merging several segments into one. Returns false if no graph is missing.
+    /// Builds missing graphs, in place or by merging several segments into one. Returns false if no graph is
+    /// missing.
     ///
     /// # Errors
     /// Same as [`Store::seal`]; [`Fault::Cancelled`] if `progress` is cancelled.
@@ -132,11 +137,12 @@ impl Store {
         Ok(true)
     }
 
-    /// Merges segments into one with its graphs; returns false if no merge is due. Drops rows that are deleted at the durable
-    /// index, and keeps deletions made while it runs.
+    /// Merges segments into one with its graphs; returns false if no merge is due. Drops rows that are
+    /// deleted at the durable index, and keeps deletions made while it runs.
     ///
     /// # Errors
-    /// Same as [`Store::seal`]; [`Fault::Cancelled`] if `progress` is cancelled. The incomplete folder is then removed.
+    /// Same as [`Store::seal`]; [`Fault::Cancelled`] if `progress` is cancelled. The incomplete folder is
+    /// then removed.
     pub fn compact(&self, progress: &Progress) -> Result<bool, Fault> {
         let limits = self.limits();
         let Some((claim, _)) = self.claim(&limits, plan::merge) else { return Ok(false) };
@@ -164,8 +170,9 @@ impl Store {
             0 => None,
             _ => {
                 let write = || self.write_indexed(number, &draft, progress);
-                // While writes arrive, fewer graphs make searches much faster, so merges with graphs run at normal priority. So do
-                // merges that index a new field. Others run at low priority until there are too many segments.
+                // While writes arrive, fewer graphs make searches much faster, so merges with graphs run at
+                // normal priority. So do merges that index a new field. Others run at low priority until
+                // there are too many segments.
                 let spec = self.spec();
                 let can_wait = match kind {
                     MergeKind::Regular => {
@@ -189,8 +196,8 @@ impl Store {
         Ok(true)
     }
 
-    /// Fails if the merged segment would leave too little disk space for the log: a full disk stops all writes, not only the
-    /// merge.
+    /// Fails if the merged segment would leave too little disk space for the log: a full disk stops all
+    /// writes, not only the merge.
     fn has_space_for(&self, segments: &[Arc<SealedSegment>]) -> Result<(), Fault> {
         let needed = self.merge_bytes(segments);
         let free = self.free_bytes()?;
@@ -223,8 +230,9 @@ impl Store {
         Ok(free.saturating_sub(RESERVE_BYTES_MAX.min(total / RESERVE_DIVISOR)))
     }
 
-    /// Returns `result`. If the work was cancelled or the disk was full, first removes the incomplete folder of this segment. After
-    /// any other error the folder stays, because the manifest on disk may already contain it.
+    /// Returns `result`. If the work was cancelled or the disk was full, first removes the incomplete folder
+    /// of this segment. After any other error the folder stays, because the manifest on disk may already
+    /// contain it.
     pub(super) fn clean_up_if_failed<T>(&self, number: u64, result: Result<T, Fault>) -> Result<T, Fault> {
         if let Err(Fault::Cancelled | Fault::Io { is_full: true, .. }) = &result
             && let Err(fault) = remove_folder(&segment_dir(&self.dir, number))
@@ -234,7 +242,8 @@ impl Store {
         result
     }
 
-    /// Removes a segment's graphs. Returns false if the background is working on the segment, or has merged it.
+    /// Removes a segment's graphs. Returns false if the background is working on the segment, or has merged
+    /// it.
     pub(super) fn drop_graphs(&self, number: u64) -> Result<bool, Fault> {
         let Some(claim) = self.claim_one(number) else { return Ok(false) };
         let added = claim.segments.first().map(|segment| (Arc::new(segment.without_graphs()), None));
@@ -375,19 +384,22 @@ impl Store {
         state.durable_shapes = Arc::clone(&durable.shapes);
         let published = self.published.load();
         let at = published.at;
-        // The new segment lacks rows that were deleted up to the durable index. An older view would need them.
+        // The new segment lacks rows that were deleted up to the durable index. An older view would need
+        // them.
         assert!(at >= durable.applied, "the published log index {at} is older than the manifest");
         let added = change.added.as_ref().map(|(segment, _)| view_segment(segment, at));
         let swapped: ViewState = published.with_replaced(&change.removed, added);
         self.published.store(Arc::new(swapped));
     }
 
-    /// Whether folders of merged segments remain, because views used them at the last [`Store::remove_retired`].
+    /// Whether folders of merged segments remain, because views used them at the last
+    /// [`Store::remove_retired`].
     pub fn has_retired(&self) -> bool {
         !self.state.lock().retired.is_empty()
     }
 
-    /// Removes the folders of merged segments that no view uses any more. If that fails, the next start removes them.
+    /// Removes the folders of merged segments that no view uses any more. If that fails, the next start
+    /// removes them.
     pub fn remove_retired(&self) {
         let _removal_guard = self.removing.lock();
         let mut state = self.state.lock();
@@ -428,11 +440,12 @@ fn live_share(segment: &SealedSegment, bytes: u64) -> u64 {
     (bytes as f64 * f64::from(segment.live()) / f64::from(segment.rows().max(1))) as u64
 }
 
-/// Number of members per row up to which a row has weight 1. Members are the vectors or pairs of a row that contains a list.
+/// Number of members per row up to which a row has weight 1. Members are the vectors or pairs of a row that
+/// contains a list.
 const MEMBERS_PER_WEIGHT: usize = 1_024;
 
-/// Returns the weight of each row in a merge, according to its number of members. Members are numbered with 31 bits, so rows with
-/// long lists fill a segment sooner.
+/// Returns the weight of each row in a merge, according to its number of members. Members are numbered with
+/// 31 bits, so rows with long lists fill a segment sooner.
 fn weight(segment: &SealedSegment) -> u32 {
     u32::try_from(segment.members_per_row().div_ceil(MEMBERS_PER_WEIGHT)).unwrap_or(u32::MAX)
 }

@@ -21,7 +21,8 @@ const GRAPH_ROWS_PER_SECOND: u64 = 25_000;
 const CLUSTER_ROWS_PER_SECOND: u64 = 100_000;
 const POSTINGS_ROWS_PER_SECOND: u64 = 150_000;
 
-/// The recent use of a partition. Without searches, indexes are built and merged rarely, because a later merge would discard them.
+/// The recent use of a partition. Without searches, indexes are built and merged rarely, because a later
+/// merge would discard them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Workload {
     /// Searches arrive, with or without writes.
@@ -94,7 +95,8 @@ impl Store {
         } else {
             POSTINGS_ROWS_PER_SECOND
         };
-        // Without graphs, a full seal waits for the merge at rest, so that a bulk load merges its postings once.
+        // Without graphs, a full seal waits for the merge at rest, so that a bulk load merges its postings
+        // once.
         let unsearched_rows = if state.has_graphs() {
             options.backlog_max / UNSEARCHED_BACKLOG_DIVISOR
         } else {
@@ -119,7 +121,8 @@ impl State {
         self.conditions.workload == Workload::BulkLoad && self.has_graphs()
     }
 
-    /// Returns whether the collection is too large for graphs. All its partitions are assumed to be as large as this one.
+    /// Returns whether the collection is too large for graphs. All its partitions are assumed to be as large
+    /// as this one.
     pub(super) fn index_scale(&self, options: &Options) -> IndexScale {
         let in_memory = self.frozen.iter().map(|frozen| &frozen.rows).chain([&self.growing]);
         let unsealed: u64 = in_memory.map(|rows| u64::from(rows.live())).sum();

@@ -1,7 +1,8 @@
 //! Removes dead data from the disk: deleted and replaced rows, and the values of dropped vectors.
 //!
-//! A rewrite omits only the data that is dead at the durable index, because a replay of the log needs the rest. So the caller first
-//! freezes and seals the present state if [`Store::space_usage`] shows enough dead data, and then calls [`Store::reclaim`].
+//! A rewrite omits only the data that is dead at the durable index, because a replay of the log needs the
+//! rest. So the caller first freezes and seals the present state if [`Store::space_usage`] shows enough dead
+//! data, and then calls [`Store::reclaim`].
 
 use std::sync::Arc;
 
@@ -67,7 +68,8 @@ struct Candidate {
 }
 
 impl Candidate {
-    /// Returns the free disk space that a rewrite needs. Removing a segment without live rows needs only a new manifest.
+    /// Returns the free disk space that a rewrite needs. Removing a segment without live rows needs only a
+    /// new manifest.
     fn needed_bytes(&self) -> u64 {
         let live = self.bytes.saturating_sub(self.dead_bytes);
         let written = live.saturating_sub(self.linked_bytes);
@@ -81,7 +83,8 @@ impl Candidate {
 }
 
 impl Store {
-    /// Returns the log index of the last command that wrote or deleted rows; 0 if none has since the store was opened.
+    /// Returns the log index of the last command that wrote or deleted rows; 0 if none has since the store
+    /// was opened.
     pub fn last_change(&self) -> LogIndex {
         self.state.lock().last_change
     }
@@ -92,7 +95,8 @@ impl Store {
         lacks_drop(&state.shapes, &state.spec.vector_slots)
     }
 
-    /// Returns the size of the live rows that are not sealed yet, and that of the largest sealed segment, in bytes.
+    /// Returns the size of the live rows that are not sealed yet, and that of the largest sealed segment, in
+    /// bytes.
     pub fn rewrite_sizes(&self) -> (u64, u64) {
         let state = self.state.lock();
         let in_memory = state.frozen.iter().map(|frozen| &frozen.rows).chain([&state.growing]);
@@ -126,8 +130,9 @@ impl Store {
         Ok(usage)
     }
 
-    /// Rewrites one segment without its dead data, if the goal requires it. Selects the segment with the largest dead share among
-    /// those that fit into the free disk space, so each rewrite makes room for larger ones.
+    /// Rewrites one segment without its dead data, if the goal requires it. Selects the segment with the
+    /// largest dead share among those that fit into the free disk space, so each rewrite makes room for
+    /// larger ones.
     ///
     /// # Errors
     /// Same as [`Store::compact`].
@@ -181,8 +186,8 @@ impl Store {
         Ok(candidates)
     }
 
-    /// Whether the state at `index` is durable, and no segment of the manifest contains rows that were deleted up to `index`, or
-    /// values of vectors that the collection's spec drops.
+    /// Whether the state at `index` is durable, and no segment of the manifest contains rows that were
+    /// deleted up to `index`, or values of vectors that the collection's spec drops.
     pub fn is_erased(&self, index: LogIndex) -> bool {
         let state = self.state.lock();
         let is_durable =
@@ -193,8 +198,8 @@ impl Store {
         is_durable && !sealed.iter().any(|segment| has_dead_data(segment, index, &shapes))
     }
 
-    /// Removes the merged segments that no view uses. Returns whether one of the others may contain rows that were deleted up to
-    /// `index`, or values of dropped vectors.
+    /// Removes the merged segments that no view uses. Returns whether one of the others may contain rows that
+    /// were deleted up to `index`, or values of dropped vectors.
     pub fn retains_dead_data(&self, index: LogIndex) -> bool {
         self.remove_retired();
         // Another thread may have begun to remove a folder since.

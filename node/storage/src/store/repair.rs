@@ -24,8 +24,9 @@ impl SegmentCheck {
 }
 
 impl Store {
-    /// Verifies the sealed segment with the lowest number above `after`; `None` if there are no more segments. With `bytes_max`,
-    /// reads at most that much of its indexes and that much of its data, and the next such check of the segment continues there.
+    /// Verifies the sealed segment with the lowest number above `after`; `None` if there are no more
+    /// segments. With `bytes_max`, reads at most that much of its indexes and that much of its data, and the
+    /// next such check of the segment continues there.
     ///
     /// # Errors
     /// If the rows of the segment are damaged, so that only another replica or a backup has them.
@@ -40,8 +41,9 @@ impl Store {
         Ok(Some(SegmentCheck { number: segment.number(), damage }))
     }
 
-    /// Removes damaged graphs, and lets [`Store::compact`] replace a segment with other damaged files. Returns whether the store uses
-    /// none of the damaged files any more. Otherwise call it again after background work.
+    /// Removes damaged graphs, and lets [`Store::compact`] replace a segment with other damaged files.
+    /// Returns whether the store uses none of the damaged files any more. Otherwise call it again after
+    /// background work.
     ///
     /// # Errors
     /// If the manifest cannot be written.
@@ -60,8 +62,8 @@ impl Store {
         Ok(check.faults().next().is_none())
     }
 
-    /// Removes the indexes in which searches have found damage, so that the background builds them again. Returns their faults. Skips
-    /// segments that the background is working on.
+    /// Removes the indexes in which searches have found damage, so that the background builds them again.
+    /// Returns their faults. Skips segments that the background is working on.
     ///
     /// # Errors
     /// If the manifest cannot be written.

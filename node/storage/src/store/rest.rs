@@ -1,4 +1,5 @@
-//! Merges at rest: after the writes have paused, all segments are merged into one, so that searches visit one index.
+//! Merges at rest: after the writes have paused, all segments are merged into one, so that searches visit one
+//! index.
 
 use std::time::Duration;
 
@@ -32,8 +33,9 @@ pub enum RestOutcome {
 }
 
 impl Store {
-    /// Merges all segments into one, or into few, if no write has arrived for `pause` and this is long enough.
-    /// Runs at low priority. Later writes need not cancel it, because the merged segment receives their deletions.
+    /// Merges all segments into one, or into few, if no write has arrived for `pause` and this is long
+    /// enough. Runs at low priority. Later writes need not cancel it, because the merged segment receives
+    /// their deletions.
     ///
     /// # Errors
     /// Same as [`Store::compact`].
@@ -83,7 +85,8 @@ impl Store {
 }
 
 impl State {
-    /// Whether several segments with search indexes exist, the background is not working on them, and it will not seal more rows.
+    /// Whether several segments with search indexes exist, the background is not working on them, and it will
+    /// not seal more rows.
     fn can_merge_at_rest(&self, options: &Options) -> bool {
         let is_idle = self.busy.is_empty() && self.frozen.is_empty() && !self.is_worth_sealing(options);
         is_idle && self.has_search_indexes() && self.sealed.len() > 1

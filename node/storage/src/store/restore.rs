@@ -21,12 +21,13 @@ use crate::shape::{Shapes, VectorShape};
 use crate::{Digest, Fault};
 
 impl Store {
-    /// Opens the store in `dir`, or creates an empty one if the folder does not exist. Maps the files and reads only the small
-    /// ones; builds no indexes. Removes segments and graphs that are not in the manifest (left by a crash).
+    /// Opens the store in `dir`, or creates an empty one if the folder does not exist. Maps the files and
+    /// reads only the small ones; builds no indexes. Removes segments and graphs that are not in the manifest
+    /// (left by a crash).
     ///
     /// # Errors
-    /// [`Fault::Damaged`] with the damaged file; [`Fault::OtherFormat`] if another version of Flotilla wrote the folder. The
-    /// folder stays unchanged.
+    /// [`Fault::Damaged`] with the damaged file; [`Fault::OtherFormat`] if another version of Flotilla wrote
+    /// the folder. The folder stays unchanged.
     pub fn open(
         dir: &Path,
         spec: Arc<CollectionSpec>,
@@ -95,9 +96,9 @@ impl Store {
     }
 }
 
-/// Reads the manifest, or creates the first one in a folder without a store. Segments without a manifest mean that the manifest
-/// was lost, because the first manifest is written before any segment. Returns whether the manifest exists on disk: on a full disk,
-/// [`Store::seal`] creates it later.
+/// Reads the manifest, or creates the first one in a folder without a store. Segments without a manifest mean
+/// that the manifest was lost, because the first manifest is written before any segment. Returns whether the
+/// manifest exists on disk: on a full disk, [`Store::seal`] creates it later.
 fn find_manifest(dir: &Path) -> Result<(Manifest, bool), Fault> {
     fs::make_dir(dir).at_path(dir)?;
     if fs::exists(&dir.join(MANIFEST)).at_path(dir)? {
@@ -121,7 +122,8 @@ fn open_segment(dir: &Path, entry: &SegmentEntry, shapes: &Shapes) -> Result<Arc
     if (sealed.number(), sealed.rows()) != (entry.number, entry.rows) {
         return Err(Fault::damaged(folder, 0, "its number or row count differs from the manifest"));
     }
-    // The deletions happened at or before `applied`, and all future views are at or after it, so any small log index is correct.
+    // The deletions happened at or before `applied`, and all future views are at or after it, so any small
+    // log index is correct.
     for row in entry.tombstones(dir)? {
         sealed.mark(row, 1);
     }

@@ -5,9 +5,9 @@
 //!                 -> discard_staged: their folders are removed
 //! ```
 //!
-//! A manifest describes the state at its log index, and the replay repeats all later commands. So it lists a segment as staged from
-//! the command that wrote it until the command that ended its set. Each of these commands requests a freeze. Until its commit is
-//! durable, the background must not merge or index a segment.
+//! A manifest describes the state at its log index, and the replay repeats all later commands. So it lists a
+//! segment as staged from the command that wrote it until the command that ended its set. Each of these
+//! commands requests a freeze. Until its commit is durable, the background must not merge or index a segment.
 //!
 //! A set has at most one live row for each key. Its owner removes the earlier row with [`Store::unstage`].
 
@@ -49,7 +49,8 @@ impl StagedSegment {
 
 impl Store {
     /// Whether this number of rows, or their size in bytes, is sufficient for [`Store::stage`].
-    /// A replacement fills the buffers of all partitions at once, so their size depends on the number of partitions.
+    /// A replacement fills the buffers of all partitions at once, so their size depends on the number of
+    /// partitions.
     pub fn is_worth_staging(&self, rows: usize, bytes: u64) -> bool {
         let state = self.state.lock();
         let seal_bytes = self.options.seal_bytes as u64;
@@ -59,7 +60,8 @@ impl Store {
         rows >= self.options.stage_rows || bytes >= bytes_max
     }
 
-    /// Writes the rows as a segment of `set`, by the command at `index`. Their keys must be distinct, and new in the set.
+    /// Writes the rows as a segment of `set`, by the command at `index`. Their keys must be distinct, and new
+    /// in the set.
     ///
     /// # Errors
     /// [`Fault::Damaged`] if a row does not fit the collection, or an I/O error. Nothing is staged then.
@@ -99,8 +101,9 @@ impl Store {
         Ok(())
     }
 
-    /// Writes the rows of `set` by the command at `index`, like [`Store::upsert`]. `is_written` selects the rows by their key and
-    /// staged version, and may call the store. The version of each row increases by the log entries since it was staged.
+    /// Writes the rows of `set` by the command at `index`, like [`Store::upsert`]. `is_written` selects the
+    /// rows by their key and staged version, and may call the store. The version of each row increases by the
+    /// log entries since it was staged.
     ///
     /// # Errors
     /// If a segment is damaged. The state is then incomplete, so the caller must not publish it.
@@ -187,7 +190,8 @@ impl State {
             .collect()
     }
 
-    /// Returns the segments of the sets that have ended at or before `durable`, and passes the committed ones to the background.
+    /// Returns the segments of the sets that have ended at or before `durable`, and passes the committed ones
+    /// to the background.
     pub(super) fn release_staged(&mut self, durable: LogIndex) -> Vec<Arc<SealedSegment>> {
         let ended = self.staged.extract_if(.., |staged| staged.has_ended(durable));
         let segments: Vec<Arc<SealedSegment>> = ended.map(|staged| staged.segment).collect();

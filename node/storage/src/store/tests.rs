@@ -219,7 +219,8 @@ fn compare_nearest(
                 query: &query,
                 limit,
                 method,
-                // The error bounds of clusters are statistical, so only re-ranking all rows makes their result exact.
+                // The error bounds of clusters are statistical, so only re-ranking all rows makes their
+                // result exact.
                 rerank_count: segment.clusters(vector).map(|_| segment.rows() as usize),
                 rows,
                 sums_squares: false,

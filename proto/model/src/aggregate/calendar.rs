@@ -1,5 +1,5 @@
-//! Calendar intervals for date histograms: days, weeks, months, quarters and years of the proleptic Gregorian calendar, for all
-//! 64-bit microsecond timestamps.
+//! Calendar intervals for date histograms: days, weeks, months, quarters and years of the proleptic Gregorian
+//! calendar, for all 64-bit microsecond timestamps.
 
 use time::{Date, Duration, OffsetDateTime};
 
@@ -35,7 +35,8 @@ pub struct DateIntervals {
 }
 
 impl DateIntervals {
-    /// Returns the start of the interval that contains `micros`, or the smallest timestamp if the start is out of range.
+    /// Returns the start of the interval that contains `micros`, or the smallest timestamp if the start is
+    /// out of range.
     pub fn interval_start(&self, micros: i64) -> i64 {
         let local = micros.saturating_add(self.zone.offset_at(micros));
         let start = match self.step {
@@ -47,7 +48,8 @@ impl DateIntervals {
         start.saturating_sub(self.zone.offset_of_local(start))
     }
 
-    /// Returns the start of the interval after the one that starts at `start`, or `None` if it is out of range.
+    /// Returns the start of the interval after the one that starts at `start`, or `None` if it is out of
+    /// range.
     pub fn next_start(&self, start: i64) -> Option<i64> {
         let local = start.checked_add(self.zone.offset_at(start))?;
         let next = match self.step {
@@ -61,8 +63,8 @@ impl DateIntervals {
         next.checked_sub(self.zone.offset_of_local(next))
     }
 
-    /// Returns whether a partition can have computed a group with this start. In a named zone, the start differs if the node has no
-    /// support for such zones, or another version of their database.
+    /// Returns whether a partition can have computed a group with this start. In a named zone, the start
+    /// differs if the node has no support for such zones, or another version of their database.
     pub(super) fn is_valid_start(&self, start: i64) -> bool {
         // Near the ends of the range, starts saturate.
         let is_checked = matches!(self.zone, Zone::Named(_)) && (i64::MIN / 2..i64::MAX / 2).contains(&start);
@@ -97,7 +99,8 @@ fn first_day_after(unit: Unit, day: i64) -> i64 {
     first_day_of_unit(unit, day + days_max)
 }
 
-/// Returns the date of a day, moved by whole cycles into the years 1970 to 2369. A `Date` cannot represent all timestamps.
+/// Returns the date of a day, moved by whole cycles into the years 1970 to 2369. A `Date` cannot represent
+/// all timestamps.
 fn date_in_cycle(day: i64) -> Date {
     OffsetDateTime::UNIX_EPOCH.date() + Duration::days(day.rem_euclid(DAYS_PER_CYCLE))
 }

@@ -31,8 +31,8 @@ pub enum Datum<'a> {
 }
 
 impl<'a> Datum<'a> {
-    /// Converts a value of a field declared as `kind`. Returns `None` for values that are invalid in a datetime or UUID field,
-    /// and for all values of a geo field.
+    /// Converts a value of a field declared as `kind`. Returns `None` for values that are invalid in a
+    /// datetime or UUID field, and for all values of a geo field.
     pub fn of(value: &'a Value, kind: Option<&FieldType>) -> Option<Datum<'a>> {
         match kind {
             Some(FieldType::Datetime) => return datetime_micros(value).map(Datum::Time),
@@ -106,8 +106,8 @@ pub enum GroupName {
 }
 
 impl GroupName {
-    /// Returns the group of a value, or `None` for maps and text that is too long. If `prefix` is not 0, only this many leading
-    /// characters of a text count.
+    /// Returns the group of a value, or `None` for maps and text that is too long. If `prefix` is not 0, only
+    /// this many leading characters of a text count.
     pub fn of(datum: Datum<'_>, prefix: usize) -> Option<GroupName> {
         Some(match datum.canonical() {
             Datum::Truth(boolean) => GroupName::Truth(boolean),
@@ -194,8 +194,8 @@ impl GroupName {
     }
 }
 
-/// Converts a datetime to an API value: RFC 3339 text in UTC. Years outside 0 to 9999 have no such text and become integer
-/// milliseconds.
+/// Converts a datetime to an API value: RFC 3339 text in UTC. Years outside 0 to 9999 have no such text and
+/// become integer milliseconds.
 pub fn time_value(micros: i64) -> Value {
     let datetime = time::OffsetDateTime::from_unix_timestamp_nanos(i128::from(micros) * 1_000).ok();
     let text =

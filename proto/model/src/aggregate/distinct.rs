@@ -1,9 +1,10 @@
 //! Counts distinct values: exactly up to a limit, then estimated with HyperLogLog.
 //!
-//! Values are identified by 64-bit hashes. Up to [`EXACT_MAX`] hashes are stored, or up to [`DISTINCT_VALUES_MAX`] on
-//! request. Beyond that, 2^14 registers store the longest run of zeros (Flajolet et al., "HyperLogLog", 2007), with the
-//! improved estimator of Ertl ("New cardinality estimation algorithms for HyperLogLog sketches", 2017). The switch
-//! depends only on the values, so the result depends neither on their order nor on their distribution over partitions.
+//! Values are identified by 64-bit hashes. Up to [`EXACT_MAX`] hashes are stored, or up to
+//! [`DISTINCT_VALUES_MAX`] on request. Beyond that, 2^14 registers store the longest run of zeros (Flajolet
+//! et al., "HyperLogLog", 2007), with the improved estimator of Ertl ("New cardinality estimation algorithms
+//! for HyperLogLog sketches", 2017). The switch depends only on the values, so the result depends neither on
+//! their order nor on their distribution over partitions.
 
 use std::collections::BTreeSet;
 

@@ -19,7 +19,8 @@ impl Aggregation {
         Group { name, count: 0, nested }
     }
 
-    /// Inserts the empty ranges and, if the request asks for them, the empty groups of a histogram between the given ones.
+    /// Inserts the empty ranges and, if the request asks for them, the empty groups of a histogram between
+    /// the given ones.
     ///
     /// # Errors
     /// The response would contain too many empty groups.

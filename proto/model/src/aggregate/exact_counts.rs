@@ -1,4 +1,5 @@
-//! Rejects an exact count of distinct values that has exceeded its limit, and has therefore become an estimate.
+//! Rejects an exact count of distinct values that has exceeded its limit, and has therefore become an
+//! estimate.
 
 use super::{NamedAggregation, PartialAggregation};
 use crate::Violation;

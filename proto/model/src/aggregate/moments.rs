@@ -11,8 +11,8 @@ use crate::record::Value;
 use crate::scalar::Scalar;
 use crate::schema::FieldType;
 
-/// Count, sum, minimum and maximum. Integers (also datetimes, in microseconds) and floats are separate until the result is
-/// computed.
+/// Count, sum, minimum and maximum. Integers (also datetimes, in microseconds) and floats are separate until
+/// the result is computed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Moments {
     other_count: u64,

@@ -1,8 +1,9 @@
 //! Intervals of equal width, for histograms over numbers.
 //!
-//! Floats only approximate decimals: `0.3 / 0.1` is less than 3, and `3.0 * 0.1` is more than 0.3. So the intervals count in units
-//! that make their width and offset integers, such as tenths for a width of 0.1. The start of an interval is then the float
-//! nearest to the decimal, and a value belongs to the last interval that does not start above it.
+//! Floats only approximate decimals: `0.3 / 0.1` is less than 3, and `3.0 * 0.1` is more than 0.3. So the
+//! intervals count in units that make their width and offset integers, such as tenths for a width of 0.1. The
+//! start of an interval is then the float nearest to the decimal, and a value belongs to the last interval
+//! that does not start above it.
 
 use std::ops::RangeInclusive;
 
@@ -38,8 +39,8 @@ impl NumberIntervals {
         powers_of_ten.chain([(1.0 / width).round()]).find_map(scaled).unwrap_or(unscaled)
     }
 
-    /// Returns the number of the interval that contains a value. Returns `None` if the number does not fit 64 bits, because many
-    /// intervals would otherwise have the same number.
+    /// Returns the number of the interval that contains a value. Returns `None` if the number does not fit 64
+    /// bits, because many intervals would otherwise have the same number.
     pub fn index(&self, datum: Datum<'_>) -> Option<i128> {
         let integer = match datum {
             Datum::Whole(integer) => Some(integer),

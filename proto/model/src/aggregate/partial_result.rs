@@ -24,7 +24,8 @@ pub enum PartialAggregation {
     Distinct(DistinctCounter),
     /// Result of terms, ranges or histograms.
     Groups(Groups),
-    /// Result of an exact cardinality. A separate variant, so that the router rejects the estimate of an older node.
+    /// Result of an exact cardinality. A separate variant, so that the router rejects the estimate of an
+    /// older node.
     ExactDistinct(DistinctCounter),
 }
 
@@ -234,8 +235,9 @@ impl Groups {
         Ok(())
     }
 
-    /// Keeps only the first `keep` groups of a partial result. By count, an omitted group can still be among the first of the
-    /// merged result, so [`Groups::count_error_max`] increases. By value, the merged result stays exact.
+    /// Keeps only the first `keep` groups of a partial result. By count, an omitted group can still be among
+    /// the first of the merged result, so [`Groups::count_error_max`] increases. By value, the merged result
+    /// stays exact.
     pub fn truncate_partial(&mut self, keep: usize, order: Order) {
         if let Some(largest) = self.truncate(keep, order) {
             self.count_error_max = self.count_error_max.saturating_add(largest);
@@ -251,8 +253,8 @@ impl Groups {
         self
     }
 
-    /// Removes all but the first `keep` groups. The list stays sorted by name. Returns the largest removed count if the order is
-    /// by count.
+    /// Removes all but the first `keep` groups. The list stays sorted by name. Returns the largest removed
+    /// count if the order is by count.
     fn truncate(&mut self, keep: usize, order: Order) -> Option<u64> {
         if self.list.len() <= keep {
             return None;

@@ -1,9 +1,10 @@
 //! Percentiles of numbers: exact up to a limit, then estimated with exponential buckets.
 //!
-//! The buckets are those of DDSketch (Masson, Rim, Lee, "DDSketch: a fast and fully-mergeable quantile sketch with relative-error
-//! guarantees", VLDB 2019). A value `x > 0` is in bucket `ceil(log_g x)`, which limits the relative error. If there are too many
-//! buckets, adjacent pairs are merged (Epicoco et al., "UDDSketch", 2020), which squares the factor. Merging depends only on the
-//! values, so the result depends neither on their order nor on their distribution over partitions.
+//! The buckets are those of DDSketch (Masson, Rim, Lee, "DDSketch: a fast and fully-mergeable quantile sketch
+//! with relative-error guarantees", VLDB 2019). A value `x > 0` is in bucket `ceil(log_g x)`, which limits
+//! the relative error. If there are too many buckets, adjacent pairs are merged (Epicoco et al., "UDDSketch",
+//! 2020), which squares the factor. Merging depends only on the values, so the result depends neither on
+//! their order nor on their distribution over partitions.
 
 use serde::{Deserialize, Serialize};
 
@@ -43,8 +44,8 @@ struct BucketCounts {
     counts: Vec<u64>,
 }
 
-/// Returns `ln g` for a level. At level 0, `g = (1 + e) / (1 - e)`, so the middle of a bucket is within a relative error `e` of
-/// its values.
+/// Returns `ln g` for a level. At level 0, `g = (1 + e) / (1 - e)`, so the middle of a bucket is within a
+/// relative error `e` of its values.
 fn log_factor(level: u32) -> f64 {
     ((1.0 + RELATIVE_ERROR) / (1.0 - RELATIVE_ERROR)).ln() * f64::from(1u32 << level.min(LEVEL_MAX))
 }
@@ -98,8 +99,9 @@ impl BucketCounts {
     }
 }
 
-/// Returns the number at a fraction of the distance from `low` to `high`. The result has 15 digits, counted from the first digit of
-/// the larger number. So the middle of 0.1 and 0.2 is 0.15, although their floats only approximate these decimals.
+/// Returns the number at a fraction of the distance from `low` to `high`. The result has 15 digits, counted
+/// from the first digit of the larger number. So the middle of 0.1 and 0.2 is 0.15, although their floats
+/// only approximate these decimals.
 fn interpolate(low: f64, high: f64, fraction: f64) -> f64 {
     if fraction == 0.0 || low == high {
         return low;
@@ -125,7 +127,8 @@ impl Buckets {
     }
 
     fn bucket_of(&self, size: f64) -> i64 {
-        // Compute the bucket of level 0 and merge it, so that the result does not depend on when the value was added.
+        // Compute the bucket of level 0 and merge it, so that the result does not depend on when the value
+        // was added.
         let bucket = (size.ln() / log_factor(0)).ceil() as i64;
         (0..self.level).fold(bucket, |bucket, _| (bucket + 1).div_euclid(2))
     }
@@ -208,7 +211,8 @@ impl Buckets {
     }
 }
 
-/// Returns the point with the same relative error to both ends of the bucket: 2 g^i / (g + 1), where `factor` is ln g.
+/// Returns the point with the same relative error to both ends of the bucket: 2 g^i / (g + 1), where `factor`
+/// is ln g.
 fn bucket_middle(factor: f64, bucket: i64) -> f64 {
     (factor * bucket as f64).exp() * 2.0 / (factor.exp() + 1.0)
 }
@@ -252,7 +256,8 @@ impl Quantiles {
         self.len() == 0
     }
 
-    /// Returns the percentiles for `percents` (0 to 100), interpolated between the two nearest ranks. Empty without values.
+    /// Returns the percentiles for `percents` (0 to 100), interpolated between the two nearest ranks. Empty
+    /// without values.
     pub fn values(&self, percents: &[f64]) -> Vec<f64> {
         let len = self.len();
         if len == 0 {

@@ -164,8 +164,8 @@ impl Aggregation {
         self.order_by.is_some() || !self.having.is_empty()
     }
 
-    /// Returns whether partitions must send all groups: for the selection by a metric, here or in a nested aggregation. A group
-    /// that one partition omits would lack a part of its nested groups.
+    /// Returns whether partitions must send all groups: for the selection by a metric, here or in a nested
+    /// aggregation. A group that one partition omits would lack a part of its nested groups.
     pub fn needs_all_groups(&self) -> bool {
         self.selects_by_metric() || self.nested.iter().any(|nested| nested.aggregation.needs_all_groups())
     }
@@ -200,8 +200,8 @@ impl Aggregation {
         }
     }
 
-    /// Returns how many groups a partition sends at most. More than requested, so that the merged result is exact unless the
-    /// values are numerous and unevenly distributed.
+    /// Returns how many groups a partition sends at most. More than requested, so that the merged result is
+    /// exact unless the values are numerous and unevenly distributed.
     pub fn partition_groups_max(&self) -> usize {
         match &self.kind {
             // By value, each partition sends the same first groups.

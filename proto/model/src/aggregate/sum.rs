@@ -1,11 +1,12 @@
 //! Exact sums of numbers, independent of the order.
 //!
-//! A float only approximates a decimal, so the floats 0.1, 0.2 and -0.3 do not add up to 0. Therefore each float counts as the
-//! shortest decimal that denotes it, which is also its form in files and in JSON. The sum of these decimals is exact. It is rounded
-//! once, at the end, so replicas, partitions and segments agree to the last bit.
+//! A float only approximates a decimal, so the floats 0.1, 0.2 and -0.3 do not add up to 0. Therefore each
+//! float counts as the shortest decimal that denotes it, which is also its form in files and in JSON. The sum
+//! of these decimals is exact. It is rounded once, at the end, so replicas, partitions and segments agree to
+//! the last bit.
 //!
-//! Integral floats in the range of payload integers count with their exact value, like the equal integers. From 2^53 on, the
-//! shortest decimal can be another integer.
+//! Integral floats in the range of payload integers count with their exact value, like the equal integers.
+//! From 2^53 on, the shortest decimal can be another integer.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -37,7 +38,8 @@ struct Digits {
 /// An exact sum of finite numbers.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Sum {
-    /// Sum of the floats with few digits, in units of 10^-8. For most fields, `parts` stays empty, which needs no allocation.
+    /// Sum of the floats with few digits, in units of 10^-8. For most fields, `parts` stays empty, which
+    /// needs no allocation.
     units: i128,
     /// Sums of the other numbers. Part `n` counts in units of 10^(8 n).
     parts: BTreeMap<i16, i128>,

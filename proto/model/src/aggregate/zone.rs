@@ -1,5 +1,5 @@
-//! Time zones of date histograms. Named zones use the IANA database within the binary, never that of the operating system, so all
-//! nodes of a version compute the same groups.
+//! Time zones of date histograms. Named zones use the IANA database within the binary, never that of the
+//! operating system, so all nodes of a version compute the same groups.
 //!
 //! A **local** time is the number of microseconds since 1970-01-01T00:00:00 on the clocks of the zone.
 
@@ -34,8 +34,8 @@ impl Zone {
         }
     }
 
-    /// Returns the offset that converts a local time to the first time at which the clocks show it. If the clocks skip the local
-    /// time, this is the time at which they jump.
+    /// Returns the offset that converts a local time to the first time at which the clocks show it. If the
+    /// clocks skip the local time, this is the time at which they jump.
     pub(super) fn offset_of_local(&self, local: i64) -> i64 {
         let zone = match self {
             Zone::Fixed(offset) => return *offset,
@@ -55,8 +55,8 @@ impl Zone {
         }
     }
 
-    /// Returns a time as the value of a group. For a named zone, the text contains the local time and the offset, if RFC 3339 can
-    /// represent them.
+    /// Returns a time as the value of a group. For a named zone, the text contains the local time and the
+    /// offset, if RFC 3339 can represent them.
     pub fn time_value(&self, micros: i64) -> Value {
         let offset = self.offset_at(micros);
         let minutes = offset / (60 * MICROS_PER_SECOND);
@@ -73,7 +73,8 @@ impl Zone {
     }
 }
 
-/// Returns the whole second that contains a time, or the nearest one that the database covers. Offsets change at whole seconds.
+/// Returns the whole second that contains a time, or the nearest one that the database covers. Offsets change
+/// at whole seconds.
 fn timestamp(micros: i64) -> Timestamp {
     let nearest = if micros < 0 { Timestamp::MIN } else { Timestamp::MAX };
     Timestamp::from_second(micros.div_euclid(MICROS_PER_SECOND)).unwrap_or(nearest)

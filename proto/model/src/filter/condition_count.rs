@@ -5,8 +5,9 @@ use crate::limits::FILTER_VALUES_MAX;
 use crate::schema::datetime_period;
 
 impl Filter {
-    /// Returns the number of conditions at all levels. `is_datetime` returns whether a field has this type. In a list of values for
-    /// such a field, each date without a time is a condition, and the other values form one more.
+    /// Returns the number of conditions at all levels. `is_datetime` returns whether a field has this type.
+    /// In a list of values for such a field, each date without a time is a condition, and the other values
+    /// form one more.
     pub fn condition_count(&self, is_datetime: &dyn Fn(&str) -> bool) -> usize {
         let values = match self {
             Filter::In(field, values) if values.len() > 1 && is_datetime(field) => values,

@@ -42,7 +42,8 @@ impl Predicate {
 }
 
 impl CompiledFilter {
-    /// Returns the number of single conditions. A condition on the elements of a list counts with its inner ones.
+    /// Returns the number of single conditions. A condition on the elements of a list counts with its inner
+    /// ones.
     pub fn condition_count(&self) -> usize {
         match self {
             CompiledFilter::All(parts) | CompiledFilter::Any(parts) | CompiledFilter::AtLeast(_, parts) => {
@@ -61,7 +62,8 @@ impl CompiledFilter {
         }
     }
 
-    /// Returns the approximate memory of a compiled condition without its values, in multiples of a simple one.
+    /// Returns the approximate memory of a compiled condition without its values, in multiples of a simple
+    /// one.
     pub(super) fn weight(&self) -> usize {
         /// Number of words, or of steps of a path, that take the memory of a simple condition.
         const TEXTS_PER_CONDITION: usize = 8;
@@ -82,8 +84,8 @@ impl CompiledFilter {
         }
     }
 
-    /// Returns a hash of the filter. Equal filters have equal hashes. Different filters can collide, so compare them after the
-    /// lookup.
+    /// Returns a hash of the filter. Equal filters have equal hashes. Different filters can collide, so
+    /// compare them after the lookup.
     pub fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         self.hash_into(&mut hasher);

@@ -24,7 +24,8 @@ pub trait Vocabulary {
     fn words(&mut self) -> String;
     /// Returns the name of a vector.
     fn vector(&mut self) -> String;
-    /// Whether the test can use this condition, which contains no other one. The generator replaces it otherwise.
+    /// Whether the test can use this condition, which contains no other one. The generator replaces it
+    /// otherwise.
     fn accepts(&self, condition: &Filter) -> bool;
 
     /// Returns the selector to put around the next condition, if any.

@@ -1,12 +1,13 @@
-//! Patterns with wildcards: `*` matches any run of characters, including an empty one, `?` matches one character, and a backslash
-//! escapes the next character. A pattern matches the whole text: `web` matches only `web`.
+//! Patterns with wildcards: `*` matches any run of characters, including an empty one, `?` matches one
+//! character, and a backslash escapes the next character. A pattern matches the whole text: `web` matches
+//! only `web`.
 //!
-//! Characters are Unicode scalar values. Normalization and character classes are not supported. A pattern that
-//! ignores case compares single characters, so `?` keeps its meaning: `ß` equals `ẞ`, but not `ss`.
+//! Characters are Unicode scalar values. Normalization and character classes are not supported. A pattern
+//! that ignores case compares single characters, so `?` keeps its meaning: `ß` equals `ẞ`, but not `ss`.
 //!
-//! To reject most texts quickly, the matcher first searches for the longest literal part of the pattern. It backtracks only to
-//! the latest `*`. In the worst case it compares each character of the text with each character of the pattern, so the length of
-//! patterns is limited ([`crate::limits::GLOB_BYTES_MAX`]).
+//! To reject most texts quickly, the matcher first searches for the longest literal part of the pattern. It
+//! backtracks only to the latest `*`. In the worst case it compares each character of the text with each
+//! character of the pattern, so the length of patterns is limited ([`crate::limits::GLOB_BYTES_MAX`]).
 
 use std::str::Chars;
 
@@ -136,8 +137,8 @@ impl Glob {
         chars.collect()
     }
 
-    /// Returns the longest run of letters and digits that every match contains. If the pattern ignores case, a match
-    /// contains a run with the same [form](crate::fulltext::fold_part).
+    /// Returns the longest run of letters and digits that every match contains. If the pattern ignores case,
+    /// a match contains a run with the same [form](crate::fulltext::fold_part).
     pub fn longest_literal(&self) -> String {
         longest(&self.steps, if self.ignores_case { has_one_form } else { char::is_alphanumeric })
     }
@@ -150,8 +151,8 @@ impl Glob {
     }
 }
 
-/// Returns the same character for all cases of a character: the simple case folding of Unicode. It never changes for existing
-/// characters, so all replicas agree.
+/// Returns the same character for all cases of a character: the simple case folding of Unicode. It never
+/// changes for existing characters, so all replicas agree.
 fn fold_char(char: char) -> char {
     if char.is_ascii() {
         return char.to_ascii_lowercase();
@@ -164,8 +165,8 @@ fn single(mut chars: impl Iterator<Item = char>) -> Option<char> {
     chars.next().filter(|_| chars.next().is_none())
 }
 
-/// Returns whether all cases of a folded letter or digit have the same form in a text index. In Turkish, `I` has the form `ı`,
-/// also as a part of a ligature or a Roman numeral.
+/// Returns whether all cases of a folded letter or digit have the same form in a text index. In Turkish, `I`
+/// has the form `ı`, also as a part of a ligature or a Roman numeral.
 fn has_one_form(folded: char) -> bool {
     folded.is_alphanumeric() && std::iter::once(folded).nfkc().all(|part| part != 'i')
 }

@@ -16,8 +16,8 @@ pub struct KeySlice {
 }
 
 impl KeySlice {
-    /// Returns SipHash-2-4 with a zero key, as in Qdrant: of a number in little-endian order, of the 16 bytes of a UUID, or of another
-    /// text. Logs contain slices, so the result must never change.
+    /// Returns SipHash-2-4 with a zero key, as in Qdrant: of a number in little-endian order, of the 16 bytes
+    /// of a UUID, or of another text. Logs contain slices, so the result must never change.
     pub fn hash_of(key: &Key) -> u64 {
         let hasher = SipHasher24::new();
         match (key, key.uuid()) {

@@ -1,4 +1,5 @@
-//! Checks the values that a condition compares with against the type of its field, and converts them to scalars.
+//! Checks the values that a condition compares with against the type of its field, and converts them to
+//! scalars.
 
 use std::ops::RangeInclusive;
 

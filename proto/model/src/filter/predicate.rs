@@ -54,7 +54,8 @@ pub enum Predicate {
     Exists,
     /// The value forms a group other than these: see [`crate::group`]. Only grouped searches use this test.
     OtherGroup(BTreeSet<GroupKey>),
-    /// The value is a point in this region. [`FieldCondition::matches`] evaluates it, because a list can be one point.
+    /// The value is a point in this region. [`FieldCondition::matches`] evaluates it, because a list can be
+    /// one point.
     Within(Region),
     /// The value passes none of these tests.
     NoneOf(Vec<Predicate>),
@@ -92,8 +93,8 @@ impl Predicate {
         }
     }
 
-    /// Returns whether a text, of a field declared as `kind`, passes the test. Returns false for tests that also apply to other
-    /// types.
+    /// Returns whether a text, of a field declared as `kind`, passes the test. Returns false for tests that
+    /// also apply to other types.
     pub fn matches_text(&self, text: &str, kind: Option<&FieldType>) -> bool {
         let analyzer = analyzer_of(kind);
         match self {
@@ -137,7 +138,8 @@ fn has_words(text: &str, analyzer: &Analyzer, words: &[String], any: bool) -> bo
 }
 
 impl FieldCondition {
-    /// Returns whether any value at the path passes the test. After a [`cancellation`], the result has no meaning.
+    /// Returns whether any value at the path passes the test. After a [`cancellation`], the result has no
+    /// meaning.
     pub fn matches(&self, payload: &Payload) -> bool {
         if let Predicate::Within(region) = &self.test {
             return visit_points(payload, &self.path, &mut |point| {
@@ -157,7 +159,8 @@ pub(super) fn analyzer_of(kind: Option<&FieldType>) -> &Analyzer {
     }
 }
 
-/// Returns whether `actual` is on the given side of a bound, or equals an inclusive one. Without a bound, every value is.
+/// Returns whether `actual` is on the given side of a bound, or equals an inclusive one. Without a bound,
+/// every value is.
 #[inline]
 fn is_on_side(actual: &Scalar, bound: &Option<(Scalar, bool)>, side: Ordering) -> bool {
     bound.as_ref().is_none_or(|(bound, inclusive)| match actual.compare(bound) {

@@ -1,4 +1,5 @@
-//! Selects the values that a [`Filter::ValueAt`](super::Filter::ValueAt) tests: by an exact path, and by their types.
+//! Selects the values that a [`Filter::ValueAt`](super::Filter::ValueAt) tests: by an exact path, and by
+//! their types.
 
 use serde::{Deserialize, Serialize};
 
@@ -62,7 +63,8 @@ impl ValueType {
 /// The values at a path that have certain types.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ValueSelector {
-    /// A [`JsonPath`]. Within a condition on another value, its first name is the whole dotted path of that value.
+    /// A [`JsonPath`]. Within a condition on another value, its first name is the whole dotted path of that
+    /// value.
     pub path: String,
     /// Empty: any value, including null.
     pub types: Vec<ValueType>,
@@ -120,7 +122,8 @@ impl CompiledSelector {
         self.types.is_empty() || ValueType::of(value).is_some_and(|kind| self.types.contains(&kind))
     }
 
-    /// Whether all values of the field with the steps `dotted_path` are selected. An index of the field then decides the record.
+    /// Whether all values of the field with the steps `dotted_path` are selected. An index of the field then
+    /// decides the record.
     pub fn selects_all(&self, payload: &Payload, dotted_path: &[String]) -> bool {
         let mut unselected = 0_usize;
         visit_values(payload, dotted_path, &mut |_| {

@@ -1,7 +1,8 @@
-//! Conditions on the structure of a payload: on nulls, on the number of values, and on single elements or values.
+//! Conditions on the structure of a payload: on nulls, on the number of values, and on single elements or
+//! values.
 //!
-//! Indexes contain neither nulls nor the positions of values, so these conditions read payloads. A condition on an element implies
-//! conditions on the fields within the list. Their indexes select the payloads to read
+//! Indexes contain neither nulls nor the positions of values, so these conditions read payloads. A condition
+//! on an element implies conditions on the fields within the list. Their indexes select the payloads to read
 //! ([`StructureCondition::with_indexed_part`]).
 
 use std::ops::RangeInclusive;
@@ -11,7 +12,8 @@ use crate::json_path::JsonPath;
 use crate::record::{Key, Payload, Value, visit_fields};
 use crate::{Violation, cancellation};
 
-/// A test of the whole value of a field. If the path leads through lists, one of the values at its end must pass.
+/// A test of the whole value of a field. If the path leads through lists, one of the values at its end must
+/// pass.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StructureCondition {
     /// The path as given in the request.
@@ -89,14 +91,16 @@ impl StructureCondition {
     }
 
     fn satisfies(&self, value: &Value, filter: &CompiledFilter) -> bool {
-        // The name of a field can consist of several steps, so the paths of the filter lead into this payload.
+        // The name of a field can consist of several steps, so the paths of the filter lead into this
+        // payload.
         matches!(filter, CompiledFilter::All(parts) if parts.is_empty())
             || filter.matches(&Key::Number(0), &[(self.field.clone(), value.clone())].into())
     }
 
     /// Returns an equivalent filter, which also contains the implied conditions that indexes can evaluate.
     pub(super) fn with_indexed_part(self) -> CompiledFilter {
-        // Segments evaluate such a leaf with their indexes anyway. The copy would only improve the estimates of declared fields.
+        // Segments evaluate such a leaf with their indexes anyway. The copy would only improve the estimates
+        // of declared fields.
         if self.selected_leaf().is_some_and(|(_, leaf)| leaf.kind.is_none()) {
             return self.into();
         }
@@ -114,10 +118,12 @@ impl From<StructureCondition> for CompiledFilter {
     }
 }
 
-/// Returns a filter of leaves that holds for a record if `filter` holds for one of its elements. Returns `None` if there is none.
+/// Returns a filter of leaves that holds for a record if `filter` holds for one of its elements. Returns
+/// `None` if there is none.
 fn implied(filter: &CompiledFilter) -> Option<CompiledFilter> {
     match filter {
-        // A list of two numbers is a point, but its elements are not. So a point within an element is also one of the record.
+        // A list of two numbers is a point, but its elements are not. So a point within an element is also
+        // one of the record.
         CompiledFilter::Leaf(_) => Some(filter.clone()),
         CompiledFilter::All(parts) => {
             let parts: Vec<CompiledFilter> = parts.iter().filter_map(implied).collect();
@@ -138,7 +144,8 @@ fn implied(filter: &CompiledFilter) -> Option<CompiledFilter> {
     }
 }
 
-/// Like [`visit_values`](crate::record::visit_values), but passes lists and nulls at the end of the path as they are.
+/// Like [`visit_values`](crate::record::visit_values), but passes lists and nulls at the end of the path as
+/// they are.
 fn visit_whole_values(payload: &Payload, path: &[String], visit: &mut impl FnMut(&Value) -> bool) -> bool {
     visit_fields(payload, path, &mut |value, rest| descend(value, rest, visit))
 }

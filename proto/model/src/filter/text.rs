@@ -1,7 +1,8 @@
 //! The text form of filters: `power_state = "on" and cpu >= 8 and name ~ "web*"`.
 //!
-//! [`parse`] reads a [`Filter`], or returns an error with its position. [`print()`] formats one. The semantics of conditions are
-//! defined in [`crate::filter`]. The parser does not know the collection: the compiler checks the types of fields.
+//! [`parse`] reads a [`Filter`], or returns an error with its position. [`print()`] formats one. The
+//! semantics of conditions are defined in [`crate::filter`]. The parser does not know the collection: the
+//! compiler checks the types of fields.
 //!
 //! ```text
 //! filter    = all { "or" all }
@@ -49,26 +50,29 @@
 //! exponent  = ( "e" | "E" ) [ "+" | "-" ] digit { digit }
 //! ```
 //!
-//! - **Keywords** (`and`, `between`, `exists`, `false`, `in`, `is`, `key`, `not`, `null`, `or`, `true`) are case-insensitive.
-//!   Write a field name in backquotes if it equals a keyword or contains other characters: `` `key` = 7 ``. After a dot, a name
-//!   may start with a digit and may equal a keyword: `disks.0`, `a.key`. `match`, `phrase`, `all` and `any` are keywords only
-//!   where the grammar expects them after a field, and names of functions, such as `within`, only before a bracket. Elsewhere they are names.
-//! - **`a != b` means `not a = b`**, so it also matches records without `a`. The same applies to `!~`, `not in`, `not between`,
-//!   `not match` and `not phrase`. `a is not null` means `exists a`.
-//! - **`between` includes both bounds.** To exclude a bound, write a chain: `8 <= cpu < 64`. For a field with several values, a
-//!   chain requires one value between both bounds, while `cpu >= 8 and cpu < 64` also matches if two values satisfy one half
-//!   each. Both signs of a chain point the same way.
-//! - **`~`** matches the whole text against a pattern ([`super::Glob`]). In patterns, `\*` and `\?` are escapes for these
-//!   characters. A pattern of literal characters and a final `*` becomes a [`Filter::Prefix`]. **`~*`** ignores case.
+//! - **Keywords** (`and`, `between`, `exists`, `false`, `in`, `is`, `key`, `not`, `null`, `or`, `true`) are
+//!   case-insensitive. Write a field name in backquotes if it equals a keyword or contains other characters:
+//!   `` `key` = 7 ``. After a dot, a name may start with a digit and may equal a keyword: `disks.0`, `a.key`.
+//!   `match`, `phrase`, `all` and `any` are keywords only where the grammar expects them after a field, and
+//!   names of functions, such as `within`, only before a bracket. Elsewhere they are names.
+//! - **`a != b` means `not a = b`**, so it also matches records without `a`. The same applies to `!~`,
+//!   `not in`, `not between`, `not match` and `not phrase`. `a is not null` means `exists a`.
+//! - **`between` includes both bounds.** To exclude a bound, write a chain: `8 <= cpu < 64`. For a field with
+//!   several values, a chain requires one value between both bounds, while `cpu >= 8 and cpu < 64` also
+//!   matches if two values satisfy one half each. Both signs of a chain point the same way.
+//! - **`~`** matches the whole text against a pattern ([`super::Glob`]). In patterns, `\*` and `\?` are
+//!   escapes for these characters. A pattern of literal characters and a final `*` becomes a
+//!   [`Filter::Prefix`]. **`~*`** ignores case.
 //! - **Points** ([`crate::geo`]): `within(f, lat, lon, radius_m)` matches points within a distance in metres.
 //!   `within_box(f, top, left, bottom, right)` matches points in a box.
-//! - **Keys** are integers from 0 to 2^64 - 1, or text. `key` without backquotes is always the key of the record, not a field.
+//! - **Keys** are integers from 0 to 2^64 - 1, or text. `key` without backquotes is always the key of the
+//!   record, not a field.
 //! - **Null** does not equal anything. The parser rejects `a = null` and suggests `a is null`.
 //! - White space and new lines are allowed between tokens. Comments are not supported.
 //!
-//! The parser enforces all limits before it allocates memory: size of the text, levels, conditions, values of a list, and sizes
-//! of paths, keys and patterns ([`crate::limits`]). It also limits nested brackets and `not`s, so that no text can overflow the
-//! stack.
+//! The parser enforces all limits before it allocates memory: size of the text, levels, conditions, values of
+//! a list, and sizes of paths, keys and patterns ([`crate::limits`]). It also limits nested brackets and
+//! `not`s, so that no text can overflow the stack.
 
 mod lexer;
 mod literal;
@@ -101,7 +105,8 @@ pub fn parse(text: &str) -> Result<Filter, SyntaxError> {
 pub struct SyntaxError {
     /// Line of the error, from 1.
     pub line: usize,
-    /// Column of the error in characters, from 1. If something is missing at the end, the column after the last character.
+    /// Column of the error in characters, from 1. If something is missing at the end, the column after the
+    /// last character.
     pub column: usize,
     /// Description of the error, with a correction if possible.
     pub what: String,
@@ -113,8 +118,8 @@ impl SyntaxError {
         SyntaxError { line, column, what: single_line(error.what.chars()) }
     }
 
-    /// Returns the line with the error, and a second line with a caret below the error. Shortens long lines around the error. The
-    /// caret is misplaced after characters that are wider than one terminal column.
+    /// Returns the line with the error, and a second line with a caret below the error. Shortens long lines
+    /// around the error. The caret is misplaced after characters that are wider than one terminal column.
     pub fn snippet(&self, text: &str) -> String {
         let line = text.split('\n').nth(self.line - 1).unwrap_or_default();
         let first = self.column.saturating_sub(SNIPPET_CHARS + 1);

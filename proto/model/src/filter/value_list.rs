@@ -30,7 +30,8 @@ pub(super) fn any_value(
     Ok(tests)
 }
 
-/// Compiles [`Filter::Except`](super::Filter::Except). Indexes decide the records without an excluded value; only the others are read.
+/// Compiles [`Filter::Except`](super::Filter::Except). Indexes decide the records without an excluded value;
+/// only the others are read.
 pub(super) fn except(
     field: &str,
     values: &[Value],

@@ -1,5 +1,6 @@
-//! BM25 (Robertson, Walker, Jones, Hancock-Beaulieu and Gatford, "Okapi at TREC-3", 1994), and its extension to several fields,
-//! BM25F (Zaragoza, Craswell, Taylor, Saria and Robertson, "Microsoft Cambridge at TREC-13", 2004).
+//! BM25 (Robertson, Walker, Jones, Hancock-Beaulieu and Gatford, "Okapi at TREC-3", 1994), and its extension
+//! to several fields, BM25F (Zaragoza, Craswell, Taylor, Saria and Robertson, "Microsoft Cambridge at
+//! TREC-13", 2004).
 //!
 //! ```text
 //! score of a word = weight * (k1 + 1) * x / (x + 1)
@@ -7,11 +8,13 @@
 //! weight          = ln(1 + (N - n + 1/2) / (n + 1/2))
 //! ```
 //!
-//! `N` is the number of records with at least one word in the field, and `n` the number of those with the word. With one field,
-//! this is the usual formula. If the fields differ in `k1`, the first line uses their mean.
+//! `N` is the number of records with at least one word in the field, and `n` the number of those with the
+//! word. With one field, this is the usual formula. If the fields differ in `k1`, the first line uses their
+//! mean.
 //!
-//! **Substitutes** are synonyms and completions. This score approaches 0 in long texts, so no factor keeps them below the typed
-//! word. The two therefore get separate ranges. A substitute has at most half the weight of the typed word, and:
+//! **Substitutes** are synonyms and completions. This score approaches 0 in long texts, so no factor keeps
+//! them below the typed word. The two therefore get separate ranges. A substitute has at most half the weight
+//! of the typed word, and:
 //!
 //! ```text
 //! word with substitutes = weight / 2 * (1 + (k1 + 1) * x / (x + 1))    above half its weight
@@ -21,8 +24,9 @@
 //! One occurrence of the typed word in a text of mean length keeps its score. Both scores grow with `x`,
 //! which pruning requires.
 //!
-//! **Reproducibility.** The statistics are integers, the logarithm does not depend on the platform, and the scores of words are
-//! rounded so that their sum is exact in any order. So a record has the same score on every replica.
+//! **Reproducibility.** The statistics are integers, the logarithm does not depend on the platform, and the
+//! scores of words are rounded so that their sum is exact in any order. So a record has the same score on
+//! every replica.
 
 use super::{Clause, FieldCombination, QueryField, TermQuery, Variant};
 
@@ -32,10 +36,12 @@ pub const K1: f64 = 1.2;
 pub const B: f64 = 0.75;
 /// Replaces a `k1` of 0, which would divide by zero.
 const K1_MIN: f64 = 1e-12;
-/// Adding and subtracting this number rounds to a multiple of 2^-36. Sums of such multiples are exact up to 131,072.
+/// Adding and subtracting this number rounds to a multiple of 2^-36. Sums of such multiples are exact up to
+/// 131,072.
 const ROUNDING: f64 = 65_536.0;
 
-/// Returns the weight (inverse document frequency) of a word that `containing` of `records` contain. Always positive and finite.
+/// Returns the weight (inverse document frequency) of a word that `containing` of `records` contain. Always
+/// positive and finite.
 pub fn weight(records: u64, containing: u64) -> f64 {
     let containing = containing.min(records) as f64;
     libm::log1p((records as f64 - containing + 0.5) / (containing + 0.5))
@@ -74,7 +80,8 @@ pub struct Saturation {
 }
 
 impl Saturation {
-    /// Returns the function for a variant of a clause. For the best field, `query` is the result of [`TermQuery::in_field`].
+    /// Returns the function for a variant of a clause. For the best field, `query` is the result of
+    /// [`TermQuery::in_field`].
     pub fn new(query: &TermQuery, clause: &Clause, variant: &Variant) -> Saturation {
         let fields = variant.patterns.iter().filter_map(|pattern| query.fields.get(pattern.field));
         let field_count = variant.patterns.len().max(1) as f64;

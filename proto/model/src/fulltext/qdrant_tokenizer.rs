@@ -1,7 +1,7 @@
 //! Converts texts to the same terms as Qdrant, according to [`QdrantRules`].
 //!
-//! A word that the rules drop has no position, so a phrase matches across stop words. The prefixes of a word have the position
-//! of the word, and a joined identifier has that of its first part.
+//! A word that the rules drop has no position, so a phrase matches across stop words. The prefixes of a word
+//! have the position of the word, and a joined identifier has that of its first part.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
@@ -234,7 +234,8 @@ fn first_case_change(name: &str) -> Option<usize> {
     })
 }
 
-/// Whether Qdrant finds the words of the character's script with a dictionary. It splits Korean only at spaces.
+/// Whether Qdrant finds the words of the character's script with a dictionary. It splits Korean only at
+/// spaces.
 fn needs_dictionary(char: char) -> bool {
     is_unspaced(char) && !matches!(char, '\u{1100}'..='\u{11ff}' | '\u{ac00}'..='\u{d7ff}')
 }

@@ -14,8 +14,9 @@ pub enum MatchMode {
     Phrase,
 }
 
-/// Returns the tokens that a ranked search treats as words, at most one for each position: the parts of identifiers, and the pairs
-/// of characters in runs without spaces. A phrase also contains the last character of such a run.
+/// Returns the tokens that a ranked search treats as words, at most one for each position: the parts of
+/// identifiers, and the pairs of characters in runs without spaces. A phrase also contains the last character
+/// of such a run.
 pub(crate) fn word_tokens(text: &str, analyzer: &Analyzer, is_phrase: bool) -> Vec<QueryToken> {
     // Native rules return the parts of identifiers only for a phrase.
     let mut tokens = required_tokens(text, analyzer, is_phrase || analyzer.qdrant().is_none());

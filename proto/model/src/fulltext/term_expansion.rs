@@ -1,8 +1,10 @@
-//! Expands a word of a query to the words that it matches: itself, words with this prefix, and words within an edit distance.
+//! Expands a word of a query to the words that it matches: itself, words with this prefix, and words within
+//! an edit distance.
 //!
-//! An edit inserts, deletes or replaces a character, or swaps two adjacent ones (Damerau 1964, as optimal string alignment). The
-//! distance is computed incrementally for each character of the other word ([`TermExpansion::next_row`]). A search in a
-//! dictionary can thus skip a branch as soon as no word in it can match ([`TermExpansion::can_match`]).
+//! An edit inserts, deletes or replaces a character, or swaps two adjacent ones (Damerau 1964, as optimal
+//! string alignment). The distance is computed incrementally for each character of the other word
+//! ([`TermExpansion::next_row`]). A search in a dictionary can thus skip a branch as soon as no word in it
+//! can match ([`TermExpansion::can_match`]).
 
 use crate::limits::FUZZY_EDITS_MAX;
 
@@ -28,7 +30,8 @@ pub struct TermExpansion {
     matches_forms: bool,
 }
 
-/// A row of the distance table: the edit distances between the characters read so far and the prefixes of the word.
+/// A row of the distance table: the edit distances between the characters read so far and the prefixes of the
+/// word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EditDistances {
     /// Cell `n` belongs to the prefix of `chars_read + n - REACH` characters.
@@ -54,7 +57,8 @@ impl TermExpansion {
         }
     }
 
-    /// Like [`TermExpansion::new`], but `form` is a form, and matches the forms of words instead of their terms.
+    /// Like [`TermExpansion::new`], but `form` is a form, and matches the forms of words instead of their
+    /// terms.
     pub fn of_forms(form: &str, is_prefix: bool, edits: u8) -> TermExpansion {
         TermExpansion { matches_forms: true, ..TermExpansion::new(form, is_prefix, edits) }
     }
@@ -70,7 +74,8 @@ impl TermExpansion {
         self.last_char_max
     }
 
-    /// Returns whether `other` matches by its beginning. In sorted words, all such matches directly follow the word of the query.
+    /// Returns whether `other` matches by its beginning. In sorted words, all such matches directly follow
+    /// the word of the query.
     pub fn is_completed_by(&self, other: &str) -> bool {
         let Some((offset, last)) = self.word.char_indices().next_back() else { return self.is_prefix };
         let next = other.strip_prefix(&self.word[..offset]).and_then(|rest| rest.chars().next());
@@ -112,7 +117,8 @@ impl TermExpansion {
         self.is_prefix || self.edits_max > 0
     }
 
-    /// Returns the edit distance to `other`, or 0 for a prefix match. Returns `None` if `other` does not match.
+    /// Returns the edit distance to `other`, or 0 for a prefix match. Returns `None` if `other` does not
+    /// match.
     pub fn edits_to(&self, other: &str) -> Option<u8> {
         if self.is_completed_by(other) || other == self.word {
             return Some(0);

@@ -8,13 +8,14 @@
 //! slot      any of its words               disc, dusk
 //! ```
 //!
-//! The query also contains the statistics of its fields and words. The router adds them up over all partitions; a single partition
-//! counts them itself. Either way, the score of a record does not depend on its partition or segment.
+//! The query also contains the statistics of its fields and words. The router adds them up over all
+//! partitions; a single partition counts them itself. Either way, the score of a record does not depend on
+//! its partition or segment.
 
 use super::{Analyzer, bm25};
 
-/// The analyzed words of a search. A record matches if it has every required clause, no excluded one, at least `matches_min`
-/// optional ones, and at least one that is not excluded.
+/// The analyzed words of a search. A record matches if it has every required clause, no excluded one, at
+/// least `matches_min` optional ones, and at least one that is not excluded.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct TermQuery {
     /// The fields that the patterns refer to.
@@ -33,7 +34,8 @@ pub enum FieldCombination {
     /// The fields count as one text. The weight of a field multiplies the occurrences in it.
     #[default]
     Bm25f,
-    /// The query runs in each field alone, and the best score counts. The weight of a field multiplies its score.
+    /// The query runs in each field alone, and the best score counts. The weight of a field multiplies its
+    /// score.
     BestField,
 }
 
@@ -70,7 +72,8 @@ pub struct Clause {
     pub role: Role,
     /// Multiplies its score; above 0 and finite.
     pub boost: f64,
-    /// Whether the query names its field, as in `title:disk`. [`FieldCombination::BestField`] then applies it beside each field.
+    /// Whether the query names its field, as in `title:disk`. [`FieldCombination::BestField`] then applies it
+    /// beside each field.
     pub names_field: bool,
     /// The ways to write it, the typed one first.
     pub variants: Vec<Variant>,
@@ -81,7 +84,8 @@ pub struct Clause {
 pub enum Role {
     /// Counts towards [`TermQuery::matches_min`].
     Optional,
-    /// Adds to the score, but does not count towards [`TermQuery::matches_min`]: a whole identifier beside its parts.
+    /// Adds to the score, but does not count towards [`TermQuery::matches_min`]: a whole identifier beside
+    /// its parts.
     Bonus,
     /// Each match contains it.
     Required,
@@ -92,7 +96,8 @@ pub enum Role {
 /// One way to write a clause: as typed, as a synonym, completed, or with typing errors.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Variant {
-    /// Multiplies its score; above 0 and at most 1. Below 1, the variant never counts as rarer than the first one of its clause.
+    /// Multiplies its score; above 0 and at most 1. Below 1, the variant never counts as rarer than the first
+    /// one of its clause.
     pub factor: f64,
     /// Whether it scores below the first variant of its clause in every record: see [`bm25`].
     pub is_substitute: bool,
@@ -105,8 +110,8 @@ pub struct Variant {
 pub struct Pattern {
     /// Position in [`TermQuery::fields`].
     pub field: usize,
-    /// For each of 1 to 64 adjacent positions, the words that match there. A slot never contains both a form and its term, so that
-    /// each occurrence counts once.
+    /// For each of 1 to 64 adjacent positions, the words that match there. A slot never contains both a form
+    /// and its term, so that each occurrence counts once.
     pub slots: Vec<Vec<Word>>,
 }
 
@@ -197,8 +202,8 @@ impl TermQuery {
         query
     }
 
-    /// Returns the lowest weight of a variant in any single field, divided by the highest. One share for all fields keeps the
-    /// effect of their weights on substitutes.
+    /// Returns the lowest weight of a variant in any single field, divided by the highest. One share for all
+    /// fields keeps the effect of their weights on substitutes.
     fn weakest_field_share(&self, variant: &Variant) -> f64 {
         let weights = variant.patterns.iter().filter_map(|pattern| {
             let searched = self.fields.get(pattern.field)?;
@@ -215,9 +220,10 @@ impl TermQuery {
         clause.boost * variant.factor * rarity.unwrap_or(0.0)
     }
 
-    /// Returns the inverse document frequency; `None` without patterns. Counting the records with any of several words would read
-    /// their postings. So the most frequent word stands for its slot, and the most frequent pattern for all fields, as in Lucene's
-    /// `SynonymQuery` and `CombinedFieldQuery`. A phrase has the sum of its slots.
+    /// Returns the inverse document frequency; `None` without patterns. Counting the records with any of
+    /// several words would read their postings. So the most frequent word stands for its slot, and the most
+    /// frequent pattern for all fields, as in Lucene's `SynonymQuery` and `CombinedFieldQuery`. A phrase has
+    /// the sum of its slots.
     fn rarity(&self, variant: &Variant) -> Option<f64> {
         let fields = variant.patterns.iter().filter_map(|pattern| self.fields.get(pattern.field));
         let records = fields.map(|field| field.totals.records).max()?;

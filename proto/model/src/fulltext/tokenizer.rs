@@ -21,7 +21,8 @@ impl Tokenizer {
         })
     }
 
-    /// Calls `visit` with each indexed word of one text. Positions ascend from 0, and several words can share one.
+    /// Calls `visit` with each indexed word of one text. Positions ascend from 0, and several words can share
+    /// one.
     #[inline]
     pub fn for_each(&mut self, text: &str, mut visit: impl FnMut(Token<'_>)) {
         match &mut self.0 {
@@ -43,8 +44,8 @@ impl Tokenizer {
     }
 }
 
-/// In a run without spaces, an invisible character can be a word of its own. It has a position, so phrases need a form for it: a
-/// soft hyphen, which no other form contains.
+/// In a run without spaces, an invisible character can be a word of its own. It has a position, so phrases
+/// need a form for it: a soft hyphen, which no other form contains.
 fn write_form(rules: NativeRules, word: &str, form: &mut String) {
     rules.fold_into(word, form);
     if form.is_empty() {

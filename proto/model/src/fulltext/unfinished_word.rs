@@ -1,7 +1,8 @@
 //! The last word of a text that a user is still typing.
 //!
-//! Usually the form of such a word is a prefix of the finished form. This module contains the exceptions, in which the next key
-//! removes the word, splits it, or changes its last character. They only affect queries, so all stored terms remain valid.
+//! Usually the form of such a word is a prefix of the finished form. This module contains the exceptions, in
+//! which the next key removes the word, splits it, or changes its last character. They only affect queries,
+//! so all stored terms remain valid.
 
 use unicode_normalization::char::compose;
 
@@ -9,13 +10,15 @@ use super::words::{APOSTROPHES, elisions, is_run_part};
 use super::{Analyzer, QueryToken, TermExpansion};
 use crate::analyzer::is_accent;
 
-/// Hangul syllables are ordered by their initial consonant, their vowel and their final consonant (The Unicode Standard, 3.12).
+/// Hangul syllables are ordered by their initial consonant, their vowel and their final consonant (The
+/// Unicode Standard, 3.12).
 const FIRST_SYLLABLE: u32 = 0xac00;
 const FIRST_INITIAL: u32 = 0x1100;
 const VOWELS: u32 = 21;
 /// Including 0 for a syllable without one.
 const FINALS: u32 = 28;
-/// The vowels and the final consonants that a second key can extend, each with the last of its extensions, which follow it.
+/// The vowels and the final consonants that a second key can extend, each with the last of its extensions,
+/// which follow it.
 const COMPOUND_VOWELS: [(u32, u32); 3] = [(8, 11), (13, 16), (18, 19)];
 const COMPOUND_FINALS: [(u32, u32); 4] = [(1, 3), (4, 6), (8, 15), (17, 18)];
 
@@ -31,7 +34,8 @@ impl UnfinishedWord<'_> {
     /// Returns the words that it can become, and those within `edits`.
     pub fn completions(&self, edits: u8) -> TermExpansion {
         let form = self.token.form.as_str();
-        // Normalization sorts the vowel signs of an Arabic or Hebrew letter, so the next one can precede those typed so far.
+        // Normalization sorts the vowel signs of an Arabic or Hebrew letter, so the next one can precede
+        // those typed so far.
         let letters = Some(form.trim_end_matches(is_accent)).filter(|letters| !letters.is_empty());
         let expansion = if self.analyzer.has_forms() { TermExpansion::of_forms } else { TermExpansion::new };
         let (start, last_char_max) = match (letters.unwrap_or(form), self.last_char_range()) {
@@ -41,7 +45,8 @@ impl UnfinishedWord<'_> {
         expansion(&start, true, edits).with_last_char_max(last_char_max)
     }
 
-    /// Whether its term already finds all longer words: a run without spaces has a term for each character and each pair.
+    /// Whether its term already finds all longer words: a run without spaces has a term for each character
+    /// and each pair.
     pub fn is_complete_term(&self) -> bool {
         // In Thai and similar scripts, which precede these blocks, a mark can still extend the character.
         self.analyzer.qdrant().is_none()
@@ -74,7 +79,8 @@ impl UnfinishedWord<'_> {
         if !rules.splits_identifiers {
             return None;
         }
-        // `page#` becomes `page#top`, and `getXMLP` becomes `getXMLParser`. A first part needs no help: its identifier is a word.
+        // `page#` becomes `page#top`, and `getXMLP` becomes `getXMLParser`. A first part needs no help: its
+        // identifier is a word.
         let written = &self.text[self.token.range.clone()];
         let is_later_part = self.before().ends_with(|char: char| char.is_alphanumeric() || char == '_');
         let abbreviation = (written.strip_suffix('s').unwrap_or(written).strip_suffix(char::is_uppercase))
@@ -115,7 +121,8 @@ impl UnfinishedWord<'_> {
     }
 }
 
-/// Returns the forms that can follow an elision: those that start with a vowel, an `h`, a letter with an accent, or a digit.
+/// Returns the forms that can follow an elision: those that start with a vowel, an `h`, a letter with an
+/// accent, or a digit.
 pub(crate) fn words_after_elision() -> impl Iterator<Item = TermExpansion> {
     [("0", '9'), ("a", 'a'), ("e", 'e'), ("h", 'i'), ("o", 'o'), ("u", 'u'), ("y", 'y'), ("à", 'œ')]
         .into_iter()
@@ -126,7 +133,8 @@ fn syllable_number(char: char) -> Option<u32> {
     matches!(char, '가'..='힣').then(|| u32::from(char) - FIRST_SYLLABLE)
 }
 
-/// Returns the first and the last Hangul syllable with keys that start like those of a consonant or a syllable.
+/// Returns the first and the last Hangul syllable with keys that start like those of a consonant or a
+/// syllable.
 fn syllables_from(char: char) -> Option<(char, char)> {
     let (first, more) = if matches!(char, '\u{1100}'..='\u{1112}') {
         ((u32::from(char) - FIRST_INITIAL) * VOWELS * FINALS, VOWELS * FINALS - 1)

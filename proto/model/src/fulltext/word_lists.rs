@@ -1,4 +1,5 @@
-//! The stop words and the synonyms of a text field. A query looks up its words in them, and never reads a whole list.
+//! The stop words and the synonyms of a text field. A query looks up its words in them, and never reads a
+//! whole list.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
@@ -7,7 +8,8 @@ use super::query::word_tokens;
 use super::{Analyzer, Language, TermExpansion, stop_list};
 use crate::limits::{LIST_ENTRY_WORDS_MAX, TEXT_WORD_BYTES_MAX};
 
-/// NLTK's English list contains these pieces of contractions. Alone, they have a meaning: `vitamin D`, `T cell`, `who won`.
+/// NLTK's English list contains these pieces of contractions. Alone, they have a meaning: `vitamin D`,
+/// `T cell`, `who won`.
 const ENGLISH_PIECES: [&str; 12] = ["ain", "d", "don", "haven", "m", "ma", "o", "re", "s", "t", "won", "y"];
 /// Contractions that the list covers only by their pieces.
 const ENGLISH_CONTRACTIONS: [&str; 6] = ["can't", "i'd", "i'm", "they're", "we're", "what's"];
@@ -37,8 +39,8 @@ impl StopWords {
         Ok(StopWords { forms: Arc::new(forms) })
     }
 
-    /// Returns the built-in list of the analyzer's language. Without a language there is none. Qdrant's rules need none, because
-    /// their tokenizer omits stop words.
+    /// Returns the built-in list of the analyzer's language. Without a language there is none. Qdrant's rules
+    /// need none, because their tokenizer omits stop words.
     pub fn default_for(analyzer: &Analyzer) -> StopWords {
         let language = analyzer.language().filter(|_| analyzer.qdrant().is_none());
         language.map(|language| StopWords::of_language(language, analyzer)).unwrap_or_default()
@@ -107,8 +109,9 @@ pub(crate) struct SimilarEntry {
 }
 
 impl Synonyms {
-    /// Parses Solr's format. A line is `a, b, c` for equivalent entries, or `a, b => c, d` for one direction. An entry can have
-    /// several words. A backslash escapes the next character, and a line that starts with `#` is a comment.
+    /// Parses Solr's format. A line is `a, b, c` for equivalent entries, or `a, b => c, d` for one direction.
+    /// An entry can have several words. A backslash escapes the next character, and a line that starts with
+    /// `#` is a comment.
     ///
     /// # Errors
     /// A line is malformed. The message starts with its number.
@@ -143,7 +146,8 @@ impl Synonyms {
         Ok(())
     }
 
-    /// Finds the longest entry at the start of `terms`. Returns its number of terms and its synonyms, which can include itself.
+    /// Finds the longest entry at the start of `terms`. Returns its number of terms and its synonyms, which
+    /// can include itself.
     pub(crate) fn longest_match<'a>(
         &self,
         terms: impl Iterator<Item = &'a str>,
@@ -156,7 +160,8 @@ impl Synonyms {
         Some((len, self.added_at(node)))
     }
 
-    /// Finds the entries at the start of `words` that are not written exactly so. An entry can continue after a prefix.
+    /// Finds the entries at the start of `words` that are not written exactly so. An entry can continue after
+    /// a prefix.
     pub(crate) fn similar_entries(&self, words: &[LookupWord<'_>]) -> Vec<SimilarEntry> {
         let mut entries = Vec::new();
         let mut exact = Some(ROOT);
@@ -195,7 +200,8 @@ impl Synonyms {
         self.terms.get(&(node, term.to_owned())).copied()
     }
 
-    /// Returns the children of `nodes` that a word matches, each once and with the fewest edits since the root.
+    /// Returns the children of `nodes` that a word matches, each once and with the fewest edits since the
+    /// root.
     fn next_nodes(&self, nodes: &[(usize, u8)], word: &LookupWord<'_>) -> Vec<(usize, u8)> {
         let mut children = Vec::new();
         for &(node, edits) in nodes {
@@ -211,7 +217,8 @@ impl Synonyms {
         children
     }
 
-    /// Returns the children of a node that match, with their edits. Skips all words with a beginning that cannot match.
+    /// Returns the children of a node that match, with their edits. Skips all words with a beginning that
+    /// cannot match.
     fn expand(&self, node: usize, expansion: &TermExpansion) -> Vec<(usize, u8)> {
         let words = if expansion.matches_forms() { &self.forms } else { &self.terms };
         let mut children = Vec::new();

@@ -1,13 +1,13 @@
 //! Splits a text into words.
 //!
-//! A run of letters and digits, with their marks, is a word. Scripts without spaces between words (Chinese, Japanese, Thai and
-//! others) and Korean, which appends particles to words, need another way to find a word within a run: the run has a word for
-//! each character and, in addition, one for each pair of adjacent characters. This is the usual way to index these scripts, as in
-//! Lucene's `CJKBigramFilter`. A character is a grapheme cluster: see
-//! [Unicode Standard Annex 29](https://www.unicode.org/reports/tr29/).
+//! A run of letters and digits, with their marks, is a word. Scripts without spaces between words (Chinese,
+//! Japanese, Thai and others) and Korean, which appends particles to words, need another way to find a word
+//! within a run: the run has a word for each character and, in addition, one for each pair of adjacent
+//! characters. This is the usual way to index these scripts, as in Lucene's `CJKBigramFilter`. A character is
+//! a grapheme cluster: see [Unicode Standard Annex 29](https://www.unicode.org/reports/tr29/).
 //!
-//! Some words at an apostrophe are omitted and have no position: the `s` of `patient's`, Turkish suffixes (`Ankara'da`), and
-//! elided articles and pronouns in French and Italian (`l'avion`).
+//! Some words at an apostrophe are omitted and have no position: the `s` of `patient's`, Turkish suffixes
+//! (`Ankara'da`), and elided articles and pronouns in French and Italian (`l'avion`).
 
 use std::ops::Range;
 
@@ -78,7 +78,8 @@ pub(super) struct WordSpan {
     pub is_folded: bool,
 }
 
-/// Whether a word is too long to be indexed. A short word with many marks can exceed the limit: older segments contain it.
+/// Whether a word is too long to be indexed. A short word with many marks can exceed the limit: older
+/// segments contain it.
 #[inline]
 pub(super) fn is_too_long(word: &str) -> bool {
     word.len() > TEXT_WORD_BYTES_MAX && !is_short(word)
@@ -89,7 +90,8 @@ fn is_short(word: &str) -> bool {
     word.len() <= SHORT_WORD_BYTES_MAX && chars.count() <= SHORT_WORD_CHARS_MAX
 }
 
-/// Returns a query without the words that version 0.1.0 ignored. Returns `None` if the query contains no such word.
+/// Returns a query without the words that version 0.1.0 ignored. Returns `None` if the query contains no such
+/// word.
 pub fn without_long_words(query: &str) -> Option<String> {
     let mut shortened: Option<String> = None;
     let spans = Spans::new(query, NativeRules { is_legacy: true, ..NativeRules::PLAIN });
@@ -100,8 +102,8 @@ pub fn without_long_words(query: &str) -> Option<String> {
     shortened
 }
 
-/// Converts a part of a word so that it is a part of the word's form. See [`hides_parts`] for the exceptions. Returns an empty
-/// text if the part may belong to an omitted word.
+/// Converts a part of a word so that it is a part of the word's form. See [`hides_parts`] for the exceptions.
+/// Returns an empty text if the part may belong to an omitted word.
 pub fn fold_part(part: &str, analyzer: &Analyzer) -> String {
     let Analyzer::Native(rules) = analyzer else { return String::new() };
     let folded = fold_chars(part, *rules);
@@ -119,8 +121,8 @@ fn fold_chars(word: &str, rules: NativeRules) -> String {
     folded
 }
 
-/// Returns whether the forms of the text's words may lack some of its parts. If not, each run of letters and digits in the text,
-/// converted by [`fold_part`], is empty or a part of the form of a word.
+/// Returns whether the forms of the text's words may lack some of its parts. If not, each run of letters and
+/// digits in the text, converted by [`fold_part`], is empty or a part of the form of a word.
 pub fn hides_parts(text: &str, analyzer: &Analyzer) -> bool {
     let Analyzer::Native(rules) = analyzer else { return true };
     if rules.language == Some(Language::Turkish) && !rules.is_legacy && text.contains(APOSTROPHES) {
@@ -142,14 +144,15 @@ pub fn hides_parts(text: &str, analyzer: &Analyzer) -> bool {
     })
 }
 
-/// Returns whether the form of a word differs from the word folded character by character. `form` is a buffer.
+/// Returns whether the form of a word differs from the word folded character by character. `form` is a
+/// buffer.
 fn folds_differently(word: &str, rules: NativeRules, form: &mut String) -> bool {
     rules.fold_into(word, form);
     *form != fold_chars(word, rules)
 }
 
-/// Returns true only if the characters of the word do not affect each other, so that its form consists of their forms. This is
-/// faster than a comparison, and true for most words.
+/// Returns true only if the characters of the word do not affect each other, so that its form consists of
+/// their forms. This is faster than a comparison, and true for most words.
 fn has_separate_chars(word: &str) -> bool {
     word.is_ascii()
         || is_nfkc_quick(word.chars()) == IsNormalized::Yes
@@ -205,7 +208,8 @@ pub(super) fn elisions(rules: NativeRules) -> &'static [&'static str] {
     }
 }
 
-/// Returns the length of the run at the start of `text`, in bytes. It ends before a character of another class, except for marks.
+/// Returns the length of the run at the start of `text`, in bytes. It ends before a character of another
+/// class, except for marks.
 fn run_len(text: &str, class: CharClass) -> usize {
     let end = text.find(|char| class_of(char).is_none_or(|other| other != class && other != CharClass::Mark));
     end.unwrap_or(text.len())
@@ -215,7 +219,8 @@ fn is_spaced(char: char) -> bool {
     class_of(char) == Some(CharClass::Spaced)
 }
 
-/// Returns the length of the identifier at the start of `text`, in bytes: runs with underscores between them, and a final `++` or `#`.
+/// Returns the length of the identifier at the start of `text`, in bytes: runs with underscores between them,
+/// and a final `++` or `#`.
 fn identifier_len(text: &str) -> usize {
     let mut rest = &text[run_len(text, CharClass::Spaced)..];
     while let Some(next) = Some(rest.trim_start_matches('_')).filter(|next| next.starts_with(is_spaced)) {
@@ -228,7 +233,8 @@ fn identifier_len(text: &str) -> usize {
     text.len() - after_symbol.unwrap_or(rest).len()
 }
 
-/// Returns the length of the first part of an identifier, in bytes: `camel` of `camelCase`, and `XML` of `XMLParser`.
+/// Returns the length of the first part of an identifier, in bytes: `camel` of `camelCase`, and `XML` of
+/// `XMLParser`.
 fn first_part_len(identifier: &str) -> usize {
     let mut chars = identifier.char_indices().filter(|(_, char)| class_of(*char) != Some(CharClass::Mark));
     let mut follows_lower_case = false;
@@ -371,7 +377,8 @@ impl<'a> Spans<'a> {
 /// Number of bytes that [`leading_letters`] tests at once.
 const BLOCK_BYTES: usize = 16;
 
-/// Counts the ASCII letters and digits at the start of the first block, and returns whether none of them is in upper case.
+/// Counts the ASCII letters and digits at the start of the first block, and returns whether none of them is
+/// in upper case.
 ///
 /// Tests all bytes in one integer, because the processor would mispredict the end of a loop once per word.
 #[inline(always)]

@@ -213,7 +213,8 @@ proptest! {
         ..ProptestConfig::default()
     })]
 
-    /// The ranges that an index scans contain all matching points, also near the poles and the 180 degree meridian.
+    /// The ranges that an index scans contain all matching points, also near the poles and the 180 degree
+    /// meridian.
     #[test]
     fn region_ranges_contain_its_points(
         (lat, lon, radius) in (degrees(90), degrees(180), radius()),

@@ -1,4 +1,5 @@
-//! Maximal marginal relevance (Carbonell and Goldstein, SIGIR 1998): selects hits with high scores that are not similar to each other.
+//! Maximal marginal relevance (Carbonell and Goldstein, SIGIR 1998): selects hits with high scores that are
+//! not similar to each other.
 
 use super::Candidate;
 use super::similarity::{normalize, similarity, similarity_of_score};

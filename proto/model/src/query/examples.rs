@@ -1,7 +1,8 @@
 //! Searches by examples: recommendations, discovery and context searches.
 //!
-//! An index only finds the records that are nearest to a single vector. The average strategy computes that vector. For all other
-//! objectives, the executor first searches for the records near each wanted example, and then compares them exactly with all examples.
+//! An index only finds the records that are nearest to a single vector. The average strategy computes that
+//! vector. For all other objectives, the executor first searches for the records near each wanted example,
+//! and then compares them exactly with all examples.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +35,8 @@ pub enum Example {
     Vector(Vector),
 }
 
-/// How to compute the score of a record from the examples. A number is that of the positive examples, which precede the negative ones.
+/// How to compute the score of a record from the examples. A number is that of the positive examples, which
+/// precede the negative ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Objective {
     /// The score for the [`average`] of the examples.
@@ -43,8 +45,8 @@ pub enum Objective {
     BestScore(usize),
     /// The similarities to the positive examples minus those to the negative ones.
     SumScores(usize),
-    /// The number of pairs with the positive example nearer than the negative one, minus the number of other pairs; then the similarity
-    /// to the first example. The pairs follow it.
+    /// The number of pairs with the positive example nearer than the negative one, minus the number of other
+    /// pairs; then the similarity to the first example. The pairs follow it.
     Discovery,
     /// The differences of all pairs in which the negative example is nearer.
     Context,
@@ -70,8 +72,8 @@ impl Examples {
 }
 
 impl Objective {
-    /// Returns the vectors for the searches that find candidates. `vectors` are those of the examples. The result is empty if the query
-    /// only looks for distant records, which the index cannot find.
+    /// Returns the vectors for the searches that find candidates. `vectors` are those of the examples. The
+    /// result is empty if the query only looks for distant records, which the index cannot find.
     pub fn candidate_vectors(self, spec: &VectorSpec, vectors: &[Vector]) -> Vec<Vector> {
         match self {
             Objective::Average(positive)
@@ -90,8 +92,9 @@ impl Objective {
         }
     }
 
-    /// Scores the hits of several lists, one for each example, and returns them sorted by key. Omits records that are not in all
-    /// lists, except for a sparse vector: its search does not find the records with the similarity 0.
+    /// Scores the hits of several lists, one for each example, and returns them sorted by key. Omits records
+    /// that are not in all lists, except for a sparse vector: its search does not find the records with the
+    /// similarity 0.
     pub fn score_lists(self, spec: &VectorSpec, lists: Vec<Vec<Candidate>>) -> Vec<Candidate> {
         let missing = if spec.form == VectorForm::Sparse { 0.0 } else { f32::NAN };
         let count = lists.len();
@@ -145,8 +148,8 @@ fn scaled(similarity: f32) -> f32 {
     (similarity / (1.0 + similarity.abs()) + 1.0) / 2.0
 }
 
-/// Returns the sum of the first `positive` vectors minus the other ones. Its nearest records have the best sum of scores. Returns `None`
-/// if the distance is not based on products.
+/// Returns the sum of the first `positive` vectors minus the other ones. Its nearest records have the best
+/// sum of scores. Returns `None` if the distance is not based on products.
 fn difference(spec: &VectorSpec, vectors: &[Vector], positive: usize) -> Option<Vector> {
     let is_product = matches!(spec.distance, Distance::Cosine | Distance::Dot);
     if spec.form != VectorForm::Dense(Datatype::F32) || !is_product {
@@ -162,9 +165,10 @@ fn difference(spec: &VectorSpec, vectors: &[Vector], positive: usize) -> Option<
     (length(sum.iter().copied().map(f64::from)) > LENGTH_MIN).then_some(Vector::Dense(sum))
 }
 
-/// Returns the query vector `p + (p - n)` for the means `p` of the positive and `n` of the negative examples, or `p` without negative
-/// ones. With the distance cosine, each dense example is first scaled to unit length. The result for multi-vectors contains the
-/// members of the positive examples, and the negated members of the negative ones.
+/// Returns the query vector `p + (p - n)` for the means `p` of the positive and `n` of the negative examples,
+/// or `p` without negative ones. With the distance cosine, each dense example is first scaled to unit length.
+/// The result for multi-vectors contains the members of the positive examples, and the negated members of the
+/// negative ones.
 ///
 /// # Errors
 /// The examples cancel each other out, or the result is not valid for the field.
@@ -187,7 +191,8 @@ pub fn average(spec: &VectorSpec, positive: &[Vector], negative: &[Vector]) -> R
     Ok(vector)
 }
 
-/// Returns the [`average`] of dense vectors of the same dimensions. With `is_normalized`, scales each of them to unit length.
+/// Returns the [`average`] of dense vectors of the same dimensions. With `is_normalized`, scales each of them
+/// to unit length.
 pub fn dense_mean(positive: &[Vector], negative: &[Vector], is_normalized: bool) -> Vec<f64> {
     let mut sums = vec![0.0; positive.first().map_or(0, Vector::value_count)];
     for (vector, weight) in weighted(positive, negative) {
@@ -230,8 +235,8 @@ fn weighted<'a>(positive: &'a [Vector], negative: &'a [Vector]) -> impl Iterator
         .flat_map(|(group, weight)| group.iter().map(move |vector| (vector, weight / group.len() as f64)))
 }
 
-/// Fits the average into a narrow datatype, because it may exceed the range of the examples. Scales the vector with cosine
-/// distance, else clamps the components.
+/// Fits the average into a narrow datatype, because it may exceed the range of the examples. Scales the
+/// vector with cosine distance, else clamps the components.
 fn fit_datatype(spec: &VectorSpec, values: Vec<f64>) -> Vec<f32> {
     let max = match spec.form.datatype() {
         Datatype::F32 | Datatype::Bit => f64::INFINITY,

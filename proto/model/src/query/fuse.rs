@@ -1,5 +1,5 @@
-//! Fusion: merges several lists of hits into one. The score of a record is the sum of the contributions of the lists that contain
-//! it.
+//! Fusion: merges several lists of hits into one. The score of a record is the sum of the contributions of
+//! the lists that contain it.
 
 use std::collections::BTreeSet;
 
@@ -16,19 +16,23 @@ pub struct Fusion {
     pub method: FusionMethod,
     /// One for each input, 0 or more.
     pub weights: Vec<f64>,
-    /// Whether the limits of the inputs only apply to the first hits. Later pages and groups then merge longer lists.
+    /// Whether the limits of the inputs only apply to the first hits. Later pages and groups then merge
+    /// longer lists.
     pub can_grow: bool,
 }
 
 /// The contribution of a hit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FusionMethod {
-    /// `1 / (k + rank / weight)` with this `k` and ranks from 1: reciprocal rank fusion (Cormack, Clarke and Büttcher, SIGIR 2009).
+    /// `1 / (k + rank / weight)` with this `k` and ranks from 1: reciprocal rank fusion (Cormack, Clarke and
+    /// Büttcher, SIGIR 2009).
     Rank(u32),
-    /// The score, scaled so that 0 and 1 are three sample standard deviations below and above the mean. Equal scores contribute 0.5.
+    /// The score, scaled so that 0 and 1 are three sample standard deviations below and above the mean. Equal
+    /// scores contribute 0.5.
     Distribution,
-    /// The weight times the score, scaled to 0 to 1 by the minimum and the maximum. Equal scores contribute the weight. The minimum
-    /// for a text is 0, so that a record with the words always precedes an equally near one without them.
+    /// The weight times the score, scaled to 0 to 1 by the minimum and the maximum. Equal scores contribute
+    /// the weight. The minimum for a text is 0, so that a record with the words always precedes an equally
+    /// near one without them.
     Weighted,
 }
 
@@ -109,10 +113,12 @@ pub fn unscored(lists: &[RankedList], index: usize) -> Vec<&Candidate> {
     lists.iter().flat_map(|list| &list.hits).filter(|hit| known.insert(&hit.key)).collect()
 }
 
-/// Adds the scores of the [`unscored`] hits, given for each list. Hits that are not among them do not match that input.
+/// Adds the scores of the [`unscored`] hits, given for each list. Hits that are not among them do not match
+/// that input.
 ///
-/// If a text and another input both have further hits, these may contain the words and be as near as the last hit of the other
-/// input. Equally near hits without the words must not precede them. With `can_grow`, they wait for a longer list.
+/// If a text and another input both have further hits, these may contain the words and be as near as the last
+/// hit of the other input. Equally near hits without the words must not precede them. With `can_grow`, they
+/// wait for a longer list.
 pub fn add_scores(lists: &mut [RankedList], mut scored: Vec<Vec<Candidate>>, can_grow: bool) {
     let mut with_words = BTreeSet::new();
     for (list, scored) in lists.iter_mut().zip(&mut scored).filter(|(list, _)| list.is_text) {

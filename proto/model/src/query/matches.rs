@@ -5,7 +5,8 @@ use crate::filter::Filter;
 use crate::record::Key;
 use crate::schema::VectorForm;
 
-/// A part of a query for which no filter describes the matches. The executor must run it, and list the keys of its hits.
+/// A part of a query for which no filter describes the matches. The executor must run it, and list the keys
+/// of its hits.
 #[derive(Clone, Copy, Debug)]
 pub enum ListedPart<'a> {
     /// A stage with a score threshold, with its inputs.
@@ -14,7 +15,8 @@ pub enum ListedPart<'a> {
     Source(&'a Stage, &'a Source),
 }
 
-/// Returns the condition for the matches of the last stage. Calls `keys_of` for each part that needs it, always in the same order.
+/// Returns the condition for the matches of the last stage. Calls `keys_of` for each part that needs it,
+/// always in the same order.
 pub fn filter<'a>(root: &'a Stage, keys_of: &mut dyn FnMut(ListedPart<'a>) -> Vec<Key>) -> Filter {
     stage_filter(root, 0, keys_of)
 }

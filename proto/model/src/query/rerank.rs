@@ -15,7 +15,8 @@ pub struct Reranker {
 
 /// Sorts the hits that the model has scored, and appends the hits without text in their order.
 ///
-/// The scores of models have no common range. So each appended hit gets the next 32-bit number below the previous score.
+/// The scores of models have no common range. So each appended hit gets the next 32-bit number below the
+/// previous score.
 pub fn rank(mut scored: Vec<Candidate>, without_text: Vec<Candidate>) -> Vec<Candidate> {
     scored.sort_unstable_by(Candidate::order);
     for hit in without_text {

@@ -16,7 +16,8 @@ pub fn similarity_of_score(distance: Distance, score: f32) -> f32 {
     }
 }
 
-/// Returns the similarity of two vectors of the same form. With the distance cosine, both are [normalized](normalize).
+/// Returns the similarity of two vectors of the same form. With the distance cosine, both are
+/// [normalized](normalize).
 pub fn similarity(distance: Distance, a: &Vector, b: &Vector) -> f32 {
     match (a, b) {
         (Vector::Dense(a), Vector::Dense(b)) => dense_similarity(distance, a, b),

@@ -79,7 +79,8 @@ fn weighted_fusion_normalizes_scores() {
     assert!(odd.iter().all(|(_, score)| score.is_finite()), "{odd:?}");
 }
 
-/// Two records with equal vector scores: the one with the words comes first, even if its text score is the lowest.
+/// Two records with equal vector scores: the one with the words comes first, even if its text score is the
+/// lowest.
 #[test]
 fn weighted_fusion_prefers_records_with_the_words() {
     for text_weight in [1e-6, 0.1, 1.0, 1e6] {
@@ -195,7 +196,8 @@ fn sparse_examples_are_averaged_and_multivectors_joined() {
     assert_eq!(joined, Ok(Vector::Multi(vec![vec![1.0], vec![2.0], vec![-3.0]])));
 }
 
-/// Compares the records 1 to 6 with examples, all of them on a line. The expected scores are those of Qdrant's engine.
+/// Compares the records 1 to 6 with examples, all of them on a line. The expected scores are those of
+/// Qdrant's engine.
 #[test]
 fn examples_have_the_scores_of_qdrant() {
     for (objective, examples, expected) in [

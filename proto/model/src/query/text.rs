@@ -168,8 +168,8 @@ impl TextQuery {
     /// Analyzes `input` for some fields of `spec`.
     ///
     /// # Errors
-    /// Only without the syntax of a search box: the input is too long or contains no word. If all words must match, also if it
-    /// contains too many, or one that is too long to be indexed.
+    /// Only without the syntax of a search box: the input is too long or contains no word. If all words must
+    /// match, also if it contains too many, or one that is too long to be indexed.
     pub fn new(
         spec: &CollectionSpec,
         fields: Vec<SearchedField<'_>>,

@@ -1,4 +1,5 @@
-//! Annotations: texts that a collection stores for other APIs and for applications. Nodes do not interpret the values.
+//! Annotations: texts that a collection stores for other APIs and for applications. Nodes do not interpret
+//! the values.
 //!
 //! A change sets or removes single keys, so concurrent changes of different keys do not overwrite each other.
 

@@ -1,7 +1,8 @@
 //! Changes of an existing collection: its fields, its vectors and its search defaults.
 //!
-//! Log entries and segments identify a vector by an ordinal, which must never change its meaning. The initial vectors have the
-//! ordinals of their sorted names. Each added vector gets the next ordinal, and a dropped vector keeps its own ([`VectorSlot`]).
+//! Log entries and segments identify a vector by an ordinal, which must never change its meaning. The initial
+//! vectors have the ordinals of their sorted names. Each added vector gets the next ordinal, and a dropped
+//! vector keeps its own ([`VectorSlot`]).
 
 use std::collections::BTreeMap;
 
@@ -53,10 +54,12 @@ pub struct CollectionChange {
     pub idf: BTreeMap<String, bool>,
     /// New default `ef` of searches, by vector name.
     pub ef_search: BTreeMap<String, u32>,
-    /// New target recall, by vector name: see [`CollectionSpec::set_target_recall`]. Serialization omits this field.
+    /// New target recall, by vector name: see [`CollectionSpec::set_target_recall`]. Serialization omits this
+    /// field.
     #[serde(skip)]
     pub target_recalls: BTreeMap<String, Option<TargetRecall>>,
-    /// Settings of text fields, by dotted path. Absent parts keep their values. Serialization omits this field.
+    /// Settings of text fields, by dotted path. Absent parts keep their values. Serialization omits this
+    /// field.
     #[serde(skip)]
     pub text_settings: BTreeMap<String, TextSettings>,
     /// Annotations to set. An empty value removes the key. Serialization omits this field.
@@ -65,8 +68,8 @@ pub struct CollectionChange {
     /// The definitions of the derived vectors among `add_vectors`, by name. Serialization omits this field.
     #[serde(skip)]
     pub embeddings: BTreeMap<String, Embedding>,
-    /// New number of voting replicas of each partition: 1, 2, 3 or 5. The cluster adds or removes them in the background. Serialization
-    /// omits this field, and [`CollectionSpec::changed`] ignores it.
+    /// New number of voting replicas of each partition: 1, 2, 3 or 5. The cluster adds or removes them in the
+    /// background. Serialization omits this field, and [`CollectionSpec::changed`] ignores it.
     #[serde(skip)]
     pub replication_factor: Option<u32>,
 }
@@ -107,7 +110,8 @@ impl CollectionSpec {
     /// Checks that a vector without a name in a request may refer to the vector `name`.
     ///
     /// # Errors
-    /// `name` is a derived vector that was added later. The caller may still compute its vectors with the previous model.
+    /// `name` is a derived vector that was added later. The caller may still compute its vectors with the
+    /// previous model.
     pub fn check_unnamed_vector(&self, location: &str, name: &str) -> Result<(), Violation> {
         let Some(embedding) = self.embeddings.get(name).filter(|_| self.column_name(name) != name) else {
             return Ok(());

@@ -1,11 +1,11 @@
 //! Datetimes in records and in the conditions of requests.
 //!
-//! A datetime is text in one of several forms ([`datetime_text_micros`]), a year or month (`2026`, `2026-01`), or integer
-//! milliseconds since 1970. An integer of four digits is a year. As milliseconds, it would be a time within the first ten seconds
-//! of 1970.
+//! A datetime is text in one of several forms ([`datetime_text_micros`]), a year or month (`2026`,
+//! `2026-01`), or integer milliseconds since 1970. An integer of four digits is a year. As milliseconds, it
+//! would be a time within the first ten seconds of 1970.
 //!
-//! In a record, a value without a time is the start of its day, month or year. In a condition, it covers the whole period
-//! ([`datetime_period`]).
+//! In a record, a value without a time is the start of its day, month or year. In a condition, it covers the
+//! whole period ([`datetime_period`]).
 
 use std::ops::RangeInclusive;
 
@@ -30,8 +30,8 @@ const DAY_MICROS: i64 = 86_400_000_000;
 const YEAR_1971_MILLIS: i64 = 31_536_000_000;
 const YEAR_10000_MILLIS: i64 = 253_402_300_800_000;
 
-/// Converts a datetime value to microseconds since 1970-01-01T00:00:00Z. Returns `None` for other values, and if the result does
-/// not fit 64 bits.
+/// Converts a datetime value to microseconds since 1970-01-01T00:00:00Z. Returns `None` for other values, and
+/// if the result does not fit 64 bits.
 pub fn datetime_micros(value: &Value) -> Option<i64> {
     match value {
         Value::Int(year) if YEARS.contains(year) => partial_date_micros(&year.to_string()),
@@ -41,8 +41,8 @@ pub fn datetime_micros(value: &Value) -> Option<i64> {
     }
 }
 
-/// Returns the first and the last microsecond that a datetime value covers in a condition. Without a time, this is a whole day,
-/// month or year in UTC. Returns `None` in the same cases as [`datetime_micros`].
+/// Returns the first and the last microsecond that a datetime value covers in a condition. Without a time,
+/// this is a whole day, month or year in UTC. Returns `None` in the same cases as [`datetime_micros`].
 pub fn datetime_period(value: &Value) -> Option<RangeInclusive<i64>> {
     let first = datetime_micros(value)?;
     let date = OffsetDateTime::from_unix_timestamp(first.div_euclid(1_000_000)).ok();
@@ -60,8 +60,8 @@ pub fn datetime_period(value: &Value) -> Option<RangeInclusive<i64>> {
     Some(first..=last)
 }
 
-/// Returns a description of the problem if an integer is probably not a number of milliseconds. Seconds, microseconds and digits
-/// such as `20260131` are valid milliseconds, but mean another time.
+/// Returns a description of the problem if an integer is probably not a number of milliseconds. Seconds,
+/// microseconds and digits such as `20260131` are valid milliseconds, but mean another time.
 pub fn implausible_millis(integer: i64) -> Option<&'static str> {
     if integer == 0 || YEARS.contains(&integer) {
         None
@@ -89,10 +89,11 @@ fn is_compact_time(integer: i64) -> bool {
 
 /// Parses a datetime to microseconds since 1970-01-01T00:00:00Z. Drops the digits after microseconds.
 ///
-/// The text is RFC 3339, or one of the forms that pandas, polars, DuckDB and Spark write: `2026-01-31`, or a date and a time,
-/// separated by `T` or a blank. Seconds and the zone are optional; without a zone, the time is in UTC. The zone is `Z`, `UTC`, or
-/// an offset such as `+01:00`, `+0100` or `+01`. The date can also have the form `2026/01/31`, or `31.01.2026`, which spreadsheets
-/// write in many European countries. Years and months are not accepted, because other text looks like them, such as postal codes.
+/// The text is RFC 3339, or one of the forms that pandas, polars, DuckDB and Spark write: `2026-01-31`, or a
+/// date and a time, separated by `T` or a blank. Seconds and the zone are optional; without a zone, the time
+/// is in UTC. The zone is `Z`, `UTC`, or an offset such as `+01:00`, `+0100` or `+01`. The date can also have
+/// the form `2026/01/31`, or `31.01.2026`, which spreadsheets write in many European countries. Years and
+/// months are not accepted, because other text looks like them, such as postal codes.
 pub fn datetime_text_micros(text: &str) -> Option<i64> {
     let parse = |text: &str| OffsetDateTime::parse(text, &Rfc3339).ok();
     let datetime = parse(text).or_else(|| parse(&complete_datetime(text)?))?;
@@ -109,7 +110,8 @@ fn partial_date_micros(text: &str) -> Option<i64> {
     datetime_text_micros(&format!("{text}{first_day}"))
 }
 
-/// Adds the parts to a date or datetime that RFC 3339 requires. Returns `None` for most other texts; the caller parses the result.
+/// Adds the parts to a date or datetime that RFC 3339 requires. Returns `None` for most other texts; the
+/// caller parses the result.
 fn complete_datetime(text: &str) -> Option<String> {
     if text.len() > DATETIME_BYTES_MAX {
         return None;

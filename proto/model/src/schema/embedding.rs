@@ -1,7 +1,8 @@
 //! Derived vectors: a model computes them from the text fields of each record.
 //!
-//! Invariant: a derived vector never belongs to an older text. Routers run the model before a write is proposed. State machines
-//! run no model; they remove a vector if a patch changes its text, and the background fill computes it again.
+//! Invariant: a derived vector never belongs to an older text. Routers run the model before a write is
+//! proposed. State machines run no model; they remove a vector if a patch changes its text, and the
+//! background fill computes it again.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,8 @@ use crate::Violation;
 use crate::limits::{EMBEDDED_FIELDS_MAX, EMBEDDING_SETTING_BYTES_MAX, VECTORS_MAX};
 use crate::record::{Payload, Value, visit_values};
 
-/// The definition of a derived vector. A request needs only `model` and `fields`; the server adds the other values.
+/// The definition of a derived vector. A request needs only `model` and `fields`; the server adds the other
+/// values.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Embedding {
     /// The name under which the operator has allowed the model.
@@ -23,8 +25,8 @@ pub struct Embedding {
     pub query_prefix: Option<String>,
     /// Precedes the text of each record; `None`: that of the model.
     pub passage_prefix: Option<String>,
-    /// The derived vector that searches use until this one is complete; empty: none. In a change, `None` selects the present
-    /// default vector if it has the same fields.
+    /// The derived vector that searches use until this one is complete; empty: none. In a change, `None`
+    /// selects the present default vector if it has the same fields.
     pub replaces: Option<String>,
     /// Identifies the weights of the model.
     pub identity: String,
@@ -36,8 +38,8 @@ pub struct Embedding {
     pub is_filling: bool,
 }
 
-/// Joins the texts at these dotted paths by line breaks. Skips blank texts and values of other types. Returns `None` if no text
-/// remains. State machines compare the results, so they must never change.
+/// Joins the texts at these dotted paths by line breaks. Skips blank texts and values of other types. Returns
+/// `None` if no text remains. State machines compare the results, so they must never change.
 pub fn joined_text(payload: &Payload, fields: &[String]) -> Option<String> {
     let mut joined = String::new();
     for field in fields {
@@ -84,7 +86,8 @@ impl Embedding {
 }
 
 impl CollectionSpec {
-    /// Returns the vector for a search by text without a vector name: the newest complete one of the vectors that replace each other.
+    /// Returns the vector for a search by text without a vector name: the newest complete one of the vectors
+    /// that replace each other.
     ///
     /// # Errors
     /// The collection has no derived vector, or several independent ones and none with the name `default`.
@@ -112,7 +115,8 @@ impl CollectionSpec {
             .unwrap_or(origin))
     }
 
-    /// Returns the vectors that `name` replaces, the direct one first. A cycle ends after [`VECTORS_MAX`] names.
+    /// Returns the vectors that `name` replaces, the direct one first. A cycle ends after [`VECTORS_MAX`]
+    /// names.
     fn predecessors<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         let chain = std::iter::successors(Some(name), |name| self.embeddings.get(*name)?.replaces.as_deref());
         chain.skip(1).filter(|name| !name.is_empty()).take(VECTORS_MAX)

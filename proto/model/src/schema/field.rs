@@ -1,9 +1,9 @@
 //! Types of declared fields.
 //!
-//! - `datetime`: a date, or a date and time, as text, a year, or integer milliseconds since 1970. Compared by time. See
-//!   [`super::datetime`].
-//! - `uuid`: 32 hexadecimal digits as text, plain or hyphenated (8-4-4-4-12), in braces or after `urn:uuid:`, in any case.
-//!   Compared by 16 bytes ([`uuid_of`]) or by the canonical text ([`uuid_text`]).
+//! - `datetime`: a date, or a date and time, as text, a year, or integer milliseconds since 1970. Compared by
+//!   time. See [`super::datetime`].
+//! - `uuid`: 32 hexadecimal digits as text, plain or hyphenated (8-4-4-4-12), in braces or after `urn:uuid:`,
+//!   in any case. Compared by 16 bytes ([`uuid_of`]) or by the canonical text ([`uuid_text`]).
 //! - `geo`: `{"lat": .., "lon": ..}` or `[lon, lat]`. See [`crate::geo`].
 
 use std::fmt;
@@ -30,7 +30,8 @@ pub enum FieldType {
     Float,
     /// A boolean.
     Bool,
-    /// A date or a date and time as text, a year, or integer milliseconds since 1970: see [`datetime_micros`].
+    /// A date or a date and time as text, a year, or integer milliseconds since 1970: see
+    /// [`datetime_micros`].
     Datetime,
     /// Text for full-text search.
     Text(Analyzer),
@@ -130,7 +131,8 @@ impl FieldType {
         plain.into_iter().chain(others.map(Text))
     }
 
-    /// Returns the name used in messages, files and the command line. It does not show the version of the text rules.
+    /// Returns the name used in messages, files and the command line. It does not show the version of the
+    /// text rules.
     pub fn name(&self) -> String {
         self.to_string()
     }
@@ -159,7 +161,8 @@ impl FieldType {
         }
     }
 
-    /// Returns the type with the legacy or the current text rules. A type that exists in only one version stays as it is.
+    /// Returns the type with the legacy or the current text rules. A type that exists in only one version
+    /// stays as it is.
     pub fn with_legacy_rules(&self, is_legacy: bool) -> FieldType {
         match self {
             FieldType::Text(Analyzer::Native(rules)) if !rules.splits_identifiers => {
@@ -192,7 +195,8 @@ impl FieldType {
         }
     }
 
-    /// Returns a description of the valid values for error messages, or an empty text if the name of the type is sufficient.
+    /// Returns a description of the valid values for error messages, or an empty text if the name of the type
+    /// is sufficient.
     pub(crate) fn hint(&self) -> &'static str {
         match self {
             FieldType::Datetime => {

@@ -1,4 +1,5 @@
-//! Serializes a field only in text formats. A binary format has no field names, so it must keep the layout of version 0.1.0.
+//! Serializes a field only in text formats. A binary format has no field names, so it must keep the layout of
+//! version 0.1.0.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

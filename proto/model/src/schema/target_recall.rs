@@ -63,10 +63,12 @@ impl fmt::Display for TargetRecall {
 }
 
 impl CollectionSpec {
-    /// Returns the recall that searches of `vector` must reach if they set no effort of their own. `records` is the number of live
-    /// records of the whole collection; a partition estimates it as its own number times the number of partitions.
+    /// Returns the recall that searches of `vector` must reach if they set no effort of their own. `records`
+    /// is the number of live records of the whole collection; a partition estimates it as its own number
+    /// times the number of partitions.
     ///
-    /// Without an entry in [`CollectionSpec::target_recalls`], the target is 0.98 for up to 200,000 records, and 0.95 for more.
+    /// Without an entry in [`CollectionSpec::target_recalls`], the target is 0.98 for up to 200,000 records,
+    /// and 0.95 for more.
     pub fn target_recall(&self, vector: &str, records: u64) -> f32 {
         match self.target_recalls.get(vector) {
             Some(target) => target.0,
@@ -80,7 +82,8 @@ impl CollectionSpec {
         self.vectors.iter().filter(|(_, vector)| vector.index != IndexKind::Flat).map(|(name, _)| name)
     }
 
-    /// Sets the target recall of a vector. `None` restores the default. An empty name selects all vectors with an approximate index.
+    /// Sets the target recall of a vector. `None` restores the default. An empty name selects all vectors
+    /// with an approximate index.
     ///
     /// # Errors
     /// The collection has no such vector with an approximate index.

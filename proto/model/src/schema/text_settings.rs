@@ -1,4 +1,5 @@
-//! The settings of a text field for ranked search. Routers apply them to queries, so a change needs no new index.
+//! The settings of a text field for ranked search. Routers apply them to queries, so a change needs no new
+//! index.
 
 use std::fmt::{self, Display};
 use std::sync::{Arc, OnceLock};
@@ -11,7 +12,8 @@ use crate::checks::{check_max, check_path};
 use crate::fulltext::{Analyzer, Language, StopWords, Synonyms, bm25};
 use crate::limits::{COLLECTION_LISTS_BYTES_MAX, FIELD_K1_MAX, TEXT_LIST_BYTES_MAX};
 
-/// The settings of a text field. An absent part has its default in a description, and keeps its value in a change.
+/// The settings of a text field. An absent part has its default in a description, and keeps its value in a
+/// change.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TextSettings {
     /// The saturation of repeated words, from 0 to [`FIELD_K1_MAX`].
@@ -182,7 +184,8 @@ impl CollectionSpec {
     /// Returns the rules of the text field at `path`.
     ///
     /// # Errors
-    /// The field is not declared as text. The violation then has an empty location: see [`Violation::with_prefix`].
+    /// The field is not declared as text. The violation then has an empty location: see
+    /// [`Violation::with_prefix`].
     pub fn text_field(&self, path: &str) -> Result<TextField, Violation> {
         self.text_settings.get(path).unwrap_or(&TextSettings::default()).resolve(self.text_analyzer(path)?)
     }

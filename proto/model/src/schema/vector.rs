@@ -65,8 +65,9 @@ pub enum VectorForm {
     Dense(Datatype),
     /// Pairs of a 32-bit index and a value, at most [`SPARSE_PAIRS_MAX`]. Compared by dot product.
     Sparse,
-    /// Several dense vectors of the same dimensions, at most [`MULTI_VECTORS_MAX`]. The similarity is the sum, over the vectors
-    /// of the query, of the similarity to the most similar vector of the record (MaxSim).
+    /// Several dense vectors of the same dimensions, at most [`MULTI_VECTORS_MAX`]. The similarity is the
+    /// sum, over the vectors of the query, of the similarity to the most similar vector of the record
+    /// (MaxSim).
     Multi(Datatype),
 }
 
@@ -124,8 +125,8 @@ impl VectorSpec {
         VectorSpec { dims, distance, index, form: VectorForm::default() }
     }
 
-    /// Returns whether a graph index can quantize the vectors. Quantization supports 32-bit floats with a distance based on dot
-    /// products.
+    /// Returns whether a graph index can quantize the vectors. Quantization supports 32-bit floats with a
+    /// distance based on dot products.
     pub fn has_codes(&self) -> bool {
         let is_product = matches!(self.distance, Distance::Cosine | Distance::Dot | Distance::Euclidean);
         matches!(self.form, VectorForm::Dense(Datatype::F32) | VectorForm::Multi(Datatype::F32)) && is_product
@@ -144,8 +145,8 @@ impl VectorSpec {
         }
     }
 
-    /// Returns the largest distance with a score of at least `score`. Exact inverse of [`VectorSpec::score`]. Returns negative
-    /// infinity if no distance has such a score.
+    /// Returns the largest distance with a score of at least `score`. Exact inverse of [`VectorSpec::score`].
+    /// Returns negative infinity if no distance has such a score.
     pub fn max_distance(&self, score: f32) -> f32 {
         match self.form {
             VectorForm::Multi(_) => -score,
@@ -214,8 +215,8 @@ impl VectorSpec {
         Ok(())
     }
 
-    /// Whether the vector has no direction although the distance needs one: it is an empty sparse vector, or only zeros with the
-    /// distance cosine. Its similarity to each vector is 0.
+    /// Whether the vector has no direction although the distance needs one: it is an empty sparse vector, or
+    /// only zeros with the distance cosine. Its similarity to each vector is 0.
     pub fn lacks_direction(&self, vector: &Vector) -> bool {
         match vector {
             _ if self.form == VectorForm::Sparse => vector.value_count() == 0,
@@ -226,14 +227,15 @@ impl VectorSpec {
         }
     }
 
-    /// Like [`VectorSpec::check_stored_vector`], but also rejects a vector that [lacks a direction](VectorSpec::lacks_direction).
-    /// As a query, it would rank all records equally.
+    /// Like [`VectorSpec::check_stored_vector`], but also rejects a vector that [lacks a
+    /// direction](VectorSpec::lacks_direction). As a query, it would rank all records equally.
     pub fn check_vector(&self, field: &str, vector: &Vector) -> Result<(), Violation> {
         self.check_stored_vector(field, vector)?;
         self.check_direction(field, vector)
     }
 
-    /// Rejects a vector that lacks a direction, and a multivector with such a member. Formats `field` only for the error.
+    /// Rejects a vector that lacks a direction, and a multivector with such a member. Formats `field` only
+    /// for the error.
     pub fn check_direction(&self, field: impl std::fmt::Display, vector: &Vector) -> Result<(), Violation> {
         let reason = match self.form {
             VectorForm::Sparse => "a sparse vector needs at least 1 index",
@@ -277,7 +279,8 @@ impl VectorSpec {
         for (index, values) in vectors.iter().enumerate() {
             let field = format!("{field}[{index}]");
             self.check_values(&field, values)?;
-            // Multivectors are normalized in 32 bits, so the squared length must not underflow. Dense vectors use 64 bits.
+            // Multivectors are normalized in 32 bits, so the squared length must not underflow. Dense vectors
+            // use 64 bits.
             let squared: f32 = values.iter().map(|value| value * value).sum();
             let is_divided = self.distance == Distance::Cosine && self.form.datatype() == Datatype::F32;
             if is_divided && squared < f32::MIN_POSITIVE && !is_zero(values) {
@@ -287,8 +290,8 @@ impl VectorSpec {
         Ok(())
     }
 
-    /// Rejects components that are too few or too many, not finite, or out of range. With the distance cosine, also rejects
-    /// a vector that would lose its direction by rounding.
+    /// Rejects components that are too few or too many, not finite, or out of range. With the distance
+    /// cosine, also rejects a vector that would lose its direction by rounding.
     pub fn check_values(&self, field: &str, values: &[f32]) -> Result<(), Violation> {
         if values.len() != self.dims as usize {
             return Err(Violation::new(
@@ -327,8 +330,8 @@ fn spec_path(name: &str, part: &str) -> String {
     format!("spec.vectors[{name}].{part}")
 }
 
-/// Returns the sum of the squares, which cannot overflow. It has four partial sums, so that an addition does not wait for the
-/// previous one.
+/// Returns the sum of the squares, which cannot overflow. It has four partial sums, so that an addition does
+/// not wait for the previous one.
 pub fn squared_length(values: &[f32]) -> f64 {
     let (groups, rest) = values.as_chunks::<4>();
     let mut sums = [0.0; 4];

@@ -1,7 +1,8 @@
 //! Translates a request from JSON to the binary form, in one pass.
 //!
-//! Three consumers call each other: a [`Message`] consists of fields, a [`WholeField`] of any number of elements, and an [`Element`] is
-//! a scalar or a message. Only the types are checked here. The services check everything else.
+//! Three consumers call each other: a [`Message`] consists of fields, a [`WholeField`] of any number of
+//! elements, and an [`Element`] is a scalar or a message. Only the types are checked here. The services check
+//! everything else.
 
 mod columns;
 mod encoder;
@@ -29,7 +30,8 @@ use crate::schema::{
 /// `first_record` on.
 ///
 /// # Errors
-/// `INVALID_ARGUMENT` with the path of the invalid value, `OUT_OF_RANGE` if the message is too large, or an error of the memory budget.
+/// `INVALID_ARGUMENT` with the path of the invalid value, `OUT_OF_RANGE` if the message is too large, or an
+/// error of the memory budget.
 pub fn translate(
     json: &[u8],
     message_type: &'static MessageType,
@@ -136,7 +138,8 @@ impl Consumer for Message<'_> {
     }
 }
 
-/// Calls `write_value` for each field of an object. Rejects unknown fields, and fields that exclude each other.
+/// Calls `write_value` for each field of an object. Rejects unknown fields, and fields that exclude each
+/// other.
 fn write_fields<'de, A: MapAccess<'de>>(
     encoder: &mut Encoder,
     message_type: &'static MessageType,
@@ -169,7 +172,8 @@ fn unknown_field<E: Error>(message_type: &MessageType, name: &str) -> E {
     E::custom(format_args!("is not a field of {}; {advice}", message_type.name))
 }
 
-/// The fields of a message that have a value. The binary form would silently keep only the last of two conflicting ones.
+/// The fields of a message that have a value. The binary form would silently keep only the last of two
+/// conflicting ones.
 struct FieldSet {
     fields: &'static [Field],
     bits: u64,

@@ -7,7 +7,8 @@ use tonic::Code;
 use crate::from_json;
 use crate::schema::SCHEMA;
 
-/// Reads the input as an upsert and as a query. Each is rejected as invalid, or results in a message that the services can decode.
+/// Reads the input as an upsert and as a query. Each is rejected as invalid, or results in a message that the
+/// services can decode.
 pub fn http_json(json: &[u8]) {
     check::<v1::UpsertRequest>(json, "/v1/records/upsert");
     check::<v1::QueryRequest>(json, "/v1/search/query");

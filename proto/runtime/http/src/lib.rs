@@ -1,10 +1,11 @@
 //! Serves the public gRPC API with HTTP and JSON.
 //!
-//! A request becomes a gRPC call within the process, and so passes the same checks of rights, sizes and memory. The descriptors of the
-//! `.proto` files (`schema`) control the translation in both directions (`from_json`, `to_json`) and the OpenAPI description, so a new
-//! method or field needs no code here.
+//! A request becomes a gRPC call within the process, and so passes the same checks of rights, sizes and
+//! memory. The descriptors of the `.proto` files (`schema`) control the translation in both directions
+//! (`from_json`, `to_json`) and the OpenAPI description, so a new method or field needs no code here.
 //!
-//! The translation works on encoded messages and builds no tree of values. It reserves its buffers in the account of the request.
+//! The translation works on encoded messages and builds no tree of values. It reserves its buffers in the
+//! account of the request.
 
 mod from_json;
 #[cfg(any(test, feature = "fuzz"))]
@@ -40,8 +41,8 @@ const PREFLIGHT_AGE: Duration = Duration::from_secs(600);
 
 static OPENAPI: LazyLock<String> = LazyLock::new(|| openapi::describe().to_string());
 
-/// Returns the routes below `/v1/`, which call the gRPC services in `calls`. Web pages may use them if `cors_origins` contains their
-/// origin or `*`.
+/// Returns the routes below `/v1/`, which call the gRPC services in `calls`. Web pages may use them if
+/// `cors_origins` contains their origin or `*`.
 pub fn routes(calls: axum::Router, cors_origins: &[String]) -> axum::Router {
     let routes = axum::Router::new()
         .route("/v1/openapi.json", get(async || ([(CONTENT_TYPE, JSON)], OPENAPI.as_str())))
@@ -55,7 +56,8 @@ pub fn allow_origins(routes: axum::Router, cors_origins: &[String]) -> axum::Rou
     if cors_origins.is_empty() { routes } else { routes.route_layer(cors(cors_origins)) }
 }
 
-/// Writes a response as the line of JSON that the method at `path` returns, for example `/v1/cluster/summary`.
+/// Writes a response as the line of JSON that the method at `path` returns, for example
+/// `/v1/cluster/summary`.
 ///
 /// # Errors
 /// If no method has this path, or `out` fails.
@@ -89,7 +91,8 @@ async fn serve(State(calls): State<axum::Router>, request: Request) -> Response 
         response.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
         return response;
     }
-    // Browsers send other content types without a permission, so any web page could change the data of a server without keys.
+    // Browsers send other content types without a permission, so any web page could change the data of a
+    // server without keys.
     let content_type = request.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let media_type = content_type.and_then(|text| text.split(';').next()).unwrap_or("none").trim();
     if ![JSON, JSON_LINES].iter().any(|known| known.eq_ignore_ascii_case(media_type)) {

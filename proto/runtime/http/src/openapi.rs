@@ -1,7 +1,7 @@
 //! The OpenAPI 3.1 description of all methods.
 //!
-//! Requests can omit fields and have further notations. A message that occurs in both directions therefore has two schemas: `Name` for
-//! responses and `NameInput` for requests.
+//! Requests can omit fields and have further notations. A message that occurs in both directions therefore
+//! has two schemas: `Name` for responses and `NameInput` for requests.
 
 use std::collections::BTreeSet;
 

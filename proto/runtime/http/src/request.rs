@@ -1,4 +1,5 @@
-//! Turns an HTTP request into a gRPC call. The body is read only when the service asks for it, and so after the check of the rights.
+//! Turns an HTTP request into a gRPC call. The body is read only when the service asks for it, and so after
+//! the check of the rights.
 
 use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
@@ -111,7 +112,8 @@ impl JsonReader {
         let framed =
             RequestAccount::compute(json.len(), || from_json::translate(&json, message_type, first_record))
                 .await?;
-        // The records of a replacement are one list, and the errors of the service count them over all messages.
+        // The records of a replacement are one list, and the errors of the service count them over all
+        // messages.
         if message_type.name == "ReplaceRequest" {
             self.first_record += record_count(&framed[PREFIX_BYTES..], message_type);
         }

@@ -1,4 +1,5 @@
-//! Tests of the translation, with prost as the reference for the binary form. The process tests cover the HTTP side.
+//! Tests of the translation, with prost as the reference for the binary form. The process tests cover the
+//! HTTP side.
 
 use flotilla_port::messages::PREFIX_BYTES;
 use flotilla_proto::access::RULES;

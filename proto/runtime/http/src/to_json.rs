@@ -1,4 +1,5 @@
-//! Translates a response from the binary form to JSON. The messages come from this process, so they are valid.
+//! Translates a response from the binary form to JSON. The messages come from this process, so they are
+//! valid.
 
 use std::io::{self, Write};
 
@@ -36,7 +37,8 @@ pub fn translate(
     writer.out.write_all(b"\n")
 }
 
-/// An encoded value: the bits of a number, or the content of a field with a length. The default is that of each type.
+/// An encoded value: the bits of a number, or the content of a field with a length. The default is that of
+/// each type.
 #[derive(Clone, Copy, Default)]
 struct WireValue<'a> {
     bits: u64,

@@ -11,7 +11,8 @@ use tokio::net::TcpStream;
 /// Pause after a failed accept.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Returns the connections of a listener. Errors, such as the lack of a free file descriptor, do not end the stream.
+/// Returns the connections of a listener. Errors, such as the lack of a free file descriptor, do not end the
+/// stream.
 pub fn incoming<C>(
     mut poll_accept: impl FnMut(&mut Context<'_>) -> Poll<io::Result<C>>,
 ) -> impl Stream<Item = C> {

@@ -1,8 +1,9 @@
-//! Request and response bodies with limits: idle timeouts for requests ([`RequestBody`]), and the size of unread responses
-//! ([`ResponseBody`]).
+//! Request and response bodies with limits: idle timeouts for requests ([`RequestBody`]), and the size of
+//! unread responses ([`ResponseBody`]).
 //!
-//! The HTTP/2 library buffers a whole response as soon as the client can receive one byte. [`ResponseBytes`] therefore updates the state
-//! of the connection when its bytes are written or dropped, and keeps them reserved in the memory budget until then.
+//! The HTTP/2 library buffers a whole response as soon as the client can receive one byte. [`ResponseBytes`]
+//! therefore updates the state of the connection when its bytes are written or dropped, and keeps them
+//! reserved in the memory budget until then.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -25,17 +26,20 @@ use crate::connection_state::ConnectionState;
 /// Maximum number of bytes, and maximum time, to read from a gRPC call after its response is ready.
 const REMAINDER_BYTES_MAX: usize = 64 << 10;
 const REMAINDER_TIMEOUT: Duration = Duration::from_millis(250);
-/// Maximum time to read from another request. Its client usually reads the response after it has sent the whole body.
+/// Maximum time to read from another request. Its client usually reads the response after it has sent the
+/// whole body.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The unread part of a request after its response is ready. If the response is sent before the request has ended, HTTP/2 resets
-/// the call, and HTTP/1 closes the connection. A client that is still sending then loses the response and reports another error.
+/// The unread part of a request after its response is ready. If the response is sent before the request has
+/// ended, HTTP/2 resets the call, and HTTP/1 closes the connection. A client that is still sending then loses
+/// the response and reports another error.
 pub(crate) struct RequestRemainder(Arc<Mutex<SharedBody>>);
 
 /// A request body that the handler of the request and the port read.
 struct SharedBody {
     incoming: Incoming,
-    /// Whether the client only sends the body if the server starts to read it (`Expect: 100-continue`), which has not happened yet.
+    /// Whether the client only sends the body if the server starts to read it (`Expect: 100-continue`), which
+    /// has not happened yet.
     is_held_back: bool,
 }
 

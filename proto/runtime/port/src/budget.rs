@@ -1,15 +1,16 @@
 //! The memory budget of all requests and responses of a process, and the shares of the callers.
 //!
-//! Each request has a [`RequestAccount`], which reserves bytes before the request allocates them. If the budget refuses, the
-//! request fails with `RESOURCE_EXHAUSTED` and a retry delay. No request waits for memory, so requests cannot block each other.
+//! Each request has a [`RequestAccount`], which reserves bytes before the request allocates them. If the
+//! budget refuses, the request fails with `RESOURCE_EXHAUSTED` and a retry delay. No request waits for
+//! memory, so requests cannot block each other.
 //!
-//! **Shares.** A tenant, or a key without a tenant, gets more of a resource only while its other requests use no more than remains
-//! free. One caller thus uses about half, two use a third each, and a new caller always finds room. A single request can still be
-//! larger than half of the budget. These are the dynamic thresholds of Choudhury and Hahne (1998). The same rule applies to places
-//! in the admission queue.
+//! **Shares.** A tenant, or a key without a tenant, gets more of a resource only while its other requests use
+//! no more than remains free. One caller thus uses about half, two use a third each, and a new caller always
+//! finds room. A single request can still be larger than half of the budget. These are the dynamic thresholds
+//! of Choudhury and Hahne (1998). The same rule applies to places in the admission queue.
 //!
-//! **Small requests** have a reserve that large ones cannot use, and some of them may exceed the share of their caller. So a caller
-//! can search while its large responses wait.
+//! **Small requests** have a reserve that large ones cannot use, and some of them may exceed the share of
+//! their caller. So a caller can search while its large responses wait.
 
 mod account;
 #[cfg(test)]
@@ -34,7 +35,8 @@ const SMALL_REQUEST_BYTES: usize = 256 << 10;
 const SMALL_RESERVE_DIVISOR: usize = 8;
 /// Small requests may exceed the share of a caller with at most this number of open requests.
 const FEW_REQUESTS: usize = 64;
-/// Maximum number of open requests and streams of one caller. It is less than half of the default limit on connections.
+/// Maximum number of open requests and streams of one caller. It is less than half of the default limit on
+/// connections.
 const CALLER_REQUESTS_MAX: usize = 4_096;
 /// Above this number of shares, the budget drops those without open requests.
 const SHARES_MAX: usize = 10_000;
@@ -45,7 +47,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 pub enum Owner<'a> {
     /// The port does not distinguish its callers, so the request can use the whole budget.
     Everyone,
-    /// A caller without credentials on a port that requires them for most methods. All such callers have one share.
+    /// A caller without credentials on a port that requires them for most methods. All such callers have one
+    /// share.
     Anonymous,
     /// The tenant of this caller, or the caller itself if it has no tenant.
     Caller(&'a Caller),
@@ -115,7 +118,8 @@ impl Default for MemoryBudget {
 }
 
 impl MemoryBudget {
-    /// Sets the budget to half of the memory limit of the process. 0 means that this limit is unknown, which disables the budget.
+    /// Sets the budget to half of the memory limit of the process. 0 means that this limit is unknown, which
+    /// disables the budget.
     pub fn set_process_limit(&self, bytes: u64) {
         let limit = usize::try_from(bytes / 2).ok().filter(|limit| *limit > 0);
         self.limit.store(limit.unwrap_or(usize::MAX), Ordering::Relaxed);
@@ -150,8 +154,8 @@ impl MemoryBudget {
         share
     }
 
-    /// Reserves further `bytes` for a request, which then has `request_bytes`. `outer_bytes` belong to the request that has made
-    /// this call; a retry would need them again.
+    /// Reserves further `bytes` for a request, which then has `request_bytes`. `outer_bytes` belong to the
+    /// request that has made this call; a retry would need them again.
     fn grant(
         &self,
         share: &CallerShare,

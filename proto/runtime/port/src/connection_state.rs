@@ -1,7 +1,8 @@
-//! The state of a connection that determines its timeouts: bytes received, stalled writes and unread responses.
+//! The state of a connection that determines its timeouts: bytes received, stalled writes and unread
+//! responses.
 //!
-//! [`TrackedIo`] and [`ResponseBody`](crate::body::ResponseBody) update the state, and the port checks it periodically, so that
-//! connections need no timers of their own.
+//! [`TrackedIo`] and [`ResponseBody`](crate::body::ResponseBody) update the state, and the port checks it
+//! periodically, so that connections need no timers of their own.
 
 use std::io;
 use std::pin::Pin;
@@ -25,7 +26,8 @@ pub(crate) struct ConnectionState {
     has_requests: AtomicBool,
     /// Start of the current stalled write, in milliseconds since the connection started, plus 1; 0: none.
     stalled_since: AtomicU64,
-    /// Bytes of unread responses, and when the client last read some, in milliseconds since the connection started.
+    /// Bytes of unread responses, and when the client last read some, in milliseconds since the connection
+    /// started.
     unread_bytes: AtomicUsize,
     last_read_at: AtomicU64,
     total_unread_bytes: IntGauge,
@@ -33,7 +35,8 @@ pub(crate) struct ConnectionState {
 }
 
 impl ConnectionState {
-    /// Creates the state of a new connection. `total_unread_bytes` counts the unread bytes of all connections.
+    /// Creates the state of a new connection. `total_unread_bytes` counts the unread bytes of all
+    /// connections.
     pub(crate) fn new(total_unread_bytes: IntGauge) -> ConnectionState {
         ConnectionState {
             opened_at: Instant::now(),

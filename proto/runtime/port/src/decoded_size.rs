@@ -1,8 +1,8 @@
 //! Computes the memory that a message takes after decoding, from its encoded bytes and without allocating.
 //!
-//! An empty element of a list has 2 bytes on the wire, but hundreds in memory. One pass over the field headers finds all such
-//! elements; it skips texts and packed floats in one step. The sizes of the decoded types come from the descriptors ([`layout`]), so a new
-//! field or method needs no check of its own.
+//! An empty element of a list has 2 bytes on the wire, but hundreds in memory. One pass over the field
+//! headers finds all such elements; it skips texts and packed floats in one step. The sizes of the decoded
+//! types come from the descriptors ([`layout`]), so a new field or method needs no check of its own.
 
 mod layout;
 #[cfg(test)]
@@ -17,13 +17,15 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_f
 
 use self::layout::{Content, FieldLayout, LIST_COUNTERS, MessageLayout, Storage};
 
-/// A change of collections or aliases exists in up to this number of forms on its way to the meta group. Valid ones are small.
+/// A change of collections or aliases exists in up to this number of forms on its way to the meta group.
+/// Valid ones are small.
 pub const CATALOGUE_CHANGE_COPIES: usize = 8;
 /// Number of further forms of the values of a patch on their way to the state machine.
 pub const PATCH_COPIES: usize = 5;
 /// The decoder rejects deeper messages.
 pub const DEPTH_MAX: usize = 100;
-/// Records up to this size are not examined. The densest one takes about 3 MiB, and the server decodes one at a time.
+/// Records up to this size are not examined. The densest one takes about 3 MiB, and the server decodes one at
+/// a time.
 const SMALL_RECORD_BYTES: usize = 16 << 10;
 /// Capacity of the smallest list, and of a node of a `BTreeMap`.
 const LIST_CAPACITY_MIN: usize = 4;
@@ -104,7 +106,8 @@ impl From<prost::DecodeError> for ScanError {
 struct MessageScan {
     messages: &'static [MessageLayout],
     bytes: usize,
-    /// The memory of the largest part that exists only for a short time: a decoded record, or the copy of a message.
+    /// The memory of the largest part that exists only for a short time: a decoded record, or the copy of a
+    /// message.
     temporary_bytes: usize,
     bytes_max: usize,
 }
@@ -137,7 +140,8 @@ impl MessageScan {
             let mut factor = factor;
             let bytes = match field.storage {
                 Storage::Inline | Storage::Boxed => {
-                    // The decoder merges repeated occurrences, so their lists grow beyond the computed capacities.
+                    // The decoder merges repeated occurrences, so their lists grow beyond the computed
+                    // capacities.
                     let bit = 1 << (number % u64::BITS);
                     factor = if seen_fields & bit == 0 { factor } else { factor.saturating_mul(2) };
                     seen_fields |= bit;
@@ -213,7 +217,8 @@ pub fn list_capacity(len: usize) -> usize {
     if len == 0 { 0 } else { len.next_power_of_two().max(LIST_CAPACITY_MIN) }
 }
 
-/// Returns the bytes that a `BTreeMap` allocates for its entry number `len`, counted from 1. Its nodes are at least half full.
+/// Returns the bytes that a `BTreeMap` allocates for its entry number `len`, counted from 1. Its nodes are at
+/// least half full.
 pub fn map_entry_bytes(len: usize, entry_bytes: usize) -> usize {
     match len {
         1 => (MAP_NODE_ENTRIES + 1) * entry_bytes,

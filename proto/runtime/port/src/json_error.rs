@@ -10,7 +10,8 @@ use tonic_types::StatusExt as _;
 /// The start of all paths of the HTTP API.
 pub const API_PREFIX: &str = "/v1/";
 
-/// The name and the HTTP status of each error code, as in `google/rpc/code.proto`. Only a message that is too large is out of range.
+/// The name and the HTTP status of each error code, as in `google/rpc/code.proto`. Only a message that is too
+/// large is out of range.
 pub const CODES: [(Code, &str, u16); 16] = [
     (Code::Cancelled, "cancelled", 499),
     (Code::Unknown, "unknown", 500),

@@ -1,27 +1,31 @@
 //! Accepts and serves the connections of all ports: router, data and peer ports.
 //!
-//! **Number of connections.** A port serves up to [`PortLimits::connections_max`] connections. Up to 64 further ones get a single
-//! response and are closed: the pages for probes and monitoring are served normally, and all other requests fail with
-//! `RESOURCE_EXHAUSTED`, or with the HTTP status 429, and a retry delay. All others are closed immediately. If accepting fails, for
-//! example because the process has no free file descriptor, the port retries after a pause.
+//! **Number of connections.** A port serves up to [`PortLimits::connections_max`] connections. Up to 64
+//! further ones get a single response and are closed: the pages for probes and monitoring are served
+//! normally, and all other requests fail with `RESOURCE_EXHAUSTED`, or with the HTTP status 429, and a retry
+//! delay. All others are closed immediately. If accepting fails, for example because the process has no free
+//! file descriptor, the port retries after a pause.
 //!
-//! **Timeouts.** The handshake and the first bytes have the timeout [`PortLimits::connection_timeout`], and so has each HTTP/1 head.
-//! HTTP/2 connections are pinged every [`PortLimits::keep_alive`] and closed if they do not answer. A connection is also closed if
-//! the client does not read what the server writes, or the responses that are buffered for it. [`ConnectionState`] records this state, and
-//! the port checks all connections periodically. A request stream that sends nothing for [`PortLimits::stream_idle`] ends with
+//! **Timeouts.** The handshake and the first bytes have the timeout [`PortLimits::connection_timeout`], and
+//! so has each HTTP/1 head. HTTP/2 connections are pinged every [`PortLimits::keep_alive`] and closed if they
+//! do not answer. A connection is also closed if the client does not read what the server writes, or the
+//! responses that are buffered for it. [`ConnectionState`] records this state, and the port checks all
+//! connections periodically. A request stream that sends nothing for [`PortLimits::stream_idle`] ends with
 //! `DEADLINE_EXCEEDED`.
 //!
-//! **Memory.** Requests and responses reserve their memory in one [`budget`], in which each caller has a share.
+//! **Memory.** Requests and responses reserve their memory in one [`budget`], in which each caller has a
+//! share.
 //!
-//! **Errors.** The port limits the size of all errors ([`limit_trailers`]). It answers requests that are not gRPC calls with HTTP
-//! errors ([`pages`]). On a port with TLS, a client without TLS gets one response, which contains the reason.
+//! **Errors.** The port limits the size of all errors ([`limit_trailers`]). It answers requests that are not
+//! gRPC calls with HTTP errors ([`pages`]). On a port with TLS, a client without TLS gets one response, which
+//! contains the reason.
 //!
 //! **Browsers.** Each request on a TCP port must pass the [`BrowserPolicy`].
 //!
 //! Calls continue the trace of their caller, or start a new one at a port for clients ([`Hop`]).
 //!
-//! The limits can change at run time ([`Ports::set`]). The number of connections and the timeouts for stalled ones apply
-//! immediately, all others to new connections.
+//! The limits can change at run time ([`Ports::set`]). The number of connections and the timeouts for stalled
+//! ones apply immediately, all others to new connections.
 
 mod accepted;
 mod body;
@@ -104,8 +108,8 @@ const PING_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 const PING_TIMEOUT_MAX: Duration = Duration::from_secs(20);
 /// Maximum size of buffered responses per connection, in bytes. Beyond it, the port rejects further calls.
 const CONNECTION_UNREAD_BYTES_MAX: usize = 32 << 20;
-/// Maximum size of buffered responses of all connections, in bytes. Beyond it, or beyond half of the memory budget, stalled
-/// connections are closed after [`STALL_TIMEOUT_UNDER_PRESSURE`].
+/// Maximum size of buffered responses of all connections, in bytes. Beyond it, or beyond half of the memory
+/// budget, stalled connections are closed after [`STALL_TIMEOUT_UNDER_PRESSURE`].
 const TOTAL_UNREAD_BYTES_MAX: usize = 256 << 20;
 const STALL_TIMEOUT_UNDER_PRESSURE: Duration = Duration::from_secs(5);
 
@@ -238,7 +242,8 @@ impl PortState {
         self.shared.closed.with_label_values(&[self.kind.name, reason]).inc();
     }
 
-    /// Reserves a slot, either a regular one or one for a single response. Returns `None` if the connection must be closed.
+    /// Reserves a slot, either a regular one or one for a single response. Returns `None` if the connection
+    /// must be closed.
     fn reserve(self: &Arc<PortState>, from: Option<IpAddr>) -> Option<ConnectionPermit> {
         let connections_max = self.shared.limits.load().connections_max;
         if self.connection_count.fetch_add(1, Ordering::Relaxed) < connections_max {
@@ -320,7 +325,8 @@ impl PortServer {
         })
     }
 
-    /// Serves connections that are already open until `shutdown` or the end of `incoming`, then finishes the calls in progress.
+    /// Serves connections that are already open until `shutdown` or the end of `incoming`, then finishes the
+    /// calls in progress.
     pub async fn serve<IO>(
         &self,
         incoming: impl Stream<Item = io::Result<IO>>,
@@ -392,7 +398,8 @@ impl Connections {
         self.tasks.spawn(serve_connection(permit, state, open, routes, closed));
     }
 
-    /// Waits until the next check or until a connection ends. At a check, closes connections that exceeded a timeout.
+    /// Waits until the next check or until a connection ends. At a check, closes connections that exceeded a
+    /// timeout.
     async fn wait_or_check(&mut self, port: &PortState) {
         tokio::select! {
             Some(_) = self.tasks.join_next() => return,
@@ -559,8 +566,8 @@ fn missing_tls(kind: PortKind) -> ApiError {
     Violation::new("url", format!("this port requires TLS: {}", kind.tls_advice)).into()
 }
 
-/// Returns the error for a request that the port rejects, or `None` to serve it. `exceeded_limit` is the limit on
-/// connections, if this connection exceeds it.
+/// Returns the error for a request that the port rejects, or `None` to serve it. `exceeded_limit` is the
+/// limit on connections, if this connection exceeds it.
 fn rejection(exceeded_limit: Option<usize>, connection: &ConnectionState) -> Option<ApiError> {
     let unread_bytes = connection.unread_bytes();
     let what = match (exceeded_limit, unread_bytes > CONNECTION_UNREAD_BYTES_MAX) {

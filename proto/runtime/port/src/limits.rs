@@ -14,9 +14,11 @@ pub struct PortLimits {
     pub connection_timeout: Duration,
     /// Interval between pings on an idle HTTP/2 connection. Default 60 s.
     pub keep_alive: Duration,
-    /// How long a request stream may be idle, and how long a client may not read its responses. Default 10 min.
+    /// How long a request stream may be idle, and how long a client may not read its responses. Default 10
+    /// min.
     pub stream_idle: Duration,
-    /// Age at which a client must open a new connection, which can reach another router. Running calls finish. Default: no limit.
+    /// Age at which a client must open a new connection, which can reach another router. Running calls
+    /// finish. Default: no limit.
     pub connection_age_max: Option<Duration>,
     /// Default: no foreign pages, and no further host names.
     pub browsers: BrowserPolicy,
@@ -36,8 +38,8 @@ impl Default for PortLimits {
 }
 
 impl PortLimits {
-    /// Returns the maximum age of a new connection. It varies by 10 %, so that the clients of a router do not reconnect at once. The
-    /// connections of members have no limit.
+    /// Returns the maximum age of a new connection. It varies by 10 %, so that the clients of a router do not
+    /// reconnect at once. The connections of members have no limit.
     pub(crate) fn connection_age(&self, kind: PortKind) -> Option<Duration> {
         let age = self.connection_age_max.filter(|_| !kind.allows_idle_streams)?;
         let random = RandomState::new().hash_one(0) as f64 / u64::MAX as f64;
@@ -54,14 +56,15 @@ pub struct PortKind {
     pub has_pages: bool,
     /// Maximum number of concurrent calls per connection.
     pub streams_max: u32,
-    /// Number of calls that the client may reset before they are processed. Beyond it, the connection is closed.
+    /// Number of calls that the client may reset before they are processed. Beyond it, the connection is
+    /// closed.
     pub resets_max: usize,
     /// Maximum interval between pings, which overrides [`PortLimits::keep_alive`].
     pub keep_alive_max: Duration,
     /// Whether request streams may be idle without limit. True for streams of other nodes and routers.
     pub allows_idle_streams: bool,
-    /// Whether to delay new connections from an address after a protocol violation. False for ports of the cluster, where many
-    /// members can share one address.
+    /// Whether to delay new connections from an address after a protocol violation. False for ports of the
+    /// cluster, where many members can share one address.
     pub has_penalties: bool,
     /// Whether calls without a trace start a new one.
     pub starts_traces: bool,
@@ -82,8 +85,8 @@ impl PortKind {
         starts_traces: true,
         tls_advice: "use https:// instead of http://",
     };
-    /// The port of a node for routers. There are few connections, each with all calls of a router. A router can reset many calls
-    /// at once, for example after a pause.
+    /// The port of a node for routers. There are few connections, each with all calls of a router. A router
+    /// can reset many calls at once, for example after a pause.
     pub const ROUTERS: PortKind = PortKind {
         name: "data",
         has_pages: true,

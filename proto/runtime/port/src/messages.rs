@@ -1,7 +1,8 @@
 //! Checks each gRPC message of a request before the service decodes it.
 //!
-//! The reader collects a message, decompresses it, computes the memory of its decoded form ([`decoded_size`](crate::decoded_size)),
-//! and reserves this memory. The service receives only complete, uncompressed messages, one at a time. Responses are not compressed.
+//! The reader collects a message, decompresses it, computes the memory of its decoded form
+//! ([`decoded_size`](crate::decoded_size)), and reserves this memory. The service receives only complete,
+//! uncompressed messages, one at a time. Responses are not compressed.
 
 use axum::body::Body;
 use axum::http::Request;
@@ -21,12 +22,13 @@ pub const PREFIX_BYTES: usize = 5;
 /// Maximum size of a message for a method without a layout. These are the methods for health and reflection.
 const UNKNOWN_MESSAGE_BYTES_MAX: usize = 16 << 10;
 
-/// An extension of a request that another API has translated to gRPC. Each part of its body is a whole message, and that API applies
-/// the timeouts.
+/// An extension of a request that another API has translated to gRPC. Each part of its body is a whole
+/// message, and that API applies the timeouts.
 #[derive(Clone, Copy, Debug)]
 pub struct Translated;
 
-/// Assigns a gRPC call to its owner and adds the checks to its body. The service receives any refusal as an error of the body.
+/// Assigns a gRPC call to its owner and adds the checks to its body. The service receives any refusal as an
+/// error of the body.
 pub fn check_messages(
     request: Request<Body>,
     layouts: &'static ServiceLayouts,
@@ -85,7 +87,8 @@ impl MessageReader {
             return Ok(self.next_part.take());
         }
         if self.is_stream() {
-            // The service asks for a message when it has finished the previous one, or has taken over its memory.
+            // The service asks for a message when it has finished the previous one, or has taken over its
+            // memory.
             drop(RequestAccount::take_request_memory());
         }
         while self.unread.is_empty() {
@@ -146,7 +149,8 @@ impl MessageReader {
         Ok(message)
     }
 
-    /// Returns the next `len` bytes of the body. Copies them, because a tiny part can keep a large buffer of the connection alive.
+    /// Returns the next `len` bytes of the body. Copies them, because a tiny part can keep a large buffer of
+    /// the connection alive.
     async fn receive(&mut self, len: usize) -> Result<Bytes, Status> {
         let mut buffer = ReservedBuffer::new(len);
         loop {
@@ -161,7 +165,8 @@ impl MessageReader {
         }
     }
 
-    /// Waits for the end of a call with one message. Until then, the call is unfinished and holds only its received message.
+    /// Waits for the end of a call with one message. Until then, the call is unfinished and holds only its
+    /// received message.
     async fn finish_message(&mut self) -> Result<(), Status> {
         while !self.is_stream() && !self.is_finished {
             if !self.unread.is_empty() {

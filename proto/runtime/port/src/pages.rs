@@ -1,7 +1,7 @@
 //! Responses to requests that are not gRPC calls: the page `/`, and the errors.
 //!
-//! The services answer every error with status 200 and a gRPC status in the headers. Probes and browsers only see the 200, so
-//! [`plain_error`] converts these responses.
+//! The services answer every error with status 200 and a gRPC status in the headers. Probes and browsers only
+//! see the 200, so [`plain_error`] converts these responses.
 
 use axum::body::Body;
 use axum::http::header::{CONTENT_TYPE, HeaderMap, RETRY_AFTER};
@@ -21,8 +21,8 @@ const NOT_FOUND: &str = "not found: the pages are /, /livez, /readyz and /metric
 /// The pages that probes and monitoring read. A port also serves them if it rejects other requests.
 const PROBES: [&str; 5] = ["/", "/healthz", "/livez", "/metrics", "/readyz"];
 
-/// Returns the route of the page `/`, which describes the server in JSON. `version` is the version of the HTTP API on the same port,
-/// if there is one: its clients check it.
+/// Returns the route of the page `/`, which describes the server in JSON. `version` is the version of the
+/// HTTP API on the same port, if there is one: its clients check it.
 pub fn index(version: Option<&str>) -> axum::Router {
     let version = version.map_or_else(String::new, |version| format!(r#","version":"{version}""#));
     let page = format!("{INDEX}{version}}}\n");
@@ -42,7 +42,8 @@ pub(crate) fn is_probe(path: &str) -> bool {
     PROBES.contains(&path)
 }
 
-/// Adds a message to the error of a method that no service of the port has. The services return it without one.
+/// Adds a message to the error of a method that no service of the port has. The services return it without
+/// one.
 pub(crate) fn explain_unimplemented(headers: &mut HeaderMap, uri: &Uri) {
     let is_unexplained = headers.get(Status::GRPC_STATUS).is_some_and(|code| code == "12")
         && !headers.contains_key(Status::GRPC_MESSAGE);

@@ -1,6 +1,6 @@
-//! Delays clients that violated the HTTP protocol, for example by resetting masses of calls. New connections from the same
-//! address wait before the server reads any byte. Detecting such a violation costs about 1 ms of CPU time. Without the delay, a
-//! few clients that reconnect immediately could use all of it.
+//! Delays clients that violated the HTTP protocol, for example by resetting masses of calls. New connections
+//! from the same address wait before the server reads any byte. Detecting such a violation costs about 1 ms
+//! of CPU time. Without the delay, a few clients that reconnect immediately could use all of it.
 
 use std::collections::HashMap;
 use std::error::Error;

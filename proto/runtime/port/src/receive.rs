@@ -1,7 +1,7 @@
 //! Receives the body of a request within the [budget](crate::budget), for all APIs.
 //!
-//! An unfinished body holds memory in proportion to the bytes that have arrived, never for its declared length. It is decompressed
-//! only when it is complete, and it fails if it arrives too slowly.
+//! An unfinished body holds memory in proportion to the bytes that have arrived, never for its declared
+//! length. It is decompressed only when it is complete, and it fails if it arrives too slowly.
 
 use std::future::poll_fn;
 use std::io::{BufRead, Read};
@@ -142,7 +142,8 @@ impl ReservedBuffer {
         Ok(())
     }
 
-    /// Releases the spare capacity and the reservation. For a part of a response, which the port reserves itself.
+    /// Releases the spare capacity and the reservation. For a part of a response, which the port reserves
+    /// itself.
     pub fn into_response_part(self) -> Bytes {
         self.bytes.into_boxed_slice().into()
     }
@@ -170,7 +171,8 @@ pub enum Compression {
 }
 
 impl Compression {
-    /// Parses the header `content-encoding` or `grpc-encoding`. Returns `None` if the request is not compressed.
+    /// Parses the header `content-encoding` or `grpc-encoding`. Returns `None` if the request is not
+    /// compressed.
     ///
     /// # Errors
     /// [`ApiError::Unimplemented`] for another compression.
@@ -189,7 +191,8 @@ impl Compression {
     /// Passes the decompressed data to `append` in small parts.
     ///
     /// # Errors
-    /// The first error of `append`, which must enforce the size limit. `INVALID_ARGUMENT` if the data is damaged.
+    /// The first error of `append`, which must enforce the size limit. `INVALID_ARGUMENT` if the data is
+    /// damaged.
     pub fn decompress<E: From<Status>>(
         self,
         input: impl BufRead,

@@ -14,8 +14,8 @@ use super::*;
 const TIMEOUT: Duration = Duration::from_secs(30);
 const LARGE: usize = 8 << 20;
 
-/// A port with these pages: `/livez`; `/large`, a response of 8 MiB; `/read`, which reads the request; `/slow`, which waits for a
-/// signal.
+/// A port with these pages: `/livez`; `/large`, a response of 8 MiB; `/read`, which reads the request;
+/// `/slow`, which waits for a signal.
 struct TestServer {
     address: SocketAddr,
     ports: Ports,

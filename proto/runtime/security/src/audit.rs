@@ -1,9 +1,10 @@
-//! The audit log: one JSON line for each administrative call, and for each call that was rejected for missing credentials or
-//! rights.
+//! The audit log: one JSON line for each administrative call, and for each call that was rejected for missing
+//! credentials or rights.
 //!
-//! `{"time":"2026-11-20T10:00:00Z","caller":"key 1f… (ci)","method":"flotilla.v1.Collections/Delete","collection":"docs",
-//! "outcome":"Ok"}`. Calls do not wait for the log: a bounded queue passes the lines to a writer thread, and a counter contains
-//! the number of lines that did not fit. A file that has reached its maximum size is renamed to `FILE.1` and replaces the
+//! `{"time":"2026-11-20T10:00:00Z","caller":"key 1f…
+//! (ci)","method":"flotilla.v1.Collections/Delete","collection":"docs", "outcome":"Ok"}`. Calls do not wait
+//! for the log: a bounded queue passes the lines to a writer thread, and a counter contains the number of
+//! lines that did not fit. A file that has reached its maximum size is renamed to `FILE.1` and replaces the
 //! previous one. Names are truncated. Lines contain no other data of the request.
 
 use std::fs::File;

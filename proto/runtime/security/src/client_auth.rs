@@ -1,8 +1,9 @@
 //! Authenticates clients of the public API by API key, token or TLS certificate.
 //!
-//! Keys and tokens are sent as `authorization: Bearer ...` or `api-key: ...`. A token contains dots, a key does not. If client
-//! certificates are required, every call needs one. The certificate identifies the caller only if neither keys nor tokens are
-//! configured. Without any of these, every caller is `anybody` and has all rights.
+//! Keys and tokens are sent as `authorization: Bearer ...` or `api-key: ...`. A token contains dots, a key
+//! does not. If client certificates are required, every call needs one. The certificate identifies the caller
+//! only if neither keys nor tokens are configured. Without any of these, every caller is `anybody` and has
+//! all rights.
 
 use std::sync::Arc;
 

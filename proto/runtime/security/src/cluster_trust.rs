@@ -1,10 +1,11 @@
-//! Authentication between the processes of a cluster, with a shared key, certificates of the cluster's own authority, or both.
-//! Everything that is configured is required.
+//! Authentication between the processes of a cluster, with a shared key, certificates of the cluster's own
+//! authority, or both. Everything that is configured is required.
 //!
-//! A certificate contains the role of its process as a URI: `flotilla://node` or `flotilla://router`. The peer port of a node
-//! accepts only nodes, its data port also routers, and outgoing connections expect a node. Client certificates of the same
-//! authority are therefore rejected on both ports. The key file can contain several lines: the first key is sent, and all are
-//! accepted, so that a key can be replaced without downtime.
+//! A certificate contains the role of its process as a URI: `flotilla://node` or `flotilla://router`. The
+//! peer port of a node accepts only nodes, its data port also routers, and outgoing connections expect a
+//! node. Client certificates of the same authority are therefore rejected on both ports. The key file can
+//! contain several lines: the first key is sent, and all are accepted, so that a key can be replaced without
+//! downtime.
 
 use std::error::Error as _;
 use std::path::PathBuf;
@@ -33,7 +34,8 @@ pub struct ClusterTrust {
 }
 
 impl ClusterTrust {
-    /// Creates the configuration with a key, with certificates, or with both. `recorder` records rejected calls.
+    /// Creates the configuration with a key, with certificates, or with both. `recorder` records rejected
+    /// calls.
     pub fn new(
         key: Option<Arc<Reloaded<Vec<Secret>>>>,
         dialer: Option<TlsClient>,
@@ -73,8 +75,9 @@ impl ClusterTrust {
         })
     }
 
-    /// Returns why a call to the member at `address` (`host:port`) failed with `status`, if retries cannot help: one side does not
-    /// accept the certificate of the other. Returns `None` for all other errors, and without certificates.
+    /// Returns why a call to the member at `address` (`host:port`) failed with `status`, if retries cannot
+    /// help: one side does not accept the certificate of the other. Returns `None` for all other errors, and
+    /// without certificates.
     pub async fn certificate_rejection(&self, address: &str, status: &Status) -> Option<String> {
         let dialer = self.dialer.clone()?;
         if is_not_sent(status) {
@@ -85,7 +88,8 @@ impl ClusterTrust {
         if is_from_server(status) || status.source().is_none() {
             return None;
         }
-        // The member may have rejected the certificate of this process after the handshake, and closed the connection.
+        // The member may have rejected the certificate of this process after the handshake, and closed the
+        // connection.
         ConnectionProbe::new(&self.url(address), Some(dialer)).rejection().await
     }
 

@@ -1,8 +1,9 @@
 //! Finds out why a server closes the connections of a client without a response.
 //!
-//! A channel reports only that its connection was closed, which may be temporary. But with TLS 1.3, a server also rejects the
-//! certificate of a client in this way, because the handshake of the client has already ended. And a program with another protocol
-//! closes the connection after the first bytes. A probe opens a separate connection and reads the first bytes of the server.
+//! A channel reports only that its connection was closed, which may be temporary. But with TLS 1.3, a server
+//! also rejects the certificate of a client in this way, because the handshake of the client has already
+//! ended. And a program with another protocol closes the connection after the first bytes. A probe opens a
+//! separate connection and reads the first bytes of the server.
 
 use std::io;
 use std::time::Duration;
@@ -42,7 +43,8 @@ impl ConnectionProbe {
         &self.url
     }
 
-    /// Opens a connection. Returns the reason if the server does not accept the client, so that retries do not help.
+    /// Opens a connection. Returns the reason if the server does not accept the client, so that retries do
+    /// not help.
     pub async fn rejection(&self) -> Option<String> {
         match tokio::time::timeout(TIMEOUT, self.is_available()).await.ok()? {
             Ok(true) => None,

@@ -1,9 +1,9 @@
 //! The API key file: the hashes of the keys, and their owners, grants and expiry times.
 //!
-//! A key has the form `fl_ID_SECRET`. The id selects the entry, and the secret consists of 256 random bits. Such a secret cannot
-//! be guessed, so a fast hash (SHA-256) is sufficient. It is compared in constant time. Several keys can have the same name: to
-//! replace a key, create a new one, distribute it, and revoke the old one. The file also contains the ids (`jti`) of revoked
-//! tokens.
+//! A key has the form `fl_ID_SECRET`. The id selects the entry, and the secret consists of 256 random bits.
+//! Such a secret cannot be guessed, so a fast hash (SHA-256) is sufficient. It is compared in constant time.
+//! Several keys can have the same name: to replace a key, create a new one, distribute it, and revoke the old
+//! one. The file also contains the ids (`jti`) of revoked tokens.
 //!
 //! `flotilla keys` writes the file ([`KeyFile`]). Servers read it ([`Keys`]) and reload it when it changes.
 
@@ -209,7 +209,8 @@ impl KeyFile {
         Ok(file)
     }
 
-    /// Writes the file atomically. Keeps the permissions of an existing file. Only its owner can read a new one.
+    /// Writes the file atomically. Keeps the permissions of an existing file. Only its owner can read a new
+    /// one.
     ///
     /// # Errors
     /// Writing fails.
@@ -244,8 +245,8 @@ impl KeyFile {
         Ok(Secret::new(format!("{PREFIX}{id}_{}", secret.expose())))
     }
 
-    /// Adds the keys of `other` that this file lacks, and returns their number. Existing keys keep their grants. A key or a token that
-    /// either file has revoked stays revoked.
+    /// Adds the keys of `other` that this file lacks, and returns their number. Existing keys keep their
+    /// grants. A key or a token that either file has revoked stays revoked.
     ///
     /// # Errors
     /// A key is invalid, or there are too many keys.

@@ -1,6 +1,8 @@
-//! Reads two X.509 values that *rustls* does not provide: the common name of a subject, and the key of a public key file.
+//! Reads two X.509 values that *rustls* does not provide: the common name of a subject, and the key of a
+//! public key file.
 //!
-//! Supports DER with one-byte tags and definite lengths in their shortest form, up to 65,535. Returns `None` for other input.
+//! Supports DER with one-byte tags and definite lengths in their shortest form, up to 65,535. Returns `None`
+//! for other input.
 
 use std::iter::from_fn;
 use std::str::from_utf8;

@@ -1,9 +1,10 @@
 //! Validates signed tokens (JWT) and returns their caller.
 //!
-//! Supports HS256, RS256 and ES256, each with its own configured key. The algorithm in the token selects the key, so an attacker
-//! cannot use a public key as a shared secret. Other algorithms, `none` and keys within the token are rejected. The claims `exp`
-//! and `aud` are required. `nbf` is checked if present, and `iss` if an issuer is configured. Further claims: `sub`, `role`,
-//! `collections` (all if absent), `tenant`, `class`, `jti`.
+//! Supports HS256, RS256 and ES256, each with its own configured key. The algorithm in the token selects the
+//! key, so an attacker cannot use a public key as a shared secret. Other algorithms, `none` and keys within
+//! the token are rejected. The claims `exp` and `aud` are required. `nbf` is checked if present, and `iss` if
+//! an issuer is configured. Further claims: `sub`, `role`, `collections` (all if absent), `tenant`, `class`,
+//! `jti`.
 //!
 //! The library parses and validates the tokens. *ring* verifies the signatures, as for TLS.
 

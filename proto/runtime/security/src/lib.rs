@@ -1,15 +1,16 @@
 //! Authentication, encryption and the audit log.
 //!
-//! Clients of the public API authenticate with API keys ([`credentials`]), signed tokens ([`jwt`]) or a TLS certificate;
-//! [`client_auth`] identifies them. Processes of a cluster authenticate as members with a shared key, certificates, or both
-//! ([`cluster_trust`]). The access table in `flotilla_proto::access` determines the rights of a caller.
+//! Clients of the public API authenticate with API keys ([`credentials`]), signed tokens ([`jwt`]) or a TLS
+//! certificate; [`client_auth`] identifies them. Processes of a cluster authenticate as members with a shared
+//! key, certificates, or both ([`cluster_trust`]). The access table in `flotilla_proto::access` determines
+//! the rights of a caller.
 //!
-//! Connections use [`tls`] or plain TCP. Changed key and certificate files are reloaded automatically ([`reload`]). If a file is
-//! damaged, the log contains an error and the previous content remains valid. [`audit`] records administrative and rejected
-//! calls.
+//! Connections use [`tls`] or plain TCP. Changed key and certificate files are reloaded automatically
+//! ([`reload`]). If a file is damaged, the log contains an error and the previous content remains valid.
+//! [`audit`] records administrative and rejected calls.
 //!
-//! Invariants: secrets are stored in a [`Secret`], which logs, errors and debug output never reveal. Files contain only hashes of
-//! API keys. Secrets are compared in constant time.
+//! Invariants: secrets are stored in a [`Secret`], which logs, errors and debug output never reveal. Files
+//! contain only hashes of API keys. Secrets are compared in constant time.
 
 pub mod audit;
 pub mod authenticated_channel;
@@ -50,7 +51,8 @@ impl FileError {
     }
 }
 
-/// Returns the time in seconds since 1970. Returns the maximum if the clock is before 1970, so that everything counts as expired.
+/// Returns the time in seconds since 1970. Returns the maximum if the clock is before 1970, so that
+/// everything counts as expired.
 pub fn unix_seconds() -> u64 {
     let elapsed = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     elapsed.map_or(u64::MAX, |elapsed| elapsed.as_secs())

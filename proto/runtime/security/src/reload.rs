@@ -1,9 +1,10 @@
 //! Values that are read from files and reloaded when the files change.
 //!
-//! One task ([`start_reloading`]) checks all files every second. It compares modification time, size and inode, so that it also detects a
-//! replaced file or link. A new value replaces the old one atomically. If the new files are invalid, the task logs an error once,
-//! increments a counter, keeps the old value, and retries. This also covers the moment when a certificate is already replaced but
-//! its key is not. A [`ReloadTrigger`] reloads all files at once, also those that seem unchanged.
+//! One task ([`start_reloading`]) checks all files every second. It compares modification time, size and
+//! inode, so that it also detects a replaced file or link. A new value replaces the old one atomically. If
+//! the new files are invalid, the task logs an error once, increments a counter, keeps the old value, and
+//! retries. This also covers the moment when a certificate is already replaced but its key is not. A
+//! [`ReloadTrigger`] reloads all files at once, also those that seem unchanged.
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! Secrets: values that are hidden in debug output, wiped from memory when dropped, and compared in constant time.
+//! Secrets: values that are hidden in debug output, wiped from memory when dropped, and compared in constant
+//! time.
 
 use std::path::Path;
 

@@ -53,7 +53,8 @@ impl TestAuthority {
         TestAuthority { issuer: Issuer::new(params, key), pem }
     }
 
-    /// Creates a certificate for loopback addresses with this URI, and writes it to `NAME.pem` and `NAME.key`.
+    /// Creates a certificate for loopback addresses with this URI, and writes it to `NAME.pem` and
+    /// `NAME.key`.
     fn sign(&self, folder: &TestFolder, name: &str, uri: Option<&str>) -> CertificatePair {
         let mut params =
             CertificateParams::new(vec!["localhost".to_owned(), "127.0.0.1".to_owned()]).unwrap();

@@ -1,9 +1,9 @@
 //! TLS connections and the identities in their certificates.
 //!
-//! [`TlsServer`] is the server side. [`accept`] performs the handshake of an accepted socket, with a timeout of [`HANDSHAKE_MAX`], in
-//! the task of the connection. [`TlsClient`] is the client side. Only TLS 1.2 and 1.3 are supported. Certificates, keys and
-//! authorities are read from PEM files and reloaded when these change. Existing connections continue, and new ones use the new
-//! certificate.
+//! [`TlsServer`] is the server side. [`accept`] performs the handshake of an accepted socket, with a timeout
+//! of [`HANDSHAKE_MAX`], in the task of the connection. [`TlsClient`] is the client side. Only TLS 1.2 and
+//! 1.3 are supported. Certificates, keys and authorities are read from PEM files and reloaded when these
+//! change. Existing connections continue, and new ones use the new certificate.
 
 mod files;
 mod member_certificate;
@@ -149,7 +149,8 @@ impl TlsServer {
     /// # Errors
     /// The connection fails, or the client sends nothing for [`HANDSHAKE_MAX`].
     pub async fn is_requested_by(&self, socket: &TcpStream) -> io::Result<bool> {
-        // If the client has closed the connection, the byte remains unchanged, and the handshake returns the error.
+        // If the client has closed the connection, the byte remains unchanged, and the handshake returns the
+        // error.
         let mut first_byte = [TLS_HANDSHAKE];
         let peeked = tokio::time::timeout(HANDSHAKE_MAX, socket.peek(&mut first_byte)).await;
         let is_tls = peeked
@@ -245,8 +246,8 @@ impl TlsClient {
     }
 }
 
-/// Replaces the error of a handshake by one that names the reason. Its text does not contain the time, so it stays the same until the
-/// reason changes.
+/// Replaces the error of a handshake by one that names the reason. Its text does not contain the time, so it
+/// stays the same until the reason changes.
 fn explain_handshake_error(error: io::Error, uri: &Uri) -> io::Error {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
     let reason = match cause {
@@ -282,13 +283,15 @@ fn describe_server_certificate(reason: &CertificateError) -> String {
     }
 }
 
-/// Returns the reason if a connection failed because of the settings or the certificates of one side, so that retries do not help.
+/// Returns the reason if a connection failed because of the settings or the certificates of one side, so that
+/// retries do not help.
 pub fn permanent_reason(error: &io::Error) -> Option<String> {
     let is_permanent = matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData);
     certificate_rejection(error).map(str::to_owned).or_else(|| is_permanent.then(|| error.to_string()))
 }
 
-/// Returns the reason if `error` means that the server rejected the certificate of the client, or requires one.
+/// Returns the reason if `error` means that the server rejected the certificate of the client, or requires
+/// one.
 fn certificate_rejection(error: &io::Error) -> Option<&'static str> {
     let rustls::Error::AlertReceived(alert) = error.get_ref()?.downcast_ref::<rustls::Error>()? else {
         return None;

@@ -1,5 +1,5 @@
-//! The headers `traceparent` and `tracestate` of the W3C standard Trace Context, level 1. Writes version 00, and reads later
-//! versions as far as they are compatible.
+//! The headers `traceparent` and `tracestate` of the W3C standard Trace Context, level 1. Writes version 00,
+//! and reads later versions as far as they are compatible.
 
 use std::str::FromStr as _;
 

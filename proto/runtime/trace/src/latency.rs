@@ -1,5 +1,5 @@
-//! Latency histograms that store an **exemplar** for each bucket: the last trace with a value in the bucket. Only exported traces
-//! are stored, so that their ids can be looked up.
+//! Latency histograms that store an **exemplar** for each bucket: the last trace with a value in the bucket.
+//! Only exported traces are stored, so that their ids can be looked up.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,18 +1,20 @@
 //! Distributed tracing: propagates W3C trace contexts between processes and creates a span for each hop.
 //!
-//! The header `traceparent` carries the trace. An incoming call ([`Hop::incoming`]) continues the trace of its caller. An
-//! outgoing call ([`Hop::outgoing`]) passes on the current trace, which is OpenTelemetry's `Context::current()`. Applications with
-//! their own tracing are thus included automatically, and a process that exports no spans still forwards the trace.
+//! The header `traceparent` carries the trace. An incoming call ([`Hop::incoming`]) continues the trace of
+//! its caller. An outgoing call ([`Hop::outgoing`]) passes on the current trace, which is OpenTelemetry's
+//! `Context::current()`. Applications with their own tracing are thus included automatically, and a process
+//! that exports no spans still forwards the trace.
 //!
-//! The spans belong to `tracing` and have the target [`TARGET`]. To export them, install a layer that converts this target to
-//! OpenTelemetry spans, as the binary does if configured; other layers should ignore the target. Without such a layer and without
-//! the header, a hop only looks for the header and the current context and allocates nothing. A test checks this.
+//! The spans belong to `tracing` and have the target [`TARGET`]. To export them, install a layer that
+//! converts this target to OpenTelemetry spans, as the binary does if configured; other layers should ignore
+//! the target. Without such a layer and without the header, a hop only looks for the header and the current
+//! context and allocates nothing. A test checks this.
 //!
-//! Metrics link to traces: [`LatencyHistograms`] store the last exported trace for each histogram bucket, and [`MetricsPage`] returns
-//! them as exemplars to scrapers that accept OpenMetrics.
+//! Metrics link to traces: [`LatencyHistograms`] store the last exported trace for each histogram bucket, and
+//! [`MetricsPage`] returns them as exemplars to scrapers that accept OpenMetrics.
 //!
-//! Invariants: an invalid header is ignored as a whole and never makes a call fail. New traces start only at ports for clients.
-//! Internal background work of the cluster therefore creates no spans.
+//! Invariants: an invalid header is ignored as a whole and never makes a call fail. New traces start only at
+//! ports for clients. Internal background work of the cluster therefore creates no spans.
 
 mod header;
 mod latency;
@@ -52,8 +54,8 @@ pub fn exported_trace_id() -> Option<String> {
     })
 }
 
-/// Creates a span for a step within a hop, for example `step!("propose", partition = 7)`. Outside of a trace, the span is
-/// disabled.
+/// Creates a span for a step within a hop, for example `step!("propose", partition = 7)`. Outside of a trace,
+/// the span is disabled.
 #[macro_export]
 macro_rules! step {
     ($name:literal $(, $($fields:tt)*)?) => {
@@ -78,7 +80,8 @@ impl Hop {
         Hop { span: Span::none(), context: None }
     }
 
-    /// Creates the hop for an incoming call at `port`. If the caller sent no trace and `may_start` is set, starts a new one.
+    /// Creates the hop for an incoming call at `port`. If the caller sent no trace and `may_start` is set,
+    /// starts a new one.
     pub fn incoming<B>(request: &Request<B>, port: &'static str, may_start: bool) -> Hop {
         let path = request.uri().path();
         let parent = header::extract(request.headers());
@@ -107,7 +110,8 @@ impl Hop {
         Hop { span, context: None }
     }
 
-    /// Creates a hop within the trace of a `traceparent` header, for later calls. Returns `None` if the header is invalid.
+    /// Creates a hop within the trace of a `traceparent` header, for later calls. Returns `None` if the
+    /// header is invalid.
     pub fn from_traceparent(traceparent: &str) -> Option<Hop> {
         let context = Context::new().with_remote_span_context(header::parse(traceparent)?);
         Some(Hop { span: Span::none(), context: Some(context) })
@@ -118,7 +122,8 @@ impl Hop {
         InHop { work, hop: self, ended: |_, _| {} }
     }
 
-    /// Runs `work` within the hop and records the status code in the span, unless the response is a stream that continues.
+    /// Runs `work` within the hop and records the status code in the span, unless the response is a stream
+    /// that continues.
     pub fn instrument_response<F, B, E>(self, work: F) -> InHop<F>
     where
         F: Future<Output = Result<Response<B>, E>>,

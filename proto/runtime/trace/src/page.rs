@@ -1,7 +1,8 @@
-//! The metrics page, in the text format of Prometheus, or as OpenMetrics 1.0 with exemplars for scrapers that accept it.
+//! The metrics page, in the text format of Prometheus, or as OpenMetrics 1.0 with exemplars for scrapers that
+//! accept it.
 //!
-//! OpenMetrics differs in four points: the name of a counter family has no suffix `_total`, bucket bounds are floats (`1.0`), the
-//! type of a family precedes its help, and the page ends with `# EOF`.
+//! OpenMetrics differs in four points: the name of a counter family has no suffix `_total`, bucket bounds are
+//! floats (`1.0`), the type of a family precedes its help, and the page ends with `# EOF`.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -104,7 +105,8 @@ fn float(value: f64) -> String {
     }
 }
 
-/// Formats labels as `{a="1",b="2"}`, with one optional additional label. Returns an empty text without labels.
+/// Formats labels as `{a="1",b="2"}`, with one optional additional label. Returns an empty text without
+/// labels.
 fn labels(pairs: &[LabelPair], extra: Option<(&str, &str)>) -> String {
     let pairs = pairs.iter().map(|pair| (pair.name(), pair.value())).chain(extra);
     let formatted: Vec<String> =

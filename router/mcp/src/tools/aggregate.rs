@@ -16,10 +16,11 @@ const GROUPS: &str = "groups";
 const COUNT: &str = "count";
 const GROUP_LEVELS_MAX: usize = 2;
 
-/// Counts all records that match a filter, and computes metrics over them, in total and for groups. Use it for "how many",
-/// "which has the most", sums, averages, and the values of a field. Example: `{"collection": "orders", "filter": "state = \"open\"",
-/// "group_by": ["customer"], "metrics": ["sum(price)"]}`. `count` is a number of records. `without_value` counts the records that
-/// lack the field of the groups, and `in_other_groups` those beyond the limit.
+/// Counts all records that match a filter, and computes metrics over them, in total and for groups. Use it
+/// for "how many", "which has the most", sums, averages, and the values of a field. Example: `{"collection":
+/// "orders", "filter": "state = \"open\"", "group_by": ["customer"], "metrics":
+/// ["sum(price)"]}`. `count` is a number of records. `without_value` counts the records that lack the field of the groups, and `in_other_groups`
+/// those beyond the limit.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Aggregate {
@@ -27,14 +28,17 @@ pub struct Aggregate {
     collection: String,
     #[serde(default)]
     filter: FilterText,
-    /// Up to 2 fields; the second divides the groups of the first. `owner` forms a group for each value, `price:100` for intervals
-    /// of this width, and `created:month` for each day, week, month, quarter or year of a datetime, in UTC.
+    /// Up to 2 fields; the second divides the groups of the first. `owner` forms a group for each value,
+    /// `price:100` for intervals of this width, and `created:month` for each day, week, month, quarter or
+    /// year of a datetime, in UTC.
     #[serde(default)]
     group_by: Vec<String>,
-    /// Each is `sum(FIELD)`, `avg(FIELD)`, `min(FIELD)`, `max(FIELD)`, `distinct(FIELD)`, or a percentile such as `p50(FIELD)`.
+    /// Each is `sum(FIELD)`, `avg(FIELD)`, `min(FIELD)`, `max(FIELD)`, `distinct(FIELD)`, or a percentile
+    /// such as `p50(FIELD)`.
     #[serde(default)]
     metrics: Vec<String>,
-    /// Sort the groups by `count` or by one of `metrics`, largest first. Default: values by count, intervals in their own order.
+    /// Sort the groups by `count` or by one of `metrics`, largest first. Default: values by count, intervals
+    /// in their own order.
     #[serde(default)]
     order_by: String,
     /// Sort the smallest first.
@@ -43,7 +47,8 @@ pub struct Aggregate {
     /// Maximum number of groups of each field. It applies to intervals only with `order_by`.
     #[serde(default)]
     limit: Limit,
-    /// `next_offset` of the previous result, to skip groups of the first field. Offset plus limit is at most 10,000.
+    /// `next_offset` of the previous result, to skip groups of the first field. Offset plus limit is at most
+    /// 10,000.
     #[serde(default)]
     offset: usize,
 }

@@ -1,8 +1,9 @@
 //! Converts arguments to the types in the schema of their tool.
 //!
-//! Models, and the programs that pass on their calls, often send the right value in another type: `2.0` or `"2"` for an integer,
-//! a list as JSON in a text, or an empty text for an argument that they do not need. A value changes only if the schema rejects
-//! its type. So texts and the contents of payloads remain as they are, and the parser reports each value that has no conversion.
+//! Models, and the programs that pass on their calls, often send the right value in another type: `2.0` or
+//! `"2"` for an integer, a list as JSON in a text, or an empty text for an argument that they do not need. A
+//! value changes only if the schema rejects its type. So texts and the contents of payloads remain as they
+//! are, and the parser reports each value that has no conversion.
 
 use serde_json::{Map, Value};
 
@@ -11,7 +12,8 @@ use crate::api::items;
 /// From this value on, a float may be another integer than the one that the caller wrote.
 const EXACT_FLOAT_END: f64 = (1_u64 << 53) as f64;
 
-/// Converts the fields of an object, and removes the unused ones. Keeps all fields if the schema does not list them.
+/// Converts the fields of an object, and removes the unused ones. Keeps all fields if the schema does not
+/// list them.
 pub fn coerce_fields(fields: &mut Map<String, Value>, schema: &Map<String, Value>) {
     let Some(properties) = schema.get("properties") else { return };
     fields.retain(|name, value| {

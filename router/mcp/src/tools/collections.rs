@@ -24,8 +24,8 @@ const VALUE_LISTS_MAX: usize = 32;
 const FIELDS_MAX: usize = 500;
 const PATH_BYTES_MAX: usize = 1_024;
 
-/// Lists the collections that you may read, with their numbers of records and their aliases. Start here, then call
-/// describe_collection.
+/// Lists the collections that you may read, with their numbers of records and their aliases. Start here, then
+/// call describe_collection.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListCollections {
@@ -66,9 +66,9 @@ impl Tool for ListCollections {
     }
 }
 
-/// Returns the fields of a collection with their types and values, and the modes that `search` supports for it. Call it before
-/// you write a filter. `values` lists all values of a field, the most frequent first; `examples` lists only some. Undeclared
-/// fields are found in a sample, so rare ones can be missing.
+/// Returns the fields of a collection with their types and values, and the modes that `search` supports for
+/// it. Call it before you write a filter. `values` lists all values of a field, the most frequent first;
+/// `examples` lists only some. Undeclared fields are found in a sample, so rare ones can be missing.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DescribeCollection {
@@ -126,7 +126,8 @@ impl DescribeCollection {
         }
     }
 
-    /// Counts the values of the indexed fields that have few of them. The name of each result is the position of its field.
+    /// Counts the values of the indexed fields that have few of them. The name of each result is the position
+    /// of its field.
     async fn count_values(&self, api: &Api, fields: &FieldSamples<'_>) -> Result<Value, Status> {
         let aggregations: Map<String, Value> = fields
             .by_path

@@ -15,9 +15,9 @@ use crate::output::{Output, for_each_scalar};
 const HIT_CHARS_MAX: usize = 2_000;
 const RECORD_CHARS_MAX: usize = 16_000;
 
-/// Returns the records that best match a question or some words, best first: by meaning (embeddings), by words (BM25), or both
-/// (hybrid). A search by meaning also returns hits if none is relevant. Use find_records for exact conditions, and aggregate to
-/// count.
+/// Returns the records that best match a question or some words, best first: by meaning (embeddings), by
+/// words (BM25), or both (hybrid). A search by meaning also returns hits if none is relevant. Use
+/// find_records for exact conditions, and aggregate to count.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Search {
@@ -34,7 +34,8 @@ pub struct Search {
     fields: Vec<String>,
     #[serde(default)]
     limit: Limit,
-    /// A reranker (cross-encoder) among the `models` of describe_collection. It improves the order, but is slower.
+    /// A reranker (cross-encoder) among the `models` of describe_collection. It improves the order, but is
+    /// slower.
     #[serde(default)]
     rerank_model: String,
     /// The vector for the search by meaning. Needed only if several vectors have a model.
@@ -96,8 +97,8 @@ impl Search {
     }
 }
 
-/// Returns the records that match a filter, sorted by a field or by key, and their `total` number. Use it for exact conditions,
-/// and for the largest or newest records.
+/// Returns the records that match a filter, sorted by a field or by key, and their `total` number. Use it for
+/// exact conditions, and for the largest or newest records.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FindRecords {

@@ -10,8 +10,9 @@ use super::tool::Tool;
 use crate::api::{Api, items};
 use crate::output::Output;
 
-/// Adds records to a collection. The server computes the vectors that have a model. Without `overwrite`, records with an existing
-/// key stay unchanged, and the result lists them in `not_written`. To change some fields of a record, use patch_records.
+/// Adds records to a collection. The server computes the vectors that have a model. Without `overwrite`,
+/// records with an existing key stay unchanged, and the result lists them in `not_written`. To change some
+/// fields of a record, use patch_records.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UpsertRecords {
@@ -43,8 +44,8 @@ impl Tool for UpsertRecords {
     }
 }
 
-/// Sets and removes fields of existing records, and keeps their other fields. All records get the same change. The result lists
-/// keys that do not exist in `not_written`.
+/// Sets and removes fields of existing records, and keeps their other fields. All records get the same
+/// change. The result lists keys that do not exist in `not_written`.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PatchRecords {

@@ -47,7 +47,8 @@ pub struct EndpointConfig {
 }
 
 impl EndpointConfig {
-    /// Returns the first invalid setting with its limit. The message repeats no text, because that may be a misplaced key.
+    /// Returns the first invalid setting with its limit. The message repeats no text, because that may be a
+    /// misplaced key.
     pub fn check(&self) -> Result<(), String> {
         let url = Url::parse(&self.url).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
         let url = url.ok_or("url: must be an address such as https://api.openai.com/v1")?;

@@ -19,7 +19,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(200);
 /// If the endpoint requests a longer pause, the call fails at once.
 const BACKOFF_MAX: Duration = Duration::from_secs(8);
 const MESSAGE_CHARS_MAX: usize = 300;
-/// Providers repeat the ends of a key in their errors. A word with this many consecutive bytes of the key is hidden.
+/// Providers repeat the ends of a key in their errors. A word with this many consecutive bytes of the key is
+/// hidden.
 const KEY_PART_BYTES: usize = 6;
 
 /// Returns the builder of an HTTP client that trusts the root certificates of the system.
@@ -178,7 +179,8 @@ fn status_error(status: StatusCode, details: &str) -> Error {
     let message = format!("status {status}");
     match status.as_u16() {
         400 | 413 | 422 => Error::Rejected(format!("{message}: {details}")),
-        // A retry cannot succeed: the text is too long for llama.cpp, or the batch exceeds a limit of tokens per minute.
+        // A retry cannot succeed: the text is too long for llama.cpp, or the batch exceeds a limit of tokens
+        // per minute.
         429 | 500 if details.contains("too large") => Error::Rejected(format!("{message}: {details}")),
         429 => Error::Overloaded(message),
         408 | 500 | 502 | 504 => Error::Failed(message),

@@ -14,8 +14,8 @@ async fn serve(config: EndpointConfig, script: &'static [(u16, &str)]) -> (Model
     (Models::new([("m".to_owned(), Arc::new(endpoint) as _)].into()), requests)
 }
 
-/// The server sends the scripted responses first, and then the length of each text in reverse order. It never answers a
-/// request with the text `stall`.
+/// The server sends the scripted responses first, and then the length of each text in reverse order. It never
+/// answers a request with the text `stall`.
 async fn serve_endpoint(config: EndpointConfig, script: &'static [(u16, &str)]) -> (Endpoint, Requests) {
     let requests = Requests::default();
     let received = requests.clone();

@@ -1,5 +1,5 @@
-//! Merges the conditions of `should` or `must_not` that test the same field for equality. Applications often send one condition for each
-//! permission of a user, and one list is much faster.
+//! Merges the conditions of `should` or `must_not` that test the same field for equality. Applications often
+//! send one condition for each permission of a user, and one list is much faster.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ use flotilla_proto::v1::filter::Kind;
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum ListSubject {
     Key,
-    /// One value of another type than the index changes how a whole list is compared, so such lists stay apart.
+    /// One value of another type than the index changes how a whole list is compared, so such lists stay
+    /// apart.
     Field {
         path: String,
         fits_index: bool,

@@ -1,7 +1,9 @@
-//! The path of a condition. Qdrant's paths enter a list only with brackets, and each of its tests applies to certain types.
-//! Flotilla's dotted paths enter all lists, so a condition `value_at` around each test selects the values that Qdrant tests.
+//! The path of a condition. Qdrant's paths enter a list only with brackets, and each of its tests applies to
+//! certain types. Flotilla's dotted paths enter all lists, so a condition `value_at` around each test selects
+//! the values that Qdrant tests.
 //!
-//! Payload indexes do not contain this structure. A test that an index evaluates has no such condition, which would read payloads.
+//! Payload indexes do not contain this structure. A test that an index evaluates has no such condition, which
+//! would read payloads.
 
 use flotilla_proto::v1;
 use flotilla_proto::v1::ValueType;
@@ -44,12 +46,14 @@ impl ExactPath {
         value_at(self.json.clone(), &[], false, condition)
     }
 
-    /// One value at the path, or one element of a list there, has one of the types and satisfies the condition.
+    /// One value at the path, or one element of a list there, has one of the types and satisfies the
+    /// condition.
     pub(super) fn any_item(&self, types: &[ValueType], condition: v1::Filter) -> v1::Filter {
         value_at(self.json.clone(), types, true, condition)
     }
 
-    /// One object in a list at the path satisfies the condition. The path may end with the brackets of that list.
+    /// One object in a list at the path satisfies the condition. The path may end with the brackets of that
+    /// list.
     pub(super) fn any_object(&self, condition: v1::Filter) -> v1::Filter {
         let list = self.json.strip_suffix("[]").unwrap_or(&self.json);
         value_at(format!("{list}[]"), &[ValueType::Map], false, condition)

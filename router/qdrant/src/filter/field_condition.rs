@@ -130,7 +130,8 @@ struct TestedField<'a> {
     exact_path: ExactPath,
     /// Whether a payload index evaluates the tests of single values.
     is_indexed: bool,
-    /// Whether the field has a text index. The words of `text` may then be in different texts of a list, also within `nested`.
+    /// Whether the field has a text index. The words of `text` may then be in different texts of a list, also
+    /// within `nested`.
     has_text_index: bool,
     /// The type of all values. `None` for undeclared and lenient fields.
     kind: Option<&'a FieldType>,
@@ -177,7 +178,8 @@ impl FieldTests {
         let path = exact_path.dotted.clone();
         let is_indexed = scope.is_indexed(&key, &path);
         let kind = scope.spec.fields.get(&path).filter(|_| !scope.spec.lenient_fields.contains(&path));
-        // A text index with `nested` applies `match` and `is_empty` to each element, unless the filter selects elements.
+        // A text index with `nested` applies `match` and `is_empty` to each element, unless the filter
+        // selects elements.
         let declared = scope.spec.fields.get(&path).filter(|_| is_indexed);
         let nested_list = declared.and_then(|declared| declared.analyzer().qdrant()?.nested.clone());
         let has_text_index = scope.spec.fields.get(&path).is_some_and(FieldType::is_text);
@@ -230,7 +232,8 @@ impl FieldTests {
 }
 
 impl GeoBox {
-    /// Moves each border inwards to the next float, because the borders are outside in Qdrant and inside in Flotilla.
+    /// Moves each border inwards to the next float, because the borders are outside in Qdrant and inside in
+    /// Flotilla.
     fn convert(self, field: &TestedField<'_>) -> Result<v1::Filter, Failure> {
         let GeoBox { top_left, bottom_right } = self;
         for corner in [&top_left, &bottom_right] {
@@ -479,7 +482,8 @@ impl Range {
     }
 }
 
-/// Returns the stricter one of an exclusive and an inclusive bound. `inwards` is the order of a stricter bound to the other one.
+/// Returns the stricter one of an exclusive and an inclusive bound. `inwards` is the order of a stricter
+/// bound to the other one.
 fn stricter(exclusive: Option<Bound>, inclusive: Option<Bound>, inwards: Ordering) -> Option<Bounded> {
     match (exclusive, inclusive) {
         (Some(exclusive), Some(inclusive))

@@ -1,4 +1,5 @@
-//! Detects payloads for which a payload index returns other results than in Qdrant, because it does not contain the structure of lists.
+//! Detects payloads for which a payload index returns other results than in Qdrant, because it does not
+//! contain the structure of lists.
 
 use flotilla_model::record::{Payload, Value};
 use flotilla_model::schema::{AnnotationSubject, CollectionSpec};

@@ -1,4 +1,5 @@
-//! Encodes the results of queries without JSON. The responses to queries, searches, recommendations and discoveries have the same fields.
+//! Encodes the results of queries without JSON. The responses to queries, searches, recommendations and
+//! discoveries have the same fields.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

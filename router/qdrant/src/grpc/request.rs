@@ -46,7 +46,8 @@ impl EndpointRequest {
     }
 }
 
-/// Returns the name of a value of an enum. Returns the number itself if it has no name, which the endpoint then rejects.
+/// Returns the name of a value of an enum. Returns the number itself if it has no name, which the endpoint
+/// then rejects.
 pub(super) fn enum_name(number: i32, names: &[&'static str]) -> BodyValue {
     match usize::try_from(number).ok().and_then(|index| names.get(index)) {
         Some(name) => (*name).into(),

@@ -160,8 +160,8 @@ fn converted(points: Vec<PointResult>) -> Vec<RetrievedPoint> {
     points.into_iter().map(RetrievedPoint::from).collect()
 }
 
-/// Implements responses with the members `result` and `time`. Each line contains the message, the type of the result in JSON, and the
-/// conversion.
+/// Implements responses with the members `result` and `time`. Each line contains the message, the type of the
+/// result in JSON, and the conversion.
 macro_rules! impl_results {
     ($($message:ident = $result:ty, $json:ident => $converted:expr;)*) => {
         $(impl ResponseMessage for $message {

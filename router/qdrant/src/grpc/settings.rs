@@ -1,4 +1,5 @@
-//! Converts the settings of collections, vectors and payload indexes in both directions. Most fields have the same names in JSON.
+//! Converts the settings of collections, vectors and payload indexes in both directions. Most fields have the
+//! same names in JSON.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +42,8 @@ pub(super) trait Setting: Sized {
     }
 }
 
-/// Implements [`Setting`] for messages that are objects. `as` precedes another name in JSON, and `in` the names of an enum.
+/// Implements [`Setting`] for messages that are objects. `as` precedes another name in JSON, and `in` the
+/// names of an enum.
 macro_rules! impl_objects {
     (@name $field:ident) => { stringify!($field) };
     (@name $field:ident $name:literal) => { $name };

@@ -17,8 +17,8 @@ use crate::messages::{
     UpdateBatchPoints, UpdatePointVectors, Value, VectorsSelector,
 };
 
-/// Has the encoding of [`UpsertPoints`](crate::messages::UpsertPoints). Its points are decoded one at a time, because a decoded point takes
-/// much more memory than an encoded one.
+/// Has the encoding of [`UpsertPoints`](crate::messages::UpsertPoints). Its points are decoded one at a time,
+/// because a decoded point takes much more memory than an encoded one.
 #[derive(Clone, Message)]
 pub(super) struct EncodedUpsert {
     #[prost(string, tag = "1")]

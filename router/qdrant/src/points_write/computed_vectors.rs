@@ -1,4 +1,5 @@
-//! Computes the vectors of a request before its first write, so that a failure of a model leaves all points unchanged.
+//! Computes the vectors of a request before its first write, so that a failure of a model leaves all points
+//! unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,8 @@ struct VectorPlace<'a> {
     stored: &'a str,
 }
 
-/// Replaces the documents of the writes by their vectors, and adds the derived vectors to the points of upserts.
+/// Replaces the documents of the writes by their vectors, and adds the derived vectors to the points of
+/// upserts.
 pub(super) async fn add(
     call: &RestCall,
     collection: &TargetCollection,
@@ -90,7 +92,8 @@ async fn embed_documents(
     Ok(())
 }
 
-/// Returns new batches, because the larger records may need more of them. `computed` is in the order of the points.
+/// Returns new batches, because the larger records may need more of them. `computed` is in the order of the
+/// points.
 fn with_vectors<'a>(
     mut batches: Vec<RecordBatch>,
     computed: impl Iterator<Item = (&'a VectorPlace<'a>, Vector)>,

@@ -1,5 +1,5 @@
-//! Reads the points of an upsert. Each point is checked and encoded when it is read, because the encoded points take much less memory than
-//! their parsed JSON values.
+//! Reads the points of an upsert. Each point is checked and encoded when it is read, because the encoded
+//! points take much less memory than their parsed JSON values.
 
 use std::fmt;
 

@@ -1,4 +1,5 @@
-//! Applies the [strict mode](crate::strict_mode) of a collection to queries and their prefetches, and adds warnings.
+//! Applies the [strict mode](crate::strict_mode) of a collection to queries and their prefetches, and adds
+//! warnings.
 
 use std::collections::BTreeMap;
 
@@ -149,7 +150,8 @@ fn vector_cost(vector: &Vector) -> usize {
     }
 }
 
-/// Rejects a search for which the settings describe no graph. Applications use this to detect a missing filter on the tenant.
+/// Rejects a search for which the settings describe no graph. Applications use this to detect a missing
+/// filter on the tenant.
 fn check_graph(collection: &TargetCollection, query: &QueryRequest) -> Result<(), Failure> {
     let using = query.using.as_deref().unwrap_or_default();
     let field = collection.vector(using)?;
@@ -173,7 +175,8 @@ fn check_graph(collection: &TargetCollection, query: &QueryRequest) -> Result<()
     Err(rejection(format!("Request is forbidden{place} because {reason}"), help))
 }
 
-/// Returns the first field of a formula without a suitable index. The translation rejects invalid expressions later.
+/// Returns the first field of a formula without a suitable index. The translation rejects invalid expressions
+/// later.
 fn find_unindexed(spec: &CollectionSpec, expression: &Value) -> Option<(String, IndexNeed)> {
     let (key, types): (_, &[&str]) = match expression {
         Value::String(name) if !name.starts_with("$score") => (expression, &["float", "integer"]),

@@ -1,7 +1,8 @@
 //! Translates queries by examples.
 //!
-//! Flotilla reads the examples itself, with two exceptions: points of another collection (`lookup_from`), and an average with the
-//! distance cosine that contains vectors of the request. Flotilla scales all examples to unit length, Qdrant only those of points.
+//! Flotilla reads the examples itself, with two exceptions: points of another collection (`lookup_from`), and
+//! an average with the distance cosine that contains vectors of the request. Flotilla scales all examples to
+//! unit length, Qdrant only those of points.
 
 use std::collections::BTreeMap;
 
@@ -65,7 +66,8 @@ pub(super) struct LookupLocation {
 }
 
 impl LookupLocation {
-    /// Whether the points belong to another collection. They can then have the same ids as points of the result.
+    /// Whether the points belong to another collection. They can then have the same ids as points of the
+    /// result.
     pub(super) fn is_outside(&self, searched: &TargetCollection) -> bool {
         collection_name(&self.collection).is_ok_and(|name| name != searched.name)
     }
@@ -117,7 +119,8 @@ impl ExampleQuery {
         })
     }
 
-    /// Whether the average depends on the lengths of vectors that Flotilla would scale, or would not truncate.
+    /// Whether the average depends on the lengths of vectors that Flotilla would scale, or would not
+    /// truncate.
     pub(super) fn depends_on_lengths(&self, field: VectorField<'_>) -> bool {
         self.averaged().is_some()
             && matches!(field.spec.form, VectorForm::Dense(_))

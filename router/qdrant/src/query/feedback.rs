@@ -1,8 +1,9 @@
-//! The query `relevance_feedback`. Its score is `a` times the similarity to the target, plus a term for each pair of examples with
-//! different scores: `c * (difference of the scores) ^ b * (difference of the similarities)`.
+//! The query `relevance_feedback`. Its score is `a` times the similarity to the target, plus a term for each
+//! pair of examples with different scores: `c * (difference of the scores) ^ b * (difference of the
+//! similarities)`.
 //!
-//! This is a weighted sum of similarities. So the query becomes a formula with one input for each example, which all score the points
-//! that are nearest to the target.
+//! This is a weighted sum of similarities. So the query becomes a formula with one input for each example,
+//! which all score the points that are nearest to the target.
 
 use flotilla_model::limits::{LIMIT_MAX, QUERY_HITS_MAX, STAGE_INPUTS_MAX};
 use flotilla_model::record::Value;

@@ -47,7 +47,8 @@ pub(super) fn with_qdrant_text(mut failure: Failure) -> Failure {
     failure
 }
 
-/// Writes expressions, and collects their conditions and defaults. Each result is an operand that needs no further parentheses.
+/// Writes expressions, and collects their conditions and defaults. Each result is an operand that needs no
+/// further parentheses.
 struct FormulaWriter<'a> {
     spec: &'a CollectionSpec,
     scores: &'a [ScoreForm],

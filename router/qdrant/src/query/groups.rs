@@ -81,7 +81,8 @@ pub(super) async fn answer(
     }
 }
 
-/// Returns the groups. Like Qdrant, repeats the prefetches of a search within the groups that they did not fill.
+/// Returns the groups. Like Qdrant, repeats the prefetches of a search within the groups that they did not
+/// fill.
 async fn best_groups(
     reader: RecordReader<'_>,
     stage: Stage<'_>,

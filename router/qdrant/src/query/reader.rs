@@ -51,7 +51,8 @@ impl RecordReader<'_> {
         missing.map_or(Ok(()), |id| Err(Failure::no_point(id.0)))
     }
 
-    /// Returns the vectors of points, by key. `name` is the stored name of the vector. Leaves out points without it.
+    /// Returns the vectors of points, by key. `name` is the stored name of the vector. Leaves out points
+    /// without it.
     pub(super) async fn vectors(self, name: &str, keys: &[Key]) -> Result<BTreeMap<Key, Vector>, Failure> {
         let record_bytes: usize = self.collection.vectors.values().map(VectorSpec::bytes_max).sum();
         let keys_per_call = (VECTOR_BYTES_PER_CALL / record_bytes.max(1)).clamp(1, BATCH_MAX);

@@ -1,4 +1,5 @@
-//! A translated part of a query: a stage of Flotilla's query tree, and how its scores relate to those of Qdrant.
+//! A translated part of a query: a stage of Flotilla's query tree, and how its scores relate to those of
+//! Qdrant.
 
 use flotilla_model::limits::LIMIT_MAX;
 use flotilla_proto::v1::query_stage::Kind;
@@ -53,7 +54,8 @@ pub(super) struct Stage<'a> {
     pub(super) lowered: Option<LoweredLimit>,
 }
 
-/// The limit of a prefetch that exceeded the maximum. This has no effect if fewer points than `capacity` match.
+/// The limit of a prefetch that exceeded the maximum. This has no effect if fewer points than `capacity`
+/// match.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LoweredLimit {
     pub(super) capacity: usize,
@@ -111,7 +113,8 @@ impl<'a> Stage<'a> {
         self.wire.encoded_len() + values.sum::<usize>() * size_of::<f32>()
     }
 
-    /// Reads the pending examples, and returns the complete stage. Fails if a lowered limit could omit points.
+    /// Reads the pending examples, and returns the complete stage. Fails if a lowered limit could omit
+    /// points.
     pub(super) async fn complete(mut self, reader: RecordReader<'_>) -> Result<v1::QueryStage, Failure> {
         if let Some(LoweredLimit { capacity, requested }) = self.lowered {
             let collection = reader.collection.name.clone();

@@ -36,7 +36,8 @@ impl From<TextOrObject<TextInput>> for TextInput {
 }
 
 impl TextInput {
-    /// `using` is the path of the field. Text fields of Flotilla's own API need no `scoring`, and use their own rules.
+    /// `using` is the path of the field. Text fields of Flotilla's own API need no `scoring`, and use their
+    /// own rules.
     pub(super) fn translate(
         self,
         spec: &CollectionSpec,

@@ -1,4 +1,5 @@
-//! Translates a query with its prefetches to Flotilla's query tree, and checks it as far as possible without a call.
+//! Translates a query with its prefetches to Flotilla's query tree, and checks it as far as possible without
+//! a call.
 
 use std::hash::{BuildHasher as _, RandomState};
 
@@ -35,7 +36,8 @@ const PREFETCHED_POINTS_MAX: usize = 100_000;
 const DECODED_FACTOR: usize = 16;
 
 impl QueryRequest {
-    /// Returns the last stage, and the parts of points that the result shows. The limit of the stage can be 0 or above the maximum.
+    /// Returns the last stage, and the parts of points that the result shows. The limit of the stage can be 0
+    /// or above the maximum.
     pub(super) fn translate(
         mut self,
         collection: &TargetCollection,
@@ -54,7 +56,8 @@ impl QueryRequest {
         Ok((Stage { lowered: translator.lowered, ..stage }, selection))
     }
 
-    /// Returns the examples of all stages: Qdrant excludes them from the whole query. A single stage excludes them without a filter.
+    /// Returns the examples of all stages: Qdrant excludes them from the whole query. A single stage excludes
+    /// them without a filter.
     fn excluded_points(&self, collection: &TargetCollection) -> Vec<v1::Key> {
         let mut points = Vec::new();
         if !self.prefetches().is_empty() || matches!(self.query, Some(QueryInput::Feedback(_))) {
@@ -107,8 +110,8 @@ impl<'a> Translator<'a> {
         failure
     }
 
-    /// Translates the query or a prefetch. `inherited_bytes` is the size of the filters of the queries around it. An order by a field
-    /// extends the selection.
+    /// Translates the query or a prefetch. `inherited_bytes` is the size of the filters of the queries around
+    /// it. An order by a field extends the selection.
     fn stage(
         &mut self,
         request: QueryRequest,
@@ -296,7 +299,8 @@ impl<'a> VectorOptions<'a> {
         self.field.check("query", &vector)?;
         let vector_name = self.field.stored.to_owned();
         if self.field.spec.lacks_direction(&vector) {
-            // Flotilla rejects such a query. All vectors have the score 0, and a sparse search omits those without a common index.
+            // Flotilla rejects such a query. All vectors have the score 0, and a sparse search omits those
+            // without a common index.
             if matches!(vector, Vector::Sparse(_))
                 || self.scoring.threshold.is_some_and(|threshold| threshold >= 0.0)
             {
@@ -322,7 +326,8 @@ impl<'a> VectorOptions<'a> {
 
     fn examples(self, mut query: ExampleQuery, collection: &TargetCollection) -> Result<Stage<'a>, Failure> {
         for example in &mut query.examples {
-            // Flotilla rejects an empty vector, such as that of a text without terms. This one has the same scores.
+            // Flotilla rejects an empty vector, such as that of a text without terms. This one has the same
+            // scores.
             if let Example::Vector(Vector::Sparse(pairs)) = example
                 && pairs.is_empty()
             {
@@ -385,7 +390,8 @@ fn no_points<'a>() -> Stage<'a> {
     stage
 }
 
-/// Whether a prefetch only selects points by a filter, and has a limit above that of a search. Clients use it to filter a search.
+/// Whether a prefetch only selects points by a filter, and has a limit above that of a search. Clients use it
+/// to filter a search.
 fn is_filter(prefetch: &Stage<'_>) -> bool {
     matches!(prefetch.wire.kind, Some(Kind::Source(v1::Source { kind: Some(SourceKind::Scan(_)) })))
         && prefetch.wire.limit.is_some_and(|limit| limit > LIMIT_MAX)
@@ -399,7 +405,8 @@ enum FilterPlace {
     AfterInputs,
 }
 
-/// Restricts a source to the points of the prefetches, if there are any. `count` is the number of points that the query needs.
+/// Restricts a source to the points of the prefetches, if there are any. `count` is the number of points that
+/// the query needs.
 fn among<'a>(
     prefetches: Vec<Stage<'a>>,
     mut source: Stage<'a>,
@@ -538,8 +545,8 @@ fn fused(mut prefetches: Vec<Stage<'_>>, fusion: Fusion) -> Result<Stage<'_>, Fa
     }))
 }
 
-/// Gives equal scores to the points of a prefetch that has no scores in Qdrant. Distances keep their minus sign, so that the
-/// nearest point contributes the most.
+/// Gives equal scores to the points of a prefetch that has no scores in Qdrant. Distances keep their minus
+/// sign, so that the nearest point contributes the most.
 fn with_constant_scores(prefetch: Stage<'_>) -> Stage<'_> {
     let ScoreForm::Constant(score) = prefetch.scores else { return prefetch };
     let expression = score.to_string();

@@ -1,7 +1,9 @@
-//! Both phases of a cut for partitions without recent writes, with one call for each node. They can hibernate meanwhile.
+//! Both phases of a cut for partitions without recent writes, with one call for each node. They can hibernate
+//! meanwhile.
 //!
-//! Their leaders pin them without a lease, so a pinned state may be outdated. It is the present one if the logs of most voters still
-//! end with its entry in the second phase, because every later write would be in one of these logs.
+//! Their leaders pin them without a lease, so a pinned state may be outdated. It is the present one if the
+//! logs of most voters still end with its entry in the second phase, because every later write would be in
+//! one of these logs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,7 +28,8 @@ fn voters<'a>((placement, partition): &CutMember<'a>) -> &'a [NodeId] {
     placement.partition(*partition).map_or(&[], |partition| &partition.replicas)
 }
 
-/// Returns the partitions in which each node votes. Omits nodes that are down, and partitions with one replica, which never hibernate.
+/// Returns the partitions in which each node votes. Omits nodes that are down, and partitions with one
+/// replica, which never hibernate.
 fn by_voter<'a>(
     router: &Router,
     members: impl Iterator<Item = CutMember<'a>>,

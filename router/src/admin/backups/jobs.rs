@@ -1,8 +1,8 @@
 //! Backups and restores that the shard nodes run. Only they have the repository and its credentials.
 //!
-//! The router keeps no state: each call first collects the jobs of all nodes. All routers prefer the leader of
-//! the meta group, which accepts one job at a time. Two jobs can overlap only while a node is unreachable or the
-//! leader changes, like two runs of the commands.
+//! The router keeps no state: each call first collects the jobs of all nodes. All routers prefer the leader
+//! of the meta group, which accepts one job at a time. Two jobs can overlap only while a node is unreachable
+//! or the leader changes, like two runs of the commands.
 
 use std::cmp::Reverse;
 use std::time::Duration;

@@ -1,8 +1,8 @@
-//! Sends the API keys and the settings of a router to the shard nodes. One of them writes the automatic backups, and it has no other
-//! access to these files.
+//! Sends the API keys and the settings of a router to the shard nodes. One of them writes the automatic
+//! backups, and it has no other access to these files.
 //!
-//! A router sends them once to each node, and again after each change. So routers with different files do not replace each other's
-//! repeatedly: a node has the files of the router that has started or changed last.
+//! A router sends them once to each node, and again after each change. So routers with different files do not
+//! replace each other's repeatedly: a node has the files of the router that has started or changed last.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,7 +43,8 @@ impl Router {
     }
 }
 
-/// Returns the content of the key file if it differs from `known`. Ignores an invalid file, as the authentication does.
+/// Returns the content of the key file if it differs from `known`. Ignores an invalid file, as the
+/// authentication does.
 fn changed_keys(files: &ServerFiles, known: Option<&str>) -> Option<String> {
     let content = String::from_utf8(read_bounded(files.api_keys_file.as_deref()?).ok()?).ok()?;
     (Some(content.as_str()) != known && Keys::parse(content.as_bytes()).is_ok()).then_some(content)

@@ -10,7 +10,8 @@ use crate::nodes::reports::NodeReports;
 use crate::nodes::traffic::DELIVERY_MS;
 use crate::request::scope::Scope;
 
-/// Returns all complete steps, including those without requests. Omits the time before the start of the nodes.
+/// Returns all complete steps, including those without requests. Omits the time before the start of the
+/// nodes.
 pub(super) fn traffic(reports: &NodeReports, now_ms: u64) -> Vec<v1::TrafficSample> {
     let uptimes = reports.all().filter_map(|report| Some(report.resources.as_ref()?.uptime_seconds));
     let Some(uptime_seconds) = uptimes.max() else { return Vec::new() };

@@ -30,8 +30,8 @@ impl Fanout {
         self.pool.meta(address)
     }
 
-    /// Calls the leader of the meta group. Tries the node that answered last, then the voters of the meta group, then all other
-    /// nodes.
+    /// Calls the leader of the meta group. Tries the node that answered last, then the voters of the meta
+    /// group, then all other nodes.
     pub(crate) async fn meta<T, F, M>(
         &self,
         deadline: Deadline,
@@ -97,8 +97,9 @@ impl Fanout {
         }
     }
 
-    /// Waits for one attempt. An idempotent call stops waiting early, because the next node may answer sooner. Any other call stops
-    /// only after the loss of the quorum: a leader without a quorum accepts changes, but cannot commit them.
+    /// Waits for one attempt. An idempotent call stops waiting early, because the next node may answer
+    /// sooner. Any other call stops only after the loss of the quorum: a leader without a quorum accepts
+    /// changes, but cannot commit them.
     async fn await_attempt<T>(
         &self,
         resend: ResendPolicy,

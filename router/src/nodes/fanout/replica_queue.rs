@@ -1,7 +1,7 @@
 //! The order in which a call tries the replicas. Pure functions.
 //!
-//! Each replica is called once per round, healthy ones first, and never while an earlier call to it is still running. If a
-//! replica names another one as the leader, that one is next.
+//! Each replica is called once per round, healthy ones first, and never while an earlier call to it is still
+//! running. If a replica names another one as the leader, that one is next.
 
 use flotilla_model::ids::NodeId;
 
@@ -30,7 +30,8 @@ impl ReplicaQueue {
         !self.called.contains(node) && !self.running.contains(node)
     }
 
-    /// Returns the next replica to call, or `None` if the round is over. The replica counts as running until [`ReplicaQueue::mark_ended`].
+    /// Returns the next replica to call, or `None` if the round is over. The replica counts as running until
+    /// [`ReplicaQueue::mark_ended`].
     pub(super) fn next(&mut self, is_healthy: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let mut free = self.named_leader.iter().chain(&self.order).copied().filter(|node| self.is_free(node));
         let next = free.clone().find(|node| is_healthy(*node)).or_else(|| free.next())?;

@@ -1,5 +1,5 @@
-//! Maps the result of one attempt to the next step of a call. [`api_error::retry_action`] interprets the errors of nodes; this module
-//! recognizes broken connections.
+//! Maps the result of one attempt to the next step of a call. [`api_error::retry_action`] interprets the
+//! errors of nodes; this module recognizes broken connections.
 
 use std::error::Error;
 use std::io;
@@ -50,7 +50,8 @@ pub(super) fn is_unresponsive(status: &Status) -> bool {
 
 /// Whether the request cannot have reached the node.
 pub(super) fn is_not_received(status: &Status) -> bool {
-    // With an own connector, as for TLS, tonic reports the timeout of a connection attempt as a plain I/O error.
+    // With an own connector, as for TLS, tonic reports the timeout of a connection attempt as a plain I/O
+    // error.
     api_error::is_not_sent(status)
         || successors(status.source(), |error| (*error).source()).any(is_connect_timeout)
 }
@@ -72,7 +73,8 @@ fn is_timeout(status: &Status) -> bool {
     status.code() == Code::Cancelled && status.message() == "Timeout expired"
 }
 
-/// Converts a node's status for the caller: keeps code, message and details, and drops the headers of the internal call.
+/// Converts a node's status for the caller: keeps code, message and details, and drops the headers of the
+/// internal call.
 pub(super) fn status_for_caller(status: Status) -> Status {
     if is_timeout(&status) {
         return deadline_exceeded("a shard node did not respond in time");
@@ -84,8 +86,8 @@ pub(super) fn status_for_caller(status: Status) -> Status {
     Status::with_details(status.code(), status.message(), bytes::Bytes::copy_from_slice(status.details()))
 }
 
-/// Whether the status means that a partition is unavailable, and not that the request is wrong. A partial response may then
-/// leave out the partition, if the caller allows it.
+/// Whether the status means that a partition is unavailable, and not that the request is wrong. A partial
+/// response may then leave out the partition, if the caller allows it.
 pub(super) fn is_partition_unavailable(status: &Status) -> bool {
     matches!(
         status.code(),

@@ -1,4 +1,5 @@
-//! The retry logic of one call: which replica to call next, when to call another one in parallel, and when to fail.
+//! The retry logic of one call: which replica to call next, when to call another one in parallel, and when to
+//! fail.
 
 use std::time::Duration;
 
@@ -79,7 +80,8 @@ impl<'a> RetryState<'a> {
     /// Returns the replica to call now, if there is one.
     ///
     /// # Errors
-    /// If no attempt is running and the remaining time is too short for another round, or if the partition has lost its quorum.
+    /// If no attempt is running and the remaining time is too short for another round, or if the partition
+    /// has lost its quorum.
     pub(super) fn next(&mut self) -> Result<Option<NodeId>, Status> {
         if !std::mem::take(&mut self.should_call) {
             return Ok(None);
@@ -233,8 +235,8 @@ impl<'a> RetryState<'a> {
         placement.collection.as_ref().is_none_or(|collection| collection.epoch > self.call.placement.epoch.0)
     }
 
-    /// Returns the error for a lost quorum once no running attempt can be expected to end: a leader without a quorum accepts writes,
-    /// but cannot commit them.
+    /// Returns the error for a lost quorum once no running attempt can be expected to end: a leader without a
+    /// quorum accepts writes, but cannot commit them.
     fn quorum_error(&self) -> Option<Status> {
         // The first round has not started yet.
         self.last_error.as_ref()?;

@@ -19,7 +19,8 @@ fn same(a: &[CandidateHit], b: &[CandidateHit]) -> bool {
     a.iter().map(bits).eq(b.iter().map(bits))
 }
 
-/// Lists of different lengths with unique keys and few distinct distances, so that ties, both zeros and NaN are frequent.
+/// Lists of different lengths with unique keys and few distinct distances, so that ties, both zeros and NaN
+/// are frequent.
 fn lists() -> impl Strategy<Value = Vec<Vec<CandidateHit>>> {
     let distance = prop::sample::select(vec![0.0, -0.0, 0.5, 1.0, 2.0, f32::NAN, f32::INFINITY, -1.0]);
     prop::collection::vec(prop::collection::vec(distance, 0..30), 0..7).prop_map(|lists| {

@@ -30,8 +30,8 @@ pub(super) fn estimated_candidates(count: usize) -> usize {
     (count * CANDIDATES_PER_HIT).clamp(CANDIDATES_MIN, LIMIT_MAX as usize)
 }
 
-/// Returns the vector of each example. All are required, even if the response may be partial: without one of them, the search would
-/// be a different one.
+/// Returns the vector of each example. All are required, even if the response may be partial: without one of
+/// them, the search would be a different one.
 ///
 /// # Errors
 /// `NOT_FOUND` for the first example whose record does not exist. A violation if a record has no such vector.
@@ -72,7 +72,8 @@ pub(super) async fn read_vectors(
     Ok(vectors)
 }
 
-/// Returns records of the scope with their scores for the examples, best first. They include the best `count` in most cases.
+/// Returns records of the scope with their scores for the examples, best first. They include the best `count`
+/// in most cases.
 pub(super) async fn compare(
     execution: &mut Execution<'_>,
     field: &VectorField,

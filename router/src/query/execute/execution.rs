@@ -90,7 +90,8 @@ impl<'a> Execution<'a> {
         })
     }
 
-    /// Returns the expanded words of a full-text query with their weights. Only the first use of a query calls the partitions.
+    /// Returns the expanded words of a full-text query with their weights. Only the first use of a query
+    /// calls the partitions.
     pub(super) async fn word_weights(&mut self, text: &'a Text) -> Result<Arc<TermQuery>, Interruption> {
         if let Some((_, terms)) = self.word_weights.iter().find(|(known, _)| *known == text) {
             return Ok(terms.clone());
@@ -116,7 +117,8 @@ impl<'a> Execution<'a> {
         self.word_weights(searched.map_or(text, |(known, _)| known)).await
     }
 
-    /// Adds a stage to the plan. The stages that begin before its end are its inputs. Returns `None` without `explain`.
+    /// Adds a stage to the plan. The stages that begin before its end are its inputs. Returns `None` without
+    /// `explain`.
     pub(super) fn begin_stage(&mut self, kind: &str) -> Option<StageTimer> {
         if !self.output.requested.explain {
             return None;

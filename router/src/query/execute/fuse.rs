@@ -1,10 +1,11 @@
 //! The stage that merges the hits of its inputs.
 //!
-//! **Pages.** If the inputs have no limits of their own, all pages share one [`Ranking`], so that they neither repeat nor omit
-//! records. Its first part merges the best hits of each input, 100 by default, and keeps as many. Further parts merge longer lists.
+//! **Pages.** If the inputs have no limits of their own, all pages share one [`Ranking`], so that they
+//! neither repeat nor omit records. Its first part merges the best hits of each input, 100 by default, and
+//! keeps as many. Further parts merge longer lists.
 //!
-//! **Missing scores.** A hit of one input may also match another one without being among its best hits. Weighted fusion needs all
-//! scores, so the router requests the missing ones for these records.
+//! **Missing scores.** A hit of one input may also match another one without being among its best hits.
+//! Weighted fusion needs all scores, so the router requests the missing ones for these records.
 
 use flotilla_model::limits::LIMIT_MAX;
 use flotilla_model::query::fuse::{Fusion, FusionMethod, RankedList, add_scores, unscored};
@@ -37,7 +38,8 @@ impl<'a> FusedRanking<'a> {
         self.limits.clone().filter(|_| self.first_part.len() + self.ranking.len() < count)
     }
 
-    /// Merges the hits that the inputs returned for [`FusedRanking::next_limits`]. `searches` are those of the inputs.
+    /// Merges the hits that the inputs returned for [`FusedRanking::next_limits`]. `searches` are those of
+    /// the inputs.
     pub(super) async fn add_part(
         &mut self,
         execution: &mut Execution<'_>,
@@ -75,7 +77,8 @@ impl<'a> FusedRanking<'a> {
         if self.ranking.len() == 0 { self.first_part } else { self.ranking.into_sorted_hits() }
     }
 
-    /// Returns for each input its scores for the hits of the other inputs. Only node searches can compute them.
+    /// Returns for each input its scores for the hits of the other inputs. Only node searches can compute
+    /// them.
     async fn missing_scores(
         &self,
         execution: &mut Execution<'_>,

@@ -1,14 +1,16 @@
 //! The last step of a query with groups.
 //!
-//! **By the nodes**, if the last stage is a node search. Each partition returns its nearest groups, as many as the request wants.
-//! These lists contain the nearest groups of the whole collection: a group that precedes another one in the partition of its best hit
-//! precedes it everywhere. The other hits of a winning group may be in partitions that did not return the group. So the router calls
-//! each partition that may have more groups a second time, for the winning groups that it did not return.
+//! **By the nodes**, if the last stage is a node search. Each partition returns its nearest groups, as many
+//! as the request wants. These lists contain the nearest groups of the whole collection: a group that
+//! precedes another one in the partition of its best hit precedes it everywhere. The other hits of a winning
+//! group may be in partitions that did not return the group. So the router calls each partition that may have
+//! more groups a second time, for the winning groups that it did not return.
 //!
-//! **By the router** otherwise. It reads the field of the stage's hits in their order, until the groups are full.
+//! **By the router** otherwise. It reads the field of the stage's hits in their order, until the groups are
+//! full.
 //!
-//! **Pages.** An approximate search for more groups can order the first ones differently. So the pages are parts of one ranking of
-//! groups, which grows like the [ranking of hits](super::ranking).
+//! **Pages.** An approximate search for more groups can order the first ones differently. So the pages are
+//! parts of one ranking of groups, which grows like the [ranking of hits](super::ranking).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,10 @@
 //! Highlights: passages of a hit's text with the matching words marked.
 //!
-//! Words, expansions and phrases are matched as in the search itself ([`flotilla_model::fulltext`]). A passage starts and ends
-//! between characters, at white space if possible, and is at most as long as requested, without the marks. Passages are ranked
-//! by the number of different query words, then by the number of marked words, then by position. Their marked parts do not
-//! overlap. The text between the marks is that of the record, without escaping.
+//! Words, expansions and phrases are matched as in the search itself ([`flotilla_model::fulltext`]). A
+//! passage starts and ends between characters, at white space if possible, and is at most as long as
+//! requested, without the marks. Passages are ranked by the number of different query words, then by the
+//! number of marked words, then by position. Their marked parts do not overlap. The text between the marks is
+//! that of the record, without escaping.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -284,7 +285,8 @@ impl Phrase {
     }
 }
 
-/// Joins marks that overlap: identifiers and their parts, and pairs of characters in scripts without spaces between words.
+/// Joins marks that overlap: identifiers and their parts, and pairs of characters in scripts without spaces
+/// between words.
 fn join_overlapping(marks: Vec<Mark>) -> Vec<Mark> {
     let mut joined: Vec<Mark> = Vec::with_capacity(marks.len());
     for mark in marks {
@@ -327,7 +329,8 @@ fn count_clauses(counts: &mut [u32; 64], bits: u64, up: bool) -> u32 {
     counts.iter().filter(|count| **count > 0).count() as u32
 }
 
-/// Returns the byte offset at most `chars` characters before `anchor`, moved to the right if it would split a word.
+/// Returns the byte offset at most `chars` characters before `anchor`, moved to the right if it would split a
+/// word.
 fn expand_left(text: &str, anchor: usize, chars: usize) -> usize {
     let Some(before) = text.get(..anchor) else { return anchor };
     let start = match before.char_indices().rev().take(chars).last() {
@@ -343,7 +346,8 @@ fn expand_left(text: &str, anchor: usize, chars: usize) -> usize {
         .map_or(anchor, |(offset, char)| start + offset + char.len_utf8())
 }
 
-/// Returns the byte offset at most `chars` characters after `anchor`, moved to the left if it would split a word.
+/// Returns the byte offset at most `chars` characters after `anchor`, moved to the left if it would split a
+/// word.
 fn expand_right(text: &str, anchor: usize, chars: usize) -> usize {
     let Some(behind) = text.get(anchor..) else { return anchor };
     let Some((end, next)) = behind.char_indices().nth(chars) else { return text.len() };

@@ -1,5 +1,5 @@
-//! Searches that the nodes execute: by one vector, by words, or a sample. Each partition returns its best hits without their
-//! records, and the router merges these lists.
+//! Searches that the nodes execute: by one vector, by words, or a sample. Each partition returns its best
+//! hits without their records, and the router merges these lists.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,8 @@ use super::text::weigh_sparse_query;
 use super::views::{Interruption, invalid_response};
 use crate::nodes::merge::{self, CandidateHit};
 
-/// Maximum number of hits of all searches in one call to a node. They fit into a message even with the longest keys.
+/// Maximum number of hits of all searches in one call to a node. They fit into a message even with the
+/// longest keys.
 const HITS_PER_CALL_MAX: usize = 2 * LIMIT_MAX as usize;
 
 /// The records that a search or a scan considers.

@@ -46,8 +46,8 @@ impl<'a> CheckedOutput<'a> {
         })
     }
 
-    /// Returns the request for the records of the hits, without target, keys and view. Highlights need the whole payload, even if
-    /// the caller requests only a part of it.
+    /// Returns the request for the records of the hits, without target, keys and view. Highlights need the
+    /// whole payload, even if the caller requests only a part of it.
     pub(super) fn record_parts(&self) -> shard::GetRequest {
         let Output { with_payload, with_vectors, fields, .. } = self.requested;
         if self.highlight.is_some() {

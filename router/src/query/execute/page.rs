@@ -1,9 +1,9 @@
 //! The page of a query without groups.
 //!
-//! An approximate vector search finds almost all of the nearest records. If it searches for more hits, it can find some that a
-//! shorter search missed, and ranks them among the first ones. A page that skips the first hits of a longer search would then repeat
-//! hits of the previous page and omit others. So all pages of the same size are parts of one [`Ranking`], which begins with the hits
-//! of the first page.
+//! An approximate vector search finds almost all of the nearest records. If it searches for more hits, it can
+//! find some that a shorter search missed, and ranks them among the first ones. A page that skips the first
+//! hits of a longer search would then repeat hits of the previous page and omit others. So all pages of the
+//! same size are parts of one [`Ranking`], which begins with the hits of the first page.
 
 use flotilla_model::limits::LIMIT_MAX;
 use flotilla_model::query::{Candidate, Effort, Operation, Source};

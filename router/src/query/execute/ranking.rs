@@ -1,8 +1,8 @@
 //! A ranking that all pages of a query share, although each page is a request of its own.
 //!
-//! A search for more hits can rank the first ones differently. So the ranking consists of parts: the first one contains the hits of
-//! a search for few hits, and each further one appends the new hits of a search for [`GROWTH`] times as many. A page uses as many
-//! parts as it needs, and they do not depend on the page.
+//! A search for more hits can rank the first ones differently. So the ranking consists of parts: the first
+//! one contains the hits of a search for few hits, and each further one appends the new hits of a search for
+//! [`GROWTH`] times as many. A page uses as many parts as it needs, and they do not depend on the page.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! Reads records in the pinned views. The records of a response stay in their encoded form: the router does not decode them.
+//! Reads records in the pinned views. The records of a response stay in their encoded form: the router does
+//! not decode them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
@@ -23,8 +24,8 @@ const KEY_RECORD_BYTES: usize = 32;
 /// Memory of a hit in a response, without its record, in bytes.
 const HIT_BYTES: usize = 96;
 
-/// Returns the hits of the response with the requested parts of their records. Calls nodes only for records that the search did
-/// not return. Omits the hits of partitions that no longer respond.
+/// Returns the hits of the response with the requested parts of their records. Calls nodes only for records
+/// that the search did not return. Omits the hits of partitions that no longer respond.
 pub(super) async fn fetch(
     execution: &mut Execution<'_>,
     hits: Vec<Candidate>,

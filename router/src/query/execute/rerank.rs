@@ -81,7 +81,8 @@ async fn read_texts(
     for hits in hits.chunks(RECORDS_PER_READ) {
         let records = read_hits(execution, &parts, hits).await?;
         if !execution.is_first && (response_parts.with_payload || response_parts.with_vectors) {
-            // An earlier attempt has lost a view while the model ran, so this one reads all possible results before.
+            // An earlier attempt has lost a view while the model ran, so this one reads all possible results
+            // before.
             let records = read_hits(execution, &response_parts, hits).await?;
             execution.records.extend(records);
         }

@@ -1,5 +1,5 @@
-//! Runs a stage: first its inputs, then its operation. Each operation is a pure function of the hits of the inputs and of the data
-//! that it reads in the pinned views.
+//! Runs a stage: first its inputs, then its operation. Each operation is a pure function of the hits of the
+//! inputs and of the data that it reads in the pinned views.
 
 use flotilla_model::limits::PARTITION_SEARCHES_MAX;
 use flotilla_model::query::examples::{Examples, Objective, average};
@@ -85,8 +85,8 @@ pub(super) fn is_node_search(source: &Source) -> bool {
     matches!(source, Source::Text(_) | Source::Sample(_)) || source.nearest_field().is_some()
 }
 
-/// Returns the search for the source of a stage, which must be a [node search](is_node_search). Reads its examples and weighs its
-/// words.
+/// Returns the search for the source of a stage, which must be a [node search](is_node_search). Reads its
+/// examples and weighs its words.
 pub(super) async fn prepare<'a>(
     execution: &mut Execution<'a>,
     stage: &'a Stage,
@@ -121,7 +121,8 @@ pub(super) async fn prepare<'a>(
     Ok(search)
 }
 
-/// Returns the best records of the scope. The result can contain more than `count` hits, and hits below the threshold.
+/// Returns the best records of the scope. The result can contain more than `count` hits, and hits below the
+/// threshold.
 pub(super) async fn run_source<'a>(
     execution: &mut Execution<'a>,
     stage: &'a Stage,

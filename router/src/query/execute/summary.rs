@@ -71,7 +71,8 @@ pub(super) fn check(execution: &Execution<'_>) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Returns the condition for the matches. Runs the parts of the query that no filter describes, with the largest limit.
+/// Returns the condition for the matches. Runs the parts of the query that no filter describes, with the
+/// largest limit.
 async fn find_matches(execution: &mut Execution<'_>) -> Result<Filter, Interruption> {
     let root = &execution.query.root;
     let mut parts = Vec::new();

@@ -1,12 +1,14 @@
-//! The first phase of a full-text search: one call to each partition counts the words of all fields, and lists the words that
-//! match by a prefix or by edits.
+//! The first phase of a full-text search: one call to each partition counts the words of all fields, and
+//! lists the words that match by a prefix or by edits.
 //!
-//! Each partition counts its live records, in the view that the search then uses too. The weights therefore do not depend on the
-//! distribution of the records. A single partition needs this phase only for expansions and for `explain`.
+//! Each partition counts its live records, in the view that the search then uses too. The weights therefore
+//! do not depend on the distribution of the records. A single partition needs this phase only for expansions
+//! and for `explain`.
 //!
-//! A partition lists at most [`TEXT_PARTITION_EXPANSIONS_MAX`](flotilla_model::limits::TEXT_PARTITION_EXPANSIONS_MAX) words.
-//! Only if it has more expansions of a word, the selection depends on the distribution of the records. The plan then reports
-//! the list as cut, like any other shortened list.
+//! A partition lists at most
+//! [`TEXT_PARTITION_EXPANSIONS_MAX`](flotilla_model::limits::TEXT_PARTITION_EXPANSIONS_MAX) words. Only if it
+//! has more expansions of a word, the selection depends on the distribution of the records. The plan then
+//! reports the list as cut, like any other shortened list.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +49,8 @@ pub(super) async fn count_words(
     Ok((terms, is_cut || has_cut_list))
 }
 
-/// Multiplies each value of a sparse query by the inverse document frequency of its index, over all partitions.
+/// Multiplies each value of a sparse query by the inverse document frequency of its index, over all
+/// partitions.
 pub(super) async fn weigh_sparse_query(
     views: &mut PinnedViews<'_>,
     field: &VectorField,

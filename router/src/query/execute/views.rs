@@ -1,5 +1,6 @@
-//! Calls to the partitions of a query. The first response of a partition pins its view: the node, and the log index of the state
-//! that it read. All later calls request that view, so that the stages of a query read the same records.
+//! Calls to the partitions of a query. The first response of a partition pins its view: the node, and the log
+//! index of the state that it read. All later calls request that view, so that the stages of a query read the
+//! same records.
 
 use flotilla_model::Violation;
 use flotilla_model::ids::{LogIndex, NodeId};
@@ -109,7 +110,8 @@ impl<'a> PinnedViews<'a> {
         self.error_of(partition).is_none()
     }
 
-    /// Returns whether a partition has answered from a newer view than its pinned one, since the last call of this method.
+    /// Returns whether a partition has answered from a newer view than its pinned one, since the last call of
+    /// this method.
     pub(super) fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.has_changed)
     }
@@ -119,8 +121,8 @@ impl<'a> PinnedViews<'a> {
         (0..self.partitions.len()).map(|partition| (partition, request)).collect()
     }
 
-    /// Sends each request to its partition. `send` also receives the log index of the view, which is 0 in the first call. Returns
-    /// the responses in the order of the requests, and `None` for missing partitions.
+    /// Sends each request to its partition. `send` also receives the log index of the view, which is 0 in the
+    /// first call. Returns the responses in the order of the requests, and `None` for missing partitions.
     pub(super) async fn call<'r, M: Sync, T: ViewResponse + Send, F>(
         &mut self,
         operation: &'static str,

@@ -39,7 +39,8 @@ pub trait FillReplica: Send + Sync {
     /// Returns a number that changes with the records.
     fn serial(&self) -> u64;
 
-    /// Returns up to `limit` records that wait for the derived vector in this column, except the `skipped` ones.
+    /// Returns up to `limit` records that wait for the derived vector in this column, except the `skipped`
+    /// ones.
     async fn pending(
         &self,
         column: &str,

@@ -130,7 +130,8 @@ impl FillTarget {
         Ok(batch)
     }
 
-    /// Adds the vectors to the records that still have their texts. Returns the unchanged records that reject the patch.
+    /// Adds the vectors to the records that still have their texts. Returns the unchanged records that reject
+    /// the patch.
     pub async fn write(&self, router: &Router, texts: &[EmbeddedText]) -> Result<Vec<RejectedText>, Status> {
         let placement = self.placement(router).await?;
         let patches = texts.iter().map(|text| v1::Patch {
@@ -141,7 +142,8 @@ impl FillTarget {
         let hashes = texts
             .iter()
             .map(|text| shard::TextHashes { by_vector: [(self.vector.clone(), text.text_hash)].into() });
-        // A condition on the version would never hold for a record that changes more often than the model responds.
+        // A condition on the version would never hold for a record that changes more often than the model
+        // responds.
         let patches = shard::Patches {
             patches: patches.collect(),
             indexes: (0..).take(texts.len()).collect(),
@@ -188,8 +190,8 @@ impl FillTarget {
 
     /// Ends `filling` if the leaders of all partitions have finished it.
     ///
-    /// Each leader that answers rejects older placements from then on. A write that it has admitted before can still lack
-    /// the vector; the fill finds that record like any other.
+    /// Each leader that answers rejects older placements from then on. A write that it has admitted before
+    /// can still lack the vector; the fill finds that record like any other.
     pub async fn complete_if_filled(&self, router: &Router) -> Result<(), Status> {
         let deadline = Deadline::after(CALL_TIMEOUT);
         let response = read_status(router, &self.collection, &ReadOptions::default(), deadline).await?;

@@ -1,6 +1,8 @@
-//! Limits the rate of the fill, and shares each model evenly: among tenants, and among the vectors of a tenant.
+//! Limits the rate of the fill, and shares each model evenly: among tenants, and among the vectors of a
+//! tenant.
 //!
-//! All queues are first in, first out. Each model has its own, so that a provider that hangs delays no other one.
+//! All queues are first in, first out. Each model has its own, so that a provider that hangs delays no other
+//! one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -18,7 +18,8 @@ use crate::nodes::random::RandomSource;
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 /// Longest pause after a failure of the model or of a write.
 const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// Longest pause before the next attempt for rejected texts, and between checks of the partitions of other nodes.
+/// Longest pause before the next attempt for rejected texts, and between checks of the partitions of other
+/// nodes.
 const RECHECK_PAUSE_MAX: Duration = Duration::from_secs(300);
 /// A partition with this number of rejected texts stops until their next attempt.
 const REJECTED_MAX: usize = 10_000;

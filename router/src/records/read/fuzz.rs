@@ -17,8 +17,9 @@ const COLLECTION: CollectionId = CollectionId::from_u128(7);
 
 /// Input: `t` and a token, or any other byte and the text of a key.
 ///
-/// **Invariants.** Decoding any token returns an error or a position, and never panics. Only one token decodes to a given
-/// position. The token of a key decodes to this key, and is rejected by a scan of another collection.
+/// **Invariants.** Decoding any token returns an error or a position, and never panics. Only one token
+/// decodes to a given position. The token of a key decodes to this key, and is rejected by a scan of another
+/// collection.
 pub fn scan_token(bytes: &[u8]) {
     let Some((kind, rest)) = bytes.split_first() else { return };
     let text = String::from_utf8_lossy(rest);

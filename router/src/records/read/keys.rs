@@ -1,8 +1,9 @@
-//! Converts the keys in a request to those of the stored records. All notations of a UUID are one key, in every API.
+//! Converts the keys in a request to those of the stored records. All notations of a UUID are one key, in
+//! every API.
 //!
-//! In a collection with [`KeyRule::Canonical`], this needs no call. In one with [`KeyRule::AnyNotation`], the router first reads the
-//! notations of each UUID. If several of them exist, each of these records keeps its own notation as its key. The router reports
-//! such duplicates, and never merges them.
+//! In a collection with [`KeyRule::Canonical`], this needs no call. In one with [`KeyRule::AnyNotation`], the
+//! router first reads the notations of each UUID. If several of them exist, each of these records keeps its
+//! own notation as its key. The router reports such duplicates, and never merges them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,8 +43,8 @@ pub(crate) trait ContainsKeys {
     fn visit_uuids(&mut self, visit: &mut KeyVisitor<'_>);
 }
 
-/// Converts the keys of a read. Returns a warning for each UUID with several records. If the request contains a UUID, replaces an
-/// alias by the name of the collection that the keys belong to.
+/// Converts the keys of a read. Returns a warning for each UUID with several records. If the request contains
+/// a UUID, replaces an alias by the name of the collection that the keys belong to.
 pub(crate) async fn convert_read(
     router: &Router,
     request: &mut (impl ContainsKeys + ScopedRequest),

@@ -1,21 +1,24 @@
 //! Scans: pages of records over all partitions, sorted by key or by fields.
 //!
-//! For each partition a [`Scan`] keeps the records that were fetched but not returned yet, so a stream of pages fetches most
-//! records once. A single page continues from the token of the previous one. A record's position is its key, or the sort
-//! position that the nodes return.
-//! With a key **prefix**, only the partitions that may own such keys are called.
+//! For each partition a [`Scan`] keeps the records that were fetched but not returned yet, so a stream of
+//! pages fetches most records once. A single page continues from the token of the previous one. A record's
+//! position is its key, or the sort position that the nodes return. With a key **prefix**, only the
+//! partitions that may own such keys are called.
 //!
-//! **Consistent pages.** The first page calls all partitions at one epoch of the collection, so their views belong to one
-//! generation of its replacements. Every further page requests the same views, from the nodes that have them ([`ShownViews`]);
-//! the token contains them. A newer epoch changes nothing, as long as each key belongs to the same partition. If a node has
-//! dropped a view, or keys have moved, the partitions show newer views from then on. All further pages report this
-//! (`state_changed`), because together the pages may lack records that always existed.
+//! **Consistent pages.** The first page calls all partitions at one epoch of the collection, so their views
+//! belong to one generation of its replacements. Every further page requests the same views, from the nodes
+//! that have them ([`ShownViews`]); the token contains them. A newer epoch changes nothing, as long as each
+//! key belongs to the same partition. If a node has dropped a view, or keys have moved, the partitions show
+//! newer views from then on. All further pages report this (`state_changed`), because together the pages may
+//! lack records that always existed.
 //!
-//! Nodes drop a view that is not used for some time, so a stream uses all of its views at an interval ([`kept_views`]).
+//! Nodes drop a view that is not used for some time, so a stream uses all of its views at an interval
+//! ([`kept_views`]).
 //!
-//! If the caller allows partial responses, a partition that does not answer in time is **left out** of the page and of all
-//! later pages of the same stream; the coverage lists it. A request with the page's token calls the partition again, after the
-//! last key. So no key appears twice, but the keys skipped before stay missing, as the coverage of the earlier page reported.
+//! If the caller allows partial responses, a partition that does not answer in time is **left out** of the
+//! page and of all later pages of the same stream; the coverage lists it. A request with the page's token
+//! calls the partition again, after the last key. So no key appears twice, but the keys skipped before stay
+//! missing, as the coverage of the earlier page reported.
 
 mod kept_views;
 
@@ -68,8 +71,8 @@ pub async fn scan(
     Scan::new(request).map_err(invalid)?.page(router, limit as usize, deadline).await
 }
 
-/// Returns a stream of pages. Each page is fetched when the caller reads it, except the first one, so that an invalid request
-/// fails before the stream starts.
+/// Returns a stream of pages. Each page is fetched when the caller reads it, except the first one, so that an
+/// invalid request fails before the stream starts.
 pub async fn scan_stream(
     router: Arc<Router>,
     request: v1::ScanRequest,
@@ -270,7 +273,8 @@ impl Scan {
         }
     }
 
-    /// Continues with a newer placement. The fetched records remain valid if each key belongs to the same partition as before.
+    /// Continues with a newer placement. The fetched records remain valid if each key belongs to the same
+    /// partition as before.
     fn change_placement(&mut self, placement: PinnedPlacement) -> Result<(), Status> {
         let cursors = match self.cursors.take() {
             Some(cursors) if placement.has_layout_of(&cursors.placement) => cursors.with_placement(placement),
@@ -414,8 +418,8 @@ impl Cursors {
         Cursors { placement, ..self }
     }
 
-    /// Fetches the next records of each partition without buffered ones. Returns the partitions that did not answer and may be
-    /// left out.
+    /// Fetches the next records of each partition without buffered ones. Returns the partitions that did not
+    /// answer and may be left out.
     async fn fetch_more(
         &mut self,
         router: &Router,
@@ -508,8 +512,8 @@ impl Cursors {
     }
 }
 
-/// Checks a node's page after `last`. A page out of order would lose records, and an empty page that is not the last one would
-/// cause an endless loop: both are rejected.
+/// Checks a node's page after `last`. A page out of order would lose records, and an empty page that is not
+/// the last one would cause an endless loop: both are rejected.
 pub(crate) fn check_page(
     response: shard::ScanResponse,
     last: Option<&RecordPosition>,

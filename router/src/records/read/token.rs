@@ -1,9 +1,10 @@
 //! The opaque token that continues a scan at the next page.
 //!
-//! It contains the last position, the id of the collection, a fingerprint of filter, order and key prefix, the views that the
-//! pages show (partition, node, log index and completeness as varints), a hash of the partition layout, and a checksum. A token
-//! of another collection, filter, order, prefix or program is rejected. The router stores no state for a token, so any router can
-//! continue the scan. Encoding: URL-safe base64 without padding.
+//! It contains the last position, the id of the collection, a fingerprint of filter, order and key prefix,
+//! the views that the pages show (partition, node, log index and completeness as varints), a hash of the
+//! partition layout, and a checksum. A token of another collection, filter, order, prefix or program is
+//! rejected. The router stores no state for a token, so any router can continue the scan. Encoding: URL-safe
+//! base64 without padding.
 
 use std::collections::BTreeMap;
 

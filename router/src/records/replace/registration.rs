@@ -41,7 +41,8 @@ impl Registration {
                 Err(status) if status.code() == Code::Aborted => status,
                 result => return result,
             };
-            // The router's map can be older than the refusal. Each further placement is newer, or available after a pause.
+            // The router's map can be older than the refusal. Each further placement is newer, or available
+            // after a pause.
             if placements.next().await.is_err()
                 || placement.wait_and_refresh(deadline, |map| is_settled(map, self.collection)).await.is_err()
             {
@@ -81,8 +82,9 @@ impl Registration {
         current.await
     }
 
-    /// Adds the cause to the error of a cancelled replacement, because the meta group does not store it. Returns other errors
-    /// unchanged. `has_stalled` is whether a partition has waited long enough for a part to cancel it.
+    /// Adds the cause to the error of a cancelled replacement, because the meta group does not store it.
+    /// Returns other errors unchanged. `has_stalled` is whether a partition has waited long enough for a part
+    /// to cancel it.
     pub async fn explain(&self, status: Status, begun_with: &PinnedPlacement, has_stalled: bool) -> Status {
         if status.code() != Code::Aborted {
             return status;

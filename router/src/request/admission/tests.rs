@@ -199,7 +199,8 @@ async fn admission_matches_model() {
                 }
                 _ => {}
             }
-            // A request may be cancelled just after it received a permit: the next one receives the permit then.
+            // A request may be cancelled just after it received a permit: the next one receives the permit
+            // then.
             if rng.random_bool(0.2)
                 && let Some(cancelled_id) = expected.pop()
             {

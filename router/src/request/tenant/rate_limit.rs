@@ -1,14 +1,15 @@
 //! The rate limit of a tenant, enforced at this router.
 //!
-//! The leader of the meta group counts the requests of all routers. A router leases requests for a quarter of a second in
-//! advance and spends them. When the leader grants none, the router rejects requests for the time that the leader names. So the
-//! limit applies to all routers together, and most requests and refusals need no call to the leader.
+//! The leader of the meta group counts the requests of all routers. A router leases requests for a quarter of
+//! a second in advance and spends them. When the leader grants none, the router rejects requests for the time
+//! that the leader names. So the limit applies to all routers together, and most requests and refusals need
+//! no call to the leader.
 //!
-//! The steps of an admitted request run even without a lease. The router reports this overdraft to the leader, which then grants
-//! nothing to any router until the tenant has regained it.
+//! The steps of an admitted request run even without a lease. The router reports this overdraft to the
+//! leader, which then grants nothing to any router until the tenant has regained it.
 //!
-//! While the leader does not respond, each router enforces the limit alone. Requests are still served, but `n` routers may
-//! together admit up to `n` times the limit.
+//! While the leader does not respond, each router enforces the limit alone. Requests are still served, but
+//! `n` routers may together admit up to `n` times the limit.
 
 use std::time::Duration;
 
@@ -62,14 +63,15 @@ struct BudgetState {
     overdrawn: u64,
     /// No requests are available before this time.
     empty_until: Option<Instant>,
-    /// The local rate limiter while the leader does not respond: the bucket, the origin of its time axis, and the time of the
-    /// next call to the leader.
+    /// The local rate limiter while the leader does not respond: the bucket, the origin of its time axis, and
+    /// the time of the next call to the leader.
     local_limit: Option<(TokenBucket, Instant, Instant)>,
     per_minute: u64,
 }
 
 impl BudgetState {
-    /// Takes one request. Returns the time to wait if none is available, and `None` if the leader must be called.
+    /// Takes one request. Returns the time to wait if none is available, and `None` if the leader must be
+    /// called.
     fn take(&mut self, now: Instant) -> Option<Result<(), Duration>> {
         if self.take_leased() {
             return Some(Ok(()));
@@ -91,7 +93,8 @@ impl BudgetState {
         is_available
     }
 
-    /// Counts the overdraft in the local rate limiter, if it is in use. Returns whether the leader must count an overdraft.
+    /// Counts the overdraft in the local rate limiter, if it is in use. Returns whether the leader must count
+    /// an overdraft.
     fn has_unreported_overdraft(&mut self, now: Instant) -> bool {
         if let Some((bucket, since, until)) = &mut self.local_limit
             && *until > now
@@ -148,7 +151,8 @@ impl RequestBudget {
             if let Some(taken) = self.state.lock().take(Instant::now()) {
                 return Ok(taken);
             }
-            // Boxed, because this future is rare and large, and every request would otherwise reserve space for it.
+            // Boxed, because this future is rare and large, and every request would otherwise reserve space
+            // for it.
             let _guard = Box::pin(self.lock_lease(lease_client.deadline)).await?;
             if let Some(taken) = self.state.lock().take(Instant::now()) {
                 return Ok(taken);
@@ -227,8 +231,8 @@ mod tests {
         }
     }
 
-    /// Simulates one minute with a request to each router every `interval`. Returns the admitted requests and the calls to the
-    /// leader.
+    /// Simulates one minute with a request to each router every `interval`. Returns the admitted requests and
+    /// the calls to the leader.
     fn simulate_minute(routers: usize, per_minute: u64, interval: Duration) -> (u64, u64) {
         let limits = Limits { max_requests_per_minute: per_minute, ..TenantClass::Default.limits() };
         let start = Instant::now();

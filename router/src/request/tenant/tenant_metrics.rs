@@ -1,4 +1,5 @@
-//! Metrics per tenant. The first [`TENANTS_NAMED_MAX`] tenants have their own label values; all others share one.
+//! Metrics per tenant. The first [`TENANTS_NAMED_MAX`] tenants have their own label values; all others share
+//! one.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -7,8 +7,8 @@ use flotilla_model::record::{Key, Record};
 use flotilla_proto::convert::{key_from_wire, value_from_wire, value_to_wire};
 use flotilla_proto::{shard, v1};
 
-/// Returns the nearest groups of the sorted `hits`: at most `limit` groups with at most `size` hits each. If `only` is not
-/// empty, returns only these groups.
+/// Returns the nearest groups of the sorted `hits`: at most `limit` groups with at most `size` hits each. If
+/// `only` is not empty, returns only these groups.
 pub(super) fn naive(
     group_by: &GroupBy,
     records: &[Record],

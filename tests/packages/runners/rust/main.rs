@@ -1,4 +1,5 @@
-//! Runs the steps of the shared cases with the Rust client. `tests/packages/runner.py` describes the protocol.
+//! Runs the steps of the shared cases with the Rust client. `tests/packages/runner.py` describes the
+//! protocol.
 
 // A panic reports an invalid step, and fails its case.
 #![allow(clippy::expect_used, clippy::panic)]

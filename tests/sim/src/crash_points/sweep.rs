@@ -11,8 +11,8 @@ use crate::sweep::{self, RunOutput};
 /// Minimum number of steps per node. Fewer steps mean that the scenario no longer works as intended.
 const STEPS_MIN: u64 = 10;
 
-/// Runs a scenario without a power cut and returns the number of steps of each node. Returns `None` if a node has two roles,
-/// so that the caller tries another seed.
+/// Runs a scenario without a power cut and returns the number of steps of each node. Returns `None` if a node
+/// has two roles, so that the caller tries another seed.
 fn count_steps(setting: &ScenarioRun) -> Result<Option<BTreeMap<String, u64>>, String> {
     let output = sweep::run(&setting.arguments(None));
     if !output.is_good {
@@ -34,8 +34,8 @@ fn count_steps(setting: &ScenarioRun) -> Result<Option<BTreeMap<String, u64>>, S
     Ok(has_three_nodes.then_some(steps))
 }
 
-/// Returns the first run under which giver, taker and leader of the meta group are three different nodes, and the steps of
-/// each.
+/// Returns the first run under which giver, taker and leader of the meta group are three different nodes, and
+/// the steps of each.
 fn first_suitable_run(settings: &[ScenarioRun]) -> Result<(ScenarioRun, BTreeMap<String, u64>), String> {
     for setting in settings {
         let steps =
@@ -50,8 +50,8 @@ fn first_suitable_run(settings: &[ScenarioRun]) -> Result<(ScenarioRun, BTreeMap
     ))
 }
 
-/// Returns `count` crash points, spread evenly over the steps. The default is one per step, with alternating kinds of
-/// surviving data. The maximum is three per step.
+/// Returns `count` crash points, spread evenly over the steps. The default is one per step, with alternating
+/// kinds of surviving data. The maximum is three per step.
 fn points(steps: &BTreeMap<String, u64>, count: Option<usize>) -> Vec<CrashPoint> {
     let all: Vec<(&String, u64)> =
         steps.iter().flat_map(|(node, node_steps)| (1..=*node_steps).map(move |step| (node, step))).collect();

@@ -59,7 +59,8 @@ impl SelfRunning<'_> {
     }
 }
 
-/// Checks that the nodes that are gone have left the map. Only a healed shard node remains, because it may return.
+/// Checks that the nodes that are gone have left the map. Only a healed shard node remains, because it may
+/// return.
 fn check_members(map: &PlacementMap, live: &BTreeSet<NodeId>, has_operator: bool) -> Result<(), String> {
     for node in &map.nodes {
         let has_successor = map.nodes.iter().any(|other| other.id > node.id && other.address == node.address);
@@ -71,7 +72,8 @@ fn check_members(map: &PlacementMap, live: &BTreeSet<NodeId>, has_operator: bool
     Ok(())
 }
 
-/// Checks that no running node is empty while another one has several replicas. Other differences can result from the load.
+/// Checks that no running node is empty while another one has several replicas. Other differences can result
+/// from the load.
 fn check_balance(map: &PlacementMap, live: &BTreeSet<NodeId>) -> Result<(), String> {
     let nodes = map.nodes.iter().filter(|node| node.accepts_replicas() && live.contains(&node.id));
     let counts: Vec<usize> = nodes.map(|node| scaling::voting_replicas(map, node.id)).collect();

@@ -1,7 +1,8 @@
 //! Restarts a node from an old copy of its disk.
 //!
-//! The node can detect this only if it reaches a member that has seen a later state of its folder: the witness. So the copy is
-//! restored only if there is a witness, and ordinary faults pause until the node has called it.
+//! The node can detect this only if it reaches a member that has seen a later state of its folder: the
+//! witness. So the copy is restored only if there is a witness, and ordinary faults pause until the node has
+//! called it.
 
 use std::time::Duration;
 
@@ -54,7 +55,8 @@ pub(super) struct OldCopy {
 }
 
 impl OldCopy {
-    /// Ends the ordinary faults and copies the disk. Returns `None` unless three replicas of the selected partition run.
+    /// Ends the ordinary faults and copies the disk. Returns `None` unless three replicas of the selected
+    /// partition run.
     pub fn begin(
         hosts: &mut Hosts<'_, '_, '_>,
         members: Members<'_>,

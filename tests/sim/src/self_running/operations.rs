@@ -1,4 +1,5 @@
-//! Starts the operations. Each waits until the cluster can survive it: two lost replicas of one partition are no bug.
+//! Starts the operations. Each waits until the cluster can survive it: two lost replicas of one partition are
+//! no bug.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,7 +12,8 @@ use super::plan::{HEAL_AFTER, Operation, OperationKind};
 use super::{Hosts, SelfRunning, operator};
 use crate::plan::NODES_MIN;
 
-/// Longer than [`HEAL_AFTER`] plus the pause between two surveys, so that only the brake prevents the healing.
+/// Longer than [`HEAL_AFTER`] plus the pause between two surveys, so that only the brake prevents the
+/// healing.
 const SILENCE: Duration = HEAL_AFTER.saturating_add(Duration::from_secs(3));
 /// Shorter than the time after which a node without a leader is not ready.
 const ISOLATION: Duration = Duration::from_millis(4_500);
@@ -114,8 +116,9 @@ impl SelfRunning<'_> {
         Some(())
     }
 
-    /// Returns the host of a node that votes with the pod that restarts first, if all nodes are ready. The node must lead no group,
-    /// because an isolated leader is unready at once. Otherwise it transfers its leaderships now.
+    /// Returns the host of a node that votes with the pod that restarts first, if all nodes are ready. The
+    /// node must lead no group, because an isolated leader is unready at once. Otherwise it transfers its
+    /// leaderships now.
     fn follower_beside_last_pod(&self, shard_hosts: &[usize], selector: usize) -> Option<usize> {
         shard_hosts.iter().all(|index| self.members.is_ready(*index)).then_some(())?;
         let running = self.members.running();

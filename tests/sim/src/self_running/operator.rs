@@ -1,4 +1,5 @@
-//! The host of the operator: the product's own decisions and calls to the database, with a model of Kubernetes.
+//! The host of the operator: the product's own decisions and calls to the database, with a model of
+//! Kubernetes.
 
 use std::sync::Arc;
 use std::time::Duration;

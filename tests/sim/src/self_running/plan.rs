@@ -15,7 +15,8 @@ pub const NODES_MAX: u32 = 5;
 pub const HEAL_AFTER: Duration = Duration::from_secs(3);
 /// How long the same nodes must answer before the cluster balances them.
 pub const BALANCE_AFTER: Duration = Duration::from_secs(1);
-/// How long a high or low load must last before the recommendation changes. Longer than the pause between two surveys.
+/// How long a high or low load must last before the recommendation changes. Longer than the pause between two
+/// surveys.
 pub const SCALE_AFTER: Duration = Duration::from_secs(3);
 
 /// An event that the cluster must handle by itself.

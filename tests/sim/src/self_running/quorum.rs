@@ -1,10 +1,13 @@
-//! The oracle for the decisions of the cluster and of the operator. It reads the true state of all processes and links.
+//! The oracle for the decisions of the cluster and of the operator. It reads the true state of all processes
+//! and links.
 //!
-//! - `quorum-stays`: no change of the voters, no removal of a member and no deletion of a pod costs a group a quorum that it had.
+//! - `quorum-stays`: no change of the voters, no removal of a member and no deletion of a pod costs a group a
+//!   quorum that it had.
 //! - `healing-brake`: the cluster does not begin to heal a node while many nodes are down.
 //!
-//! A decision relies on observations that are some heartbeats old. So a group *had* a quorum if the quorum worked during that whole
-//! time, and it *keeps* one if each of the required links worked at any moment of it.
+//! A decision relies on observations that are some heartbeats old. So a group *had* a quorum if the quorum
+//! worked during that whole time, and it *keeps* one if each of the required links worked at any moment of
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -85,7 +88,8 @@ impl QuorumOracle {
         self.groups.values().flat_map(|group| &group.members.configurations)
     }
 
-    /// Records the state after a tick, and checks the decisions of the cluster in it. `running` contains the nodes by host.
+    /// Records the state after a tick, and checks the decisions of the cluster in it. `running` contains the
+    /// nodes by host.
     ///
     /// # Errors
     /// Returns the violated invariant.
@@ -189,7 +193,8 @@ impl QuorumOracle {
         Ok(())
     }
 
-    /// Checks a decision that stops a node. It relies on observations from `observed_at` on. The process runs until `stops_at`.
+    /// Checks a decision that stops a node. It relies on observations from `observed_at` on. The process runs
+    /// until `stops_at`.
     ///
     /// # Errors
     /// Returns the violated invariant.
@@ -240,7 +245,8 @@ impl QuorumOracle {
         Ok(())
     }
 
-    /// Checks that at most one node with replicas, or a third of the nodes, has been down for as long as the `healed` one.
+    /// Checks that at most one node with replicas, or a third of the nodes, has been down for as long as the
+    /// `healed` one.
     fn check_brake(&self, healed: NodeId) -> Result<(), String> {
         let Some(healed_at) = self.running_at.get(&healed).filter(|at| self.now - **at >= HEAL_AFTER) else {
             return Ok(());

@@ -1,4 +1,5 @@
-//! A model of a StatefulSet with the update strategy `OnDelete`. The pod with ordinal `n` is the host with index `n`.
+//! A model of a StatefulSet with the update strategy `OnDelete`. The pod with ordinal `n` is the host with
+//! index `n`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -82,7 +83,8 @@ impl StatefulSet {
         }
     }
 
-    /// Returns the number of nodes that the settings and the load require; `None` if every number within the limits does.
+    /// Returns the number of nodes that the settings and the load require; `None` if every number within the
+    /// limits does.
     fn desired_nodes(&self) -> Option<u32> {
         match (self.spec.size, self.load) {
             (ClusterSize::Fixed(nodes), _) => Some(nodes),

@@ -1,9 +1,10 @@
-//! Compares the search with an independent implementation, the checker of the crate `todc-utils`, on histories that are too
-//! long to try every order.
+//! Compares the search with an independent implementation, the checker of the crate `todc-utils`, on
+//! histories that are too long to try every order.
 //!
-//! That checker does not support unknown outcomes. A write of unknown outcome is therefore passed as one that ends after all
-//! other operations, where it cannot change any answer. A conditional write of unknown outcome takes effect there if its
-//! condition holds. Reads that may be stale are passed with their extended interval.
+//! That checker does not support unknown outcomes. A write of unknown outcome is therefore passed as one that
+//! ends after all other operations, where it cannot change any answer. A conditional write of unknown outcome
+//! takes effect there if its condition holds. Reads that may be stale are passed with their extended
+//! interval.
 
 use std::collections::BTreeMap;
 
@@ -64,8 +65,8 @@ fn is_linearizable(operations: &[Operation]) -> bool {
     actions.is_empty() || WGLChecker::<RegisterSpecification>::is_linearizable(History::from_actions(actions))
 }
 
-/// Simulates clients of a correct register. Each operation takes effect within its interval. Writes of unknown outcome may
-/// never take effect.
+/// Simulates clients of a correct register. Each operation takes effect within its interval. Writes of
+/// unknown outcome may never take effect.
 fn valid_history(rng: &mut SmallRng) -> Vec<Operation> {
     let mut clients = [0; CLIENTS];
     let mut moments: Vec<(u64, Operation)> = Vec::new();

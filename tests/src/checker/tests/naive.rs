@@ -1,4 +1,5 @@
-//! Compares the search with the definition: every subset of the operations of unknown outcome, in every order.
+//! Compares the search with the definition: every subset of the operations of unknown outcome, in every
+//! order.
 
 use rand::Rng as _;
 use rand::rngs::SmallRng;
@@ -14,8 +15,8 @@ const OPERATIONS_MAX: usize = 6;
 const TIMES: u64 = 12;
 const VALUES: u64 = 3;
 
-/// Returns whether some order of the operations explains all answers, where operations of unknown outcome are optional.
-/// Implements the definition directly.
+/// Returns whether some order of the operations explains all answers, where operations of unknown outcome are
+/// optional. Implements the definition directly.
 fn is_linearizable(operations: &[Operation], register: Register) -> bool {
     if operations.iter().all(|o| o.outcome != Outcome::Done) {
         return true;

@@ -18,7 +18,8 @@ fn passes(operations: Vec<Operation>) {
     check(&history(operations)).unwrap();
 }
 
-/// Asserts that the checkers reject the history with an error that contains `words`, and that no valid order exists.
+/// Asserts that the checkers reject the history with an error that contains `words`, and that no valid order
+/// exists.
 fn fails(operations: Vec<Operation>, words: &str) {
     let error = check(&history(operations.clone())).unwrap_err();
     assert!(error.contains(words), "{error}");
@@ -147,7 +148,8 @@ fn conditional_writes_match_the_record() {
         vec![first, done(2, 3, upsert(2)), done(4, 5, upsert_if(3, Precondition::Value(1)))],
         "not linearizable",
     );
-    // Writes that were refused although their condition held, for example because of a first attempt of the same write.
+    // Writes that were refused although their condition held, for example because of a first attempt of the
+    // same write.
     fails(vec![first, done(2, 3, refused(Precondition::Value(1), true))], "not linearizable");
     fails(vec![first, done(2, 3, refused(Precondition::Present, false))], "not linearizable");
     fails(vec![first, done(2, 3, refused(Precondition::Value(9), false))], "not linearizable");
@@ -191,8 +193,8 @@ fn versions_of_moved_keys_are_ignored() {
     fails(stayed, "not linearizable");
 }
 
-/// Partition 3 receives half of a batch with the keys 7 and 12 at index 50. Then key 7 moves there, and its half gets index
-/// 84.
+/// Partition 3 receives half of a batch with the keys 7 and 12 at index 50. Then key 7 moves there, and its
+/// half gets index 84.
 #[test]
 fn log_index_of_split_call_is_ignored() {
     let with_version = |version, operation| Operation { version: Some(version), ..operation };
@@ -385,8 +387,8 @@ fn log_only_grows() {
     let check_calls =
         |calls: [Call; 2]| indexes::check_calls(&History { calls: calls.to_vec(), ..History::default() });
     let linearizable = Some(Freshness::Linearizable);
-    // An index that a stale read returned is committed. A later linearizable read is not below it, and a later write is above
-    // it.
+    // An index that a stale read returned is committed. A later linearizable read is not below it, and a
+    // later write is above it.
     let stale = call(0, 5, Some(Freshness::Any), 0, 50);
     check_calls([stale.clone(), call(6, 7, linearizable, 0, 50)]).unwrap();
     check_calls([stale.clone(), call(6, 7, None, 0, 51)]).unwrap();
@@ -487,7 +489,8 @@ pub(super) fn simulated(seed: u64) -> Vec<Operation> {
     moments.into_iter().map(apply).collect()
 }
 
-/// Makes one read return a value that an acknowledged write had replaced. Returns `None` if no read is suitable.
+/// Makes one read return a value that an acknowledged write had replaced. Returns `None` if no read is
+/// suitable.
 pub(super) fn with_lost_write(mut operations: Vec<Operation>, rng: &mut SmallRng) -> Option<Vec<Operation>> {
     let from = rng.random_range(0..operations.len());
     let (n, older) =

@@ -1,4 +1,5 @@
-//! Tests of the checker `sets`: unusual but valid answers, each kind of violation, and a correct store under concurrency.
+//! Tests of the checker `sets`: unusual but valid answers, each kind of violation, and a correct store under
+//! concurrency.
 
 use rand::Rng as _;
 use rand::seq::IndexedRandom as _;
@@ -23,8 +24,8 @@ fn check_answer(operations: &[Operation], answer: SetAnswer) -> Result<(), Strin
     sets::check(&[answer], &history.by_key())
 }
 
-/// Asserts that the answer and the corresponding count both pass, or that both fail, the former with an error that contains
-/// `words`.
+/// Asserts that the answer and the corresponding count both pass, or that both fail, the former with an error
+/// that contains `words`.
 fn assert_result(operations: &[Operation], keys: &[Key], words: Option<&str>) {
     for seen in [SetResult::Scan, SetResult::Search, SetResult::Groups].map(|seen| seen(keys.to_vec())) {
         match (check_answer(operations, answer(100, 110, seen)), words) {

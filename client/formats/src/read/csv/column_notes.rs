@@ -9,8 +9,8 @@ use super::{ColumnTypes, InferredColumn};
 use crate::json;
 
 impl ColumnTypes {
-    /// Returns a note for each undeclared text column that looks like numbers or dates, and for each column of numbers that
-    /// looks like chapters, versions or codes.
+    /// Returns a note for each undeclared text column that looks like numbers or dates, and for each column
+    /// of numbers that looks like chapters, versions or codes.
     pub(super) fn column_notes(&self, names: &[String], counts: &[TypeCounts]) -> Vec<String> {
         let columns = names.iter().zip(counts).zip(&self.inferred);
         let undeclared = columns.filter(|((name, _), _)| !self.declared.contains_key(*name));

@@ -7,11 +7,13 @@ use super::notation::DecimalMark;
 use crate::csv::Cell;
 use crate::json;
 
-/// Missing values in columns of numbers, booleans and datetimes, as R, pandas, Excel, databases and people write them.
+/// Missing values in columns of numbers, booleans and datetimes, as R, pandas, Excel, databases and people
+/// write them.
 const MISSING_WORDS: [&str; 12] =
     ["NA", "N/A", "#N/A", "NaN", "nan", "NaT", "NULL", "null", "None", "\\N", "-", "\u{2013}"];
 
-/// Words for missing values in columns of numbers, booleans and datetimes: common ones, and those of the user.
+/// Words for missing values in columns of numbers, booleans and datetimes: common ones, and those of the
+/// user.
 #[derive(Clone, Debug, Default)]
 pub struct MissingWords(Vec<String>);
 
@@ -21,8 +23,8 @@ impl MissingWords {
         MissingWords(words)
     }
 
-    /// Returns whether the text of a cell, without spaces around it, is a missing value. Numbers are compared by value: the word
-    /// `-999` also matches `-999.0`.
+    /// Returns whether the text of a cell, without spaces around it, is a missing value. Numbers are compared
+    /// by value: the word `-999` also matches `-999.0`.
     pub fn contains(&self, text: &str, decimal: DecimalMark) -> bool {
         let mut words = self.0.iter().map(|word| word.trim_matches(' '));
         MISSING_WORDS.contains(&text) || words.any(|word| word == text || is_same_number(word, text, decimal))
@@ -147,8 +149,8 @@ pub fn parse_integer(text: &str) -> Option<Value> {
     text.parse().map(Value::Int).or_else(|_| text.parse().map(Value::unsigned)).ok()
 }
 
-/// Converts a float such as `3.0` to an integer, if no other integer has the same float. pandas writes integers in this form if
-/// their column has missing values.
+/// Converts a float such as `3.0` to an integer, if no other integer has the same float. pandas writes
+/// integers in this form if their column has missing values.
 fn whole_number(float: f64) -> Option<Value> {
     let is_exact = float.fract() == 0.0 && float.abs() < FLOAT_INTEGERS_END as f64;
     is_exact.then_some(Value::Int(float as i64))
@@ -166,7 +168,8 @@ fn parse_points(text: &str) -> Option<Value> {
     (json.is_object() || json.is_array()).then(|| json::value_from(json))
 }
 
-/// Parses a JSON list. Returns `None` for other text, and an error if the list contains a number that would be rounded.
+/// Parses a JSON list. Returns `None` for other text, and an error if the list contains a number that would
+/// be rounded.
 fn parse_list(text: &str) -> Result<Option<Vec<Value>>, &'static str> {
     let parsed = text.starts_with('[').then(|| serde_json::from_str(text));
     let Some(Ok(items)) = parsed else { return Ok(None) };
@@ -179,7 +182,8 @@ fn parse_list(text: &str) -> Result<Option<Vec<Value>>, &'static str> {
     }
 }
 
-/// Converts a cell of a field that is declared as datetime: a text, a date such as `20260131`, a year or milliseconds since 1970.
+/// Converts a cell of a field that is declared as datetime: a text, a date such as `20260131`, a year or
+/// milliseconds since 1970.
 fn declared_datetime(text: &str) -> Result<Value, &'static str> {
     if let Some(date) = basic_date(text) {
         return Ok(Value::Text(date));

@@ -1,8 +1,8 @@
 //! Selects the decimal mark of each column.
 //!
-//! Only columns that can contain numbers are evidence: a keyword such as `7,5` is not. In the ambiguous number `1.500`, the point can
-//! be a decimal point or separate thousands. The other columns decide this if they agree, and a note contains the number
-//! that the import reads.
+//! Only columns that can contain numbers are evidence: a keyword such as `7,5` is not. In the ambiguous
+//! number `1.500`, the point can be a decimal point or separate thousands. The other columns decide this if
+//! they agree, and a note contains the number that the import reads.
 
 use anyhow::bail;
 
@@ -79,8 +79,8 @@ impl ColumnTypes {
     }
 }
 
-/// Returns the decimal mark of a column in a file with the mark `decimal`. Coordinates often have decimal points beside decimal
-/// commas.
+/// Returns the decimal mark of a column in a file with the mark `decimal`. Coordinates often have decimal
+/// points beside decimal commas.
 fn column_mark(name: &str, count: &TypeCounts, decimal: DecimalMark) -> DecimalMark {
     let last = name.rsplit('.').next().unwrap_or_default();
     let is_coordinate = ["lat", "lon"].contains(&last);

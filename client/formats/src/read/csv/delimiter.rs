@@ -1,7 +1,7 @@
 //! Detects the delimiter of CSV files.
 //!
-//! With the right delimiter, the rows have as many cells as the header. In files with decimal commas, this can also apply to the
-//! comma: `Order;Price, net` has a comma in the header, and `A-1;12,50` in each row.
+//! With the right delimiter, the rows have as many cells as the header. In files with decimal commas, this
+//! can also apply to the comma: `Order;Price, net` has a comma in the header, and `A-1;12,50` in each row.
 
 use anyhow::bail;
 
@@ -22,8 +22,8 @@ struct Candidate {
     delimiter: u8,
 }
 
-/// Returns the delimiter with which most of the first rows have as many cells as the header, or `default` if there is none. A first
-/// line such as `sep=;` overrides this.
+/// Returns the delimiter with which most of the first rows have as many cells as the header, or `default` if
+/// there is none. A first line such as `sep=;` overrides this.
 ///
 /// # Errors
 /// Names two delimiters that fit equally well.
@@ -87,8 +87,8 @@ fn widths(start: &[u8], delimiter: u8) -> Vec<usize> {
     widths
 }
 
-/// Returns whether all commas of the header are followed by a space or are between digits, so that they probably belong to the
-/// names of columns.
+/// Returns whether all commas of the header are followed by a space or are between digits, so that they
+/// probably belong to the names of columns.
 fn has_commas_in_names(start: &[u8]) -> bool {
     let mut lines = start.split(|byte| *byte == b'\n');
     let header = lines.find(|line| !line.trim_ascii().is_empty()).unwrap_or_default();
@@ -116,8 +116,8 @@ pub fn delimiter_name(delimiter: u8) -> String {
     if delimiter == b'\t' { "tab".to_owned() } else { format!("`{}`", char::from(delimiter)) }
 }
 
-/// Returns the delimiter between `part` and the rest of a column name, if the name probably consists of several names. Commas are
-/// common within a name.
+/// Returns the delimiter between `part` and the rest of a column name, if the name probably consists of
+/// several names. Commas are common within a name.
 pub fn delimiter_beside(part: &str, name: &str) -> Option<u8> {
     DELIMITERS.into_iter().find(|delimiter| {
         let delimiter = char::from(*delimiter);

@@ -12,13 +12,14 @@ use crate::csv::{CsvReader, CsvRowError, needs_quotes};
 use crate::read::encoding::Input;
 use crate::read::field_paths::{field_name, parent_column};
 
-/// Returns whether quotes around this name mark its column as text, because no common delimiter requires them.
+/// Returns whether quotes around this name mark its column as text, because no common delimiter requires
+/// them.
 pub fn can_mark_as_text(name: &str) -> bool {
     ![',', ';', '\t', '|'].into_iter().any(|delimiter| needs_quotes(name, delimiter))
 }
 
-/// Reads the column names and rejects duplicates. A column without a name has an empty one. Also returns a note for each name that
-/// differs from the file, and for each column with a parent that has values.
+/// Reads the column names and rejects duplicates. A column without a name has an empty one. Also returns a
+/// note for each name that differs from the file, and for each column with a parent that has values.
 ///
 /// Adds the columns that an export has marked as text to `declared`.
 pub fn header(

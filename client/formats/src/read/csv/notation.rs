@@ -21,7 +21,8 @@ pub enum DecimalMark {
 }
 
 impl DecimalMark {
-    /// Converts a number in this notation to a number with a decimal point and without groups. Returns `None` for other text.
+    /// Converts a number in this notation to a number with a decimal point and without groups. Returns `None`
+    /// for other text.
     pub fn normalized(self, number: &str) -> Option<Cow<'_, str>> {
         match self {
             DecimalMark::GroupedPoint if number.contains(',') => without_groups(number, '.', ','),
@@ -45,7 +46,8 @@ pub fn with_decimal_point(text: &str) -> Option<Cow<'_, str>> {
     if text.contains([',', '.']) { without_groups(text, ',', '.') } else { Some(Cow::Borrowed(text)) }
 }
 
-/// Replaces the mark `decimal` by a point, and removes the marks between groups of three digits. Returns `None` for other text.
+/// Replaces the mark `decimal` by a point, and removes the marks between groups of three digits. Returns
+/// `None` for other text.
 fn without_groups(text: &str, decimal: char, group_mark: char) -> Option<Cow<'_, str>> {
     let (integer, fraction) =
         text.split_once(decimal).map_or((text, None), |(integer, rest)| (integer, Some(rest)));
@@ -72,8 +74,9 @@ pub fn has_certain_comma(number: &str) -> bool {
     })
 }
 
-/// Returns whether a text looks like a number or a date that an import stores as text: with a currency, a percent sign, or marks
-/// between groups of digits, with the day or the month first, with the name of a month, or without a day.
+/// Returns whether a text looks like a number or a date that an import stores as text: with a currency, a
+/// percent sign, or marks between groups of digits, with the day or the month first, with the name of a
+/// month, or without a day.
 pub fn has_unsupported_notation(text: &str) -> bool {
     let trimmed = text.trim_matches(|c: char| c.is_whitespace() || "€$£¥%-()".contains(c));
     // Texts that only have a plus sign are phone numbers.

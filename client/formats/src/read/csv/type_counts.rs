@@ -132,8 +132,8 @@ impl TypeCounts {
         }
     }
 
-    /// Counts a number with a decimal comma. Returns whether the text is one. `is_float` means that it is also a float with a
-    /// decimal point.
+    /// Counts a number with a decimal comma. Returns whether the text is one. `is_float` means that it is
+    /// also a float with a decimal point.
     fn add_comma_number(&mut self, text: &str, is_float: bool) -> bool {
         let Some(number) = with_decimal_point(text) else { return false };
         let is_comma_integer = is_canonical_integer(&number);
@@ -185,8 +185,9 @@ impl TypeCounts {
         self.point_example.as_deref().filter(|_| self.has_decimal_point())
     }
 
-    /// Returns a number such as `1.10` if the column also has shorter fractions, such as `1.1`. Neither numbers with a fixed
-    /// number of digits nor the shortest forms of floats look like this, but chapters and versions do.
+    /// Returns a number such as `1.10` if the column also has shorter fractions, such as `1.1`. Neither
+    /// numbers with a fixed number of digits nor the shortest forms of floats look like this, but chapters
+    /// and versions do.
     pub fn padded_number(&self, decimal: DecimalMark) -> Option<&str> {
         let fractions = match decimal {
             DecimalMark::Point | DecimalMark::GroupedPoint => &self.point_fractions,
@@ -196,12 +197,14 @@ impl TypeCounts {
         fractions.padded.as_deref().filter(|_| shortest < longest)
     }
 
-    /// Returns a text such as `100.200.300` if no number has a single point. IP addresses and article numbers look like this.
+    /// Returns a text such as `100.200.300` if no number has a single point. IP addresses and article numbers
+    /// look like this.
     pub fn grouped_code(&self) -> Option<&str> {
         self.grouped_example.as_deref().filter(|_| self.ambiguous_number.is_none())
     }
 
-    /// Returns a cell that prevents a column of numbers or datetimes, if most of the other cells have this type.
+    /// Returns a cell that prevents a column of numbers or datetimes, if most of the other cells have this
+    /// type.
     pub fn outlier(&self) -> Option<Outlier<'_>> {
         let (kind, fitting, example) = if self.numbers >= self.datetimes {
             ("numbers", self.numbers, &self.not_number)
@@ -236,12 +239,14 @@ impl TypeCounts {
         self.cells == self.integers + self.floats && self.cells > comma_numbers || self.has_certain_groups()
     }
 
-    /// Returns whether the column contains only numbers, and some of them have both commas and a point, such as `1,234.56`.
+    /// Returns whether the column contains only numbers, and some of them have both commas and a point, such
+    /// as `1,234.56`.
     fn has_certain_groups(&self) -> bool {
         self.grouped_floats > 0 && self.cells == self.point_numbers()
     }
 
-    /// Returns the number of cells that are numbers with a decimal point or none, also with commas between groups of digits.
+    /// Returns the number of cells that are numbers with a decimal point or none, also with commas between
+    /// groups of digits.
     fn point_numbers(&self) -> u64 {
         self.integers + self.floats + self.grouped_integers + self.grouped_floats
     }
@@ -257,9 +262,9 @@ impl TypeCounts {
         self.ambiguous_number.as_deref().filter(|_| is_all)
     }
 
-    /// Returns the type of the column and its decimal mark. Decimals are text if a float would change one of them. In a file with
-    /// decimal commas, `1.10` is text as well, because it can be a chapter or a time. If the collection declares a number, it has a
-    /// decimal point.
+    /// Returns the type of the column and its decimal mark. Decimals are text if a float would change one of
+    /// them. In a file with decimal commas, `1.10` is text as well, because it can be a chapter or a time. If
+    /// the collection declares a number, it has a decimal point.
     pub fn kind(&self, decimal: DecimalMark) -> (ColumnType, DecimalMark) {
         match self.kind_of_numbers(decimal) {
             (ColumnType::Float, decimal) if self.long_decimal.is_some() => (ColumnType::Text, decimal),
@@ -317,8 +322,8 @@ impl Fractions {
     }
 }
 
-/// Returns whether a text of digits is a code with leading zeros or a phone number. Integers above 2^64 - 1 and short ones with a
-/// plus sign are not codes.
+/// Returns whether a text of digits is a code with leading zeros or a phone number. Integers above 2^64 - 1
+/// and short ones with a plus sign are not codes.
 fn is_code(text: &str) -> bool {
     let digits = text.trim_start_matches('+');
     let is_phone_number = digits.len() < text.len() && digits.len() > PLUS_DIGITS_MAX;
@@ -340,8 +345,9 @@ fn is_canonical_integer(text: &str) -> bool {
             .is_some_and(|number| number.to_string() == text)
 }
 
-/// Returns whether the text is a finite number with a fraction or an exponent, in common notation, such as `1.5`, `.5` or `+3.00`.
-/// Codes such as `1E3` are text: programs write an exponent after a fraction or with a sign, as in `1.5e7` and `1e+20`.
+/// Returns whether the text is a finite number with a fraction or an exponent, in common notation, such as
+/// `1.5`, `.5` or `+3.00`. Codes such as `1E3` are text: programs write an exponent after a fraction or with
+/// a sign, as in `1.5e7` and `1e+20`.
 fn has_decimal_form(text: &str) -> bool {
     let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
     let is_phone_number = text.starts_with('+')

@@ -173,7 +173,8 @@ fn integer(text: &str) -> Option<i64> {
     text.parse().ok().filter(|number: &i64| number.to_string() == text)
 }
 
-/// The names of an object in the order of the file. Row `i` gets row `i` of a vector file, so the order matters.
+/// The names of an object in the order of the file. Row `i` gets row `i` of a vector file, so the order
+/// matters.
 struct Names(Vec<String>);
 
 impl<'de> Deserialize<'de> for Names {

@@ -1,4 +1,5 @@
-//! Converts the results of Chroma and Qdrant to whole records: `{"key": .., "payload": {..}, "vectors": {..}}`.
+//! Converts the results of Chroma and Qdrant to whole records:
+//! `{"key": .., "payload": {..}, "vectors": {..}}`.
 
 use serde_json::{Value as Json, json};
 
@@ -75,7 +76,8 @@ fn add_field(fields: &mut Object, name: &str, value: Option<Json>) {
 /// Returns whether an object has the form of a point of Qdrant with a payload.
 ///
 /// # Errors
-/// Other records also have an id and a payload. Returns an error if the options could select the fields of such a record.
+/// Other records also have an id and a payload. Returns an error if the options could select the fields of
+/// such a record.
 pub fn is_point_with_payload(object: &Object, options: &ReadOptions) -> anyhow::Result<bool> {
     if !is_point(object) || !object.contains_key("payload") {
         return Ok(false);

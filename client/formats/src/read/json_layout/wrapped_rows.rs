@@ -1,4 +1,5 @@
-//! Recognizes `{"rows": [...]}`, as Milvus writes it. Such files can have gigabytes, so the reader streams their rows.
+//! Recognizes `{"rows": [...]}`, as Milvus writes it. Such files can have gigabytes, so the reader streams
+//! their rows.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, Cursor, Read as _};
@@ -12,7 +13,8 @@ pub const START: &[u8] = b"{\"rows\":[";
 /// Number of bytes in which a record with a field `rows` must end. A longer object is a list of rows.
 const PROBE_BYTES: u64 = 4 << 20;
 
-/// Returns whether an input starts with an object that has only the field `rows`, a list of objects. Consumes nothing.
+/// Returns whether an input starts with an object that has only the field `rows`, a list of objects. Consumes
+/// nothing.
 pub fn is_next(input: &mut Input) -> io::Result<bool> {
     let mut probe = Vec::new();
     let mut is_wrapped = read_start(input, &mut probe)?;
@@ -28,7 +30,8 @@ pub fn is_next(input: &mut Input) -> io::Result<bool> {
     Ok(is_wrapped)
 }
 
-/// Reads into `probe` while the input matches [`START`]. Returns whether an object or the end of the list follows it.
+/// Reads into `probe` while the input matches [`START`]. Returns whether an object or the end of the list
+/// follows it.
 fn read_start(input: &mut Input, probe: &mut Vec<u8>) -> io::Result<bool> {
     let mut expected = START.iter();
     for byte in input.take(PROBE_BYTES).bytes() {

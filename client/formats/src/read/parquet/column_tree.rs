@@ -1,14 +1,14 @@
 //! Assigns the values of a Parquet row to their columns.
 //!
-//! The row reader returns some values without their type: timestamps in nanoseconds as integers, and JSON as text. The type of
-//! the column restores it, also for values within lists, structs and maps.
+//! The row reader returns some values without their type: timestamps in nanoseconds as integers, and JSON as
+//! text. The type of the column restores it, also for values within lists, structs and maps.
 
 use parquet::schema::types::Type;
 
 use super::ValueConversion;
 
-/// The columns below a node of the schema. A node with a single child has the same columns as the child, so only nodes with
-/// several children are branches. This covers all ways to write a list.
+/// The columns below a node of the schema. A node with a single child has the same columns as the child, so
+/// only nodes with several children are branches. This covers all ways to write a list.
 #[derive(Debug)]
 pub(super) enum ColumnTree {
     Column(ValueConversion),
@@ -17,7 +17,8 @@ pub(super) enum ColumnTree {
 }
 
 impl ColumnTree {
-    /// Builds the tree of a node. `columns` contains the conversions of the remaining columns, in the order of the schema.
+    /// Builds the tree of a node. `columns` contains the conversions of the remaining columns, in the order
+    /// of the schema.
     pub(super) fn new(node: &Type, columns: &mut impl Iterator<Item = ValueConversion>) -> ColumnTree {
         if node.is_primitive() {
             return ColumnTree::Column(columns.next().unwrap_or(ValueConversion::Plain));

@@ -1,6 +1,7 @@
 //! Reads exported files that another program, such as pandas, wrote again without their metadata.
 //!
-//! Columns with JSON then contain text: geo points, and `payload`, which contains all values that have no other column.
+//! Columns with JSON then contain text: geo points, and `payload`, which contains all values that have no
+//! other column.
 
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
@@ -21,8 +22,8 @@ pub fn has_its_columns(columns: &[Arc<Type>]) -> bool {
         && columns.iter().any(|column| column.name() == PAYLOAD || column.name().starts_with(VECTOR_PREFIX))
 }
 
-/// Replaces the field `payload` by its fields, parses geo points, and removes null values, which exports write for missing fields.
-/// The field `payload` remains if it contains no JSON object.
+/// Replaces the field `payload` by its fields, parses geo points, and removes null values, which exports
+/// write for missing fields. The field `payload` remains if it contains no JSON object.
 pub fn restored(mut fields: Payload) -> Payload {
     let rest = match fields.get(PAYLOAD) {
         Some(Value::Text(text)) => {

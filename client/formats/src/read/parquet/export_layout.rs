@@ -1,4 +1,5 @@
-//! Metadata of Parquet files from `flotilla export`: the schema of the collection, and the columns that are not declared fields.
+//! Metadata of Parquet files from `flotilla export`: the schema of the collection, and the columns that are
+//! not declared fields.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +25,8 @@ pub struct ExportLayout {
     pub expires_at: String,
     /// Names of the vectors by column name.
     pub vectors: BTreeMap<String, String>,
-    /// Whether the column of a field also repeats values in lists, and below names with a dot. Earlier versions omit them.
+    /// Whether the column of a field also repeats values in lists, and below names with a dot. Earlier
+    /// versions omit them.
     #[serde(default)]
     pub has_all_values: bool,
 }

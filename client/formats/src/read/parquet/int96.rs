@@ -1,8 +1,8 @@
 //! Reads INT96 timestamps with nanoseconds.
 //!
-//! Spark, Hive and Impala write timestamps as INT96: a Julian day and the nanoseconds of this day. The row reader of the Parquet
-//! library truncates them to milliseconds. This module reads the same columns a second time, record by record, in step with the
-//! row reader.
+//! Spark, Hive and Impala write timestamps as INT96: a Julian day and the nanoseconds of this day. The row
+//! reader of the Parquet library truncates them to milliseconds. This module reads the same columns a second
+//! time, record by record, in step with the row reader.
 
 use std::cell::Cell;
 
@@ -67,8 +67,8 @@ impl<R: ChunkReader + 'static> Int96Columns<R> {
         self.columns.iter_mut().try_for_each(Int96Column::advance)
     }
 
-    /// Returns the next value of a column in the current record, in nanoseconds since 1970. `column` is the position in the
-    /// list of indexes.
+    /// Returns the next value of a column in the current record, in nanoseconds since 1970. `column` is the
+    /// position in the list of indexes.
     pub(super) fn next_nanos(&self, column: usize) -> Option<i128> {
         let column = self.columns.get(column)?;
         let value = column.values.get(column.next.get())?;

@@ -1,4 +1,5 @@
-//! Restores a named index of pandas whose values have equal steps. pandas stores it only in the metadata, not as a column.
+//! Restores a named index of pandas whose values have equal steps. pandas stores it only in the metadata, not
+//! as a column.
 
 use parquet::file::metadata::FileMetaData;
 use serde::Deserialize;

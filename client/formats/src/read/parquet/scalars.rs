@@ -1,6 +1,7 @@
 //! Converts narrow floats, decimals, UUIDs, dates and times, which records store as numbers or text.
 //!
-//! The packages for Python and TypeScript store the same values. `tests/packages/values.py` contains the table that compares them.
+//! The packages for Python and TypeScript store the same values. `tests/packages/values.py` contains the
+//! table that compares them.
 
 use flotilla_model::record::Value;
 use half::f16;
@@ -18,15 +19,16 @@ const F16_DIGITS: usize = 5;
 
 /// Returns the shortest decimal that denotes `x`, so that 19.99 stays 19.99 instead of 19.989999771118164.
 pub fn shortest_f32(x: f32) -> f64 {
-    // Of two decimals at the same distance, `serde_json` selects the even one, as NumPy does. `format!` does not.
+    // Of two decimals at the same distance, `serde_json` selects the even one, as NumPy does. `format!` does
+    // not.
     serde_json::to_string(&x).ok().and_then(|text| text.parse().ok()).unwrap_or_else(|| x.into())
 }
 
 /// Like [`shortest_f32`], for 16 bits.
 pub fn shortest_f16(x: f16) -> f64 {
     let exact = x.to_f64();
-    // Above a power of two, the floats are twice as far apart as below it. So the nearest decimal can denote the previous
-    // float while a larger one denotes `x`.
+    // Above a power of two, the floats are twice as far apart as below it. So the nearest decimal can denote
+    // the previous float while a larger one denotes `x`.
     let larger = exact * (1.0 + f16::EPSILON.to_f64() / 8.0);
     (0..F16_DIGITS)
         .flat_map(|places| [format!("{exact:.places$e}"), format!("{larger:.places$e}")])
@@ -51,8 +53,8 @@ pub fn date(days: i32) -> Result<Value, String> {
 /// Converts a decimal to an integer if its scale is 0, otherwise to a float.
 ///
 /// # Errors
-/// Returns an error if the number has more digits than the value can contain, instead of rounding it. Unlike in text formats, this
-/// includes the last digits of long fractions, since the type of the column is exact.
+/// Returns an error if the number has more digits than the value can contain, instead of rounding it. Unlike
+/// in text formats, this includes the last digits of long fractions, since the type of the column is exact.
 pub fn decimal(decimal: &Decimal) -> Result<Value, String> {
     let scale = usize::try_from(decimal.scale()).ok().filter(|scale| *scale <= DIGITS_MAX);
     let scale = scale.ok_or_else(|| format!("a decimal with scale {}", decimal.scale()))?;
@@ -69,14 +71,16 @@ pub fn decimal(decimal: &Decimal) -> Result<Value, String> {
     }
 }
 
-/// Formats a float with as few digits as distinguish it from others, and adds zeros up to `scale` digits of the fraction.
+/// Formats a float with as few digits as distinguish it from others, and adds zeros up to `scale` digits of
+/// the fraction.
 fn padded(float: f64, scale: usize) -> String {
     let shortest = float.to_string();
     let (integer, fraction) = shortest.split_once('.').unwrap_or((shortest.as_str(), ""));
     format!("{integer}.{fraction:0<scale$}")
 }
 
-/// Formats a big-endian integer in two's complement, divided by 10^`scale`, with all `scale` digits of the fraction.
+/// Formats a big-endian integer in two's complement, divided by 10^`scale`, with all `scale` digits of the
+/// fraction.
 fn decimal_text(bytes: &[u8], scale: usize) -> Result<String, String> {
     let is_negative = bytes.first().is_some_and(|byte| byte & 0x80 != 0);
     let mut digits = vec![0_u8];

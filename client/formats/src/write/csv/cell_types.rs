@@ -1,8 +1,8 @@
 //! Decides whether an import reads the cells of a CSV column as the values that the export has written.
 //!
-//! A column has one type, which the import infers from its cells unless the collection declares it. If the cells of a text column
-//! could be numbers, booleans or missing values, the export marks the column as text: it writes the name in quotes. Other programs
-//! ignore these quotes.
+//! A column has one type, which the import infers from its cells unless the collection declares it. If the
+//! cells of a text column could be numbers, booleans or missing values, the export marks the column as text:
+//! it writes the name in quotes. Other programs ignore these quotes.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,9 @@
 //! Selects the type of the Parquet column of a declared field, and moves the values of the field into it.
 //!
-//! A field can contain single values and lists, and also values of another type: those of a lenient field, and those that were
-//! written before its declaration. A column has one type, and null must only mean that a record has no value. So a first pass over
-//! the records selects the narrowest form that contains all values: single values, lists, or JSON.
+//! A field can contain single values and lists, and also values of another type: those of a lenient field,
+//! and those that were written before its declaration. A column has one type, and null must only mean that a
+//! record has no value. So a first pass over the records selects the narrowest form that contains all values:
+//! single values, lists, or JSON.
 
 use flotilla_model::record::{FLOAT_INTEGERS_END, Payload, Value};
 use flotilla_model::schema::{FieldType, datetime_micros};
@@ -131,7 +132,8 @@ impl FieldColumn {
         }
     }
 
-    /// Returns the elements of a cell: one, or those of a list, in which `None` is null. Returns `None` if the payload has no value.
+    /// Returns the elements of a cell: one, or those of a list, in which `None` is null. Returns `None` if
+    /// the payload has no value.
     ///
     /// # Errors
     /// Returns an error if the column cannot contain the value.
@@ -153,7 +155,8 @@ impl FieldColumn {
         }
     }
 
-    /// Removes the value from a payload if an import restores it exactly from its cell. Also removes maps that become empty.
+    /// Removes the value from a payload if an import restores it exactly from its cell. Also removes maps
+    /// that become empty.
     pub fn remove_exact(&self, payload: &mut Payload) {
         // Programs that write the file again turn JSON into text, so the payload keeps these values.
         if !self.has_other_types() {

@@ -1,4 +1,5 @@
-//! Generates the section `config` in the schema of the chart: `UPDATE_GENERATED=1 cargo test -p flotilla --lib` writes it.
+//! Generates the section `config` in the schema of the chart:
+//! `UPDATE_GENERATED=1 cargo test -p flotilla --lib` writes it.
 
 use serde_json::{Map, Value as Json, json};
 
@@ -29,7 +30,8 @@ fn key_schema(key: &Key) -> Json {
     }
 }
 
-/// Returns the schema of the section with these keys, with one line per key. `depth` is the number of names before those of its fields.
+/// Returns the schema of the section with these keys, with one line per key. `depth` is the number of names
+/// before those of its fields.
 fn section_schema(keys: &[&Key], depth: usize) -> String {
     let indent = "  ".repeat(depth + 2);
     let mut fields = Vec::new();

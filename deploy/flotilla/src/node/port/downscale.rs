@@ -1,12 +1,12 @@
 //! `/prepare-downscale`: the endpoint that Grafana's rollout-operator calls before it removes pods.
 //!
-//! `POST` starts to drain this node and all nodes with higher ordinals. The response is 503 while replicas move away. It is 200
-//! with `{"timestamp": SECONDS}`, the time since when the node can be removed without data loss. `DELETE` cancels the drain, if
-//! there is one. `GET` returns the state and changes nothing. So the operator's webhook rejects a downscale, and its delayed
-//! downscale waits, until the data has moved.
+//! `POST` starts to drain this node and all nodes with higher ordinals. The response is 503 while replicas
+//! move away. It is 200 with `{"timestamp": SECONDS}`, the time since when the node can be removed without
+//! data loss. `DELETE` cancels the drain, if there is one. `GET` returns the state and changes nothing. So
+//! the operator's webhook rejects a downscale, and its delayed downscale waits, until the data has moved.
 //!
-//! With authentication, `POST` and `DELETE` require admin rights on the whole cluster. Only this process stores the timestamp.
-//! After a restart it is later, which only makes the operator wait longer.
+//! With authentication, `POST` and `DELETE` require admin rights on the whole cluster. Only this process
+//! stores the timestamp. After a restart it is later, which only makes the operator wait longer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -172,8 +172,8 @@ impl Tree {
         }
     }
 
-    /// Returns all files with a name and removes folders without one. Call it only after a power failure, when no file is
-    /// open.
+    /// Returns all files with a name and removes folders without one. Call it only after a power failure,
+    /// when no file is open.
     pub(super) fn linked_files(&mut self) -> BTreeSet<u64> {
         let mut files = BTreeSet::new();
         let mut folders = BTreeSet::from([ROOT]);

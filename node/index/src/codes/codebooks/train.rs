@@ -1,4 +1,5 @@
-//! k-means for one subvector: initialisation with k-means++ (Arthur & Vassilvitskii, 2007), then Lloyd's algorithm.
+//! k-means for one subvector: initialisation with k-means++ (Arthur & Vassilvitskii, 2007), then Lloyd's
+//! algorithm.
 
 use super::super::super::distance::product_kernels::{
     CENTROIDS_MAX, CentroidBlock, LANES, PRODUCT_KERNELS, SUBVECTOR_DIMS,
@@ -21,8 +22,8 @@ pub fn sample_rows(rows: usize, seed: u64) -> Vec<u32> {
     intervals.map(|(start, len)| (start + (next(&mut state) % len.max(1) as u64) as usize) as u32).collect()
 }
 
-/// Writes at most `count` centroids of the points, and half of their squared lengths. If there are fewer distinct points, the
-/// remaining entries are not changed.
+/// Writes at most `count` centroids of the points, and half of their squared lengths. If there are fewer
+/// distinct points, the remaining entries are not changed.
 pub fn train_codebook(
     points: &[Point],
     count: usize,
@@ -54,8 +55,8 @@ pub fn train_codebook(
     }
 }
 
-/// Chooses the initial centroids. The probability of a point is proportional to its squared distance from the centroids chosen
-/// before. Returns fewer than `count` if there are fewer distinct points.
+/// Chooses the initial centroids. The probability of a point is proportional to its squared distance from the
+/// centroids chosen before. Returns fewer than `count` if there are fewer distinct points.
 fn initial_centroids(points: &[Point], count: usize, mut state: u64) -> Vec<Point> {
     let mut chosen: Vec<Point> = Vec::with_capacity(count);
     let mut distances = vec![f32::INFINITY; points.len()];

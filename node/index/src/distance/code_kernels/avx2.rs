@@ -15,8 +15,9 @@ fn load(values: &[i8; 32]) -> __m256i {
     unsafe { _mm256_loadu_si256(values.as_ptr().cast()) }
 }
 
-/// Adds the products of 32 pairs. The instruction multiplies unsigned with signed bytes, so this passes the magnitudes of the
-/// query and moves its signs to the row. Two products add up to at most 2 x 127 x 127, which fits into 16 bits.
+/// Adds the products of 32 pairs. The instruction multiplies unsigned with signed bytes, so this passes the
+/// magnitudes of the query and moves its signs to the row. Two products add up to at most 2 x 127 x 127,
+/// which fits into 16 bits.
 #[inline]
 #[target_feature(enable = "avx2")]
 fn step(sum: __m256i, magnitude: __m256i, query: __m256i, row: __m256i) -> __m256i {
@@ -106,8 +107,8 @@ pub(super) fn planes(
 /// Number of words whose bit counts (up to 8 per byte) fit into a byte.
 const WORDS: usize = 31;
 
-/// Returns the weighted bit count of the query's planes and a sketch. It processes the four planes of a word at once and counts
-/// the bits of each half byte with a lookup table.
+/// Returns the weighted bit count of the query's planes and a sketch. It processes the four planes of a word
+/// at once and counts the bits of each half byte with a lookup table.
 #[inline]
 #[target_feature(enable = "avx2")]
 fn planes_sum(planes: &[[u64; PLANES]], bits: &[u8]) -> u32 {
@@ -142,8 +143,9 @@ pub(super) fn rows_within_bound(
     super::rows_within_bound(&sketches(counts, block.sketches), block, condition)
 }
 
-/// Returns the sums of 32 sketches. It adds bytes in 16-bit lanes: each lane also contains its odd byte times 256, so the odd
-/// bytes are summed separately and subtracted at the end. The two halves of a register contain the two groups of a pair.
+/// Returns the sums of 32 sketches. It adds bytes in 16-bit lanes: each lane also contains its odd byte times
+/// 256, so the odd bytes are summed separately and subtracted at the end. The two halves of a register
+/// contain the two groups of a pair.
 #[inline]
 #[target_feature(enable = "avx2")]
 pub(super) fn sketches(counts: &[NibblePair], sketches: &[NibblePair]) -> [u16; SLOTS] {

@@ -1,5 +1,6 @@
-//! Kernels for quantized codes on x86-64 with AVX-512. They are twice as wide as those for AVX2, multiply bytes with one
-//! instruction (VNNI), count set bits with another (VPOPCNTDQ), and load the ends of rows with masks.
+//! Kernels for quantized codes on x86-64 with AVX-512. They are twice as wide as those for AVX2, multiply
+//! bytes with one instruction (VNNI), count set bits with another (VPOPCNTDQ), and load the ends of rows with
+//! masks.
 
 use std::arch::x86_64::*;
 
@@ -26,9 +27,9 @@ fn load(values: &[i8]) -> __m512i {
 /// Offset that makes the bytes of a row unsigned.
 const UNSIGNED_OFFSET: i32 = 128;
 
-/// Adds the products of 64 pairs. The instruction multiplies unsigned with signed bytes, so this adds 128 to each byte of the
-/// row. The caller subtracts the excess, 128 times the sum of the query's bytes. Sums may wrap; the final result is correct if
-/// it fits.
+/// Adds the products of 64 pairs. The instruction multiplies unsigned with signed bytes, so this adds 128 to
+/// each byte of the row. The caller subtracts the excess, 128 times the sum of the query's bytes. Sums may
+/// wrap; the final result is correct if it fits.
 #[inline]
 #[target_feature(enable = "avx512f,avx512bw,avx512vnni")]
 fn step(sum: __m512i, query: __m512i, row: __m512i) -> __m512i {
@@ -67,8 +68,8 @@ pub(super) fn bytes(query: &[i8], row: &[i8]) -> i32 {
 
 #[target_feature(enable = "avx512f,avx512bw,avx512vnni")]
 pub(super) fn bytes_four(query: &[i8], rows: &[&[i8]; 4]) -> [i32; 4] {
-    // Do not pass closures with vector registers to library functions such as `map`: those are compiled without AVX-512, so
-    // they cannot inline the closure.
+    // Do not pass closures with vector registers to library functions such as `map`: those are compiled
+    // without AVX-512, so they cannot inline the closure.
     let (query, [a, b, c, d]) = truncate_to_shortest(query, rows);
     let (query, rest) = query.as_chunks::<64>();
     let a = a.as_chunks::<64>();
@@ -159,7 +160,8 @@ fn planes_sum(planes: &[[u64; PLANES]], bits: &[u8]) -> u32 {
 
 const HALF: usize = SLOTS / 2;
 
-/// Returns the mask of 16 rows that satisfy the condition of [`BoundCondition`]. The order of operations is the same in every family.
+/// Returns the mask of 16 rows that satisfy the condition of [`BoundCondition`]. The order of operations is
+/// the same in every family.
 #[inline]
 #[target_feature(enable = "avx512f")]
 fn half_within_bound(sums: __m256i, half: usize, block: &SketchBlock<'_>, condition: &BoundCondition) -> u16 {
@@ -214,9 +216,9 @@ fn load_pairs(pairs: &[NibblePair; 2]) -> __m512i {
     unsafe { _mm512_loadu_si512(pairs.as_ptr().cast()) }
 }
 
-/// Returns the sums of the first 16 sketches and of the other 16. It adds bytes in 16-bit lanes: each lane also contains its
-/// odd byte times 256, so the odd bytes are summed separately and subtracted at the end. The four quarters of a register
-/// contain the groups of two pairs.
+/// Returns the sums of the first 16 sketches and of the other 16. It adds bytes in 16-bit lanes: each lane
+/// also contains its odd byte times 256, so the odd bytes are summed separately and subtracted at the end.
+/// The four quarters of a register contain the groups of two pairs.
 #[inline]
 #[target_feature(enable = "avx512f,avx512bw,avx512vl")]
 fn sums(counts: &[NibblePair], sketches: &[NibblePair]) -> [__m256i; 2] {

@@ -50,7 +50,8 @@ fn multiply_block<const ROWS: usize>(
             let columns = _mm256_set1_epi32(unsafe { row.add(position).read_unaligned() });
             let magnitudes = _mm256_abs_epi8(columns);
             for (sum, half) in sums.iter_mut().zip(halves) {
-                // The instruction multiplies unsigned with signed bytes, so the signs of the left row move to the tile.
+                // The instruction multiplies unsigned with signed bytes, so the signs of the left row move to
+                // the tile.
                 let pairs = _mm256_maddubs_epi16(magnitudes, _mm256_sign_epi8(half, columns));
                 *sum = _mm256_add_epi32(*sum, _mm256_madd_epi16(pairs, ones));
             }

@@ -68,7 +68,8 @@ fn multiply_panel<const TILES: usize>(
     }
 }
 
-/// Multiplies the first `ROWS` left rows with the tiles, and returns `ROWS`. Each sum begins at the start of its left row.
+/// Multiplies the first `ROWS` left rows with the tiles, and returns `ROWS`. Each sum begins at the start of
+/// its left row.
 #[inline]
 #[target_feature(enable = "avx512f,avx512vnni")]
 fn multiply_block<const TILES: usize, const ROWS: usize>(

@@ -1,5 +1,5 @@
-//! Sums over packed bytes and bits, and the cosine, which needs three sums. For 16-bit floats the family uses the kernels of
-//! [`super::super::scalar`], which the compiler vectorises.
+//! Sums over packed bytes and bits, and the cosine, which needs three sums. For 16-bit floats the family uses
+//! the kernels of [`super::super::scalar`], which the compiler vectorises.
 
 use std::arch::aarch64::*;
 

@@ -70,8 +70,8 @@ fn totals(a: __m256i, b: __m256i, c: __m256i, d: __m256i) -> [i32; 4] {
     totals
 }
 
-/// Adds the remaining values at the end of the rows, and converts the sums to results. For each row, the sums are: the terms,
-/// the squares of the query, and the squares of the row.
+/// Adds the remaining values at the end of the rows, and converts the sums to results. For each row, the sums
+/// are: the terms, the squares of the query, and the squares of the row.
 #[inline(always)]
 fn finish_rows<const OP: u8, const N: usize>(
     [mut sums, mut query_squares, mut squares]: [[i32; 4]; 3],

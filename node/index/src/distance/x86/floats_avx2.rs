@@ -1,5 +1,5 @@
-//! Sums over floats with AVX2, eight values at a time. `WORDS` is the number of words that contain eight values: 8, or 4 for
-//! 16-bit floats, which are widened on load.
+//! Sums over floats with AVX2, eight values at a time. `WORDS` is the number of words that contain eight
+//! values: 8, or 4 for 16-bit floats, which are widened on load.
 
 use std::arch::x86_64::*;
 
@@ -9,7 +9,8 @@ use super::super::{COSINE, DOT, L1, L2, finish_floats, padded, truncate_to_short
 #[target_feature(enable = "avx2,f16c")]
 fn load<const WORDS: usize>(values: &[f32; WORDS]) -> __m256 {
     const { assert!(WORDS == 8 || WORDS == 4) };
-    // SAFETY: the array is 32 or 16 readable bytes, exactly the bytes that are read, and the loads need no alignment.
+    // SAFETY: the array is 32 or 16 readable bytes, exactly the bytes that are read, and the loads need no
+    // alignment.
     unsafe {
         match WORDS {
             8 => _mm256_loadu_ps(values.as_ptr()),

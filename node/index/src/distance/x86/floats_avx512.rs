@@ -1,5 +1,5 @@
-//! Sums over floats with AVX-512, 16 values at a time. `WORDS` is the number of words that contain 16 values: 16, or 8 for
-//! 16-bit floats, which are widened on load.
+//! Sums over floats with AVX-512, 16 values at a time. `WORDS` is the number of words that contain 16 values:
+//! 16, or 8 for 16-bit floats, which are widened on load.
 
 use std::arch::x86_64::*;
 
@@ -9,7 +9,8 @@ use super::super::{COSINE, DOT, L1, L2, finish_floats, padded, truncate_to_short
 #[target_feature(enable = "avx512f")]
 fn load<const WORDS: usize>(values: &[f32; WORDS]) -> __m512 {
     const { assert!(WORDS == 16 || WORDS == 8) };
-    // SAFETY: the array is 64 or 32 readable bytes, exactly the bytes that are read, and the loads need no alignment.
+    // SAFETY: the array is 64 or 32 readable bytes, exactly the bytes that are read, and the loads need no
+    // alignment.
     unsafe {
         match WORDS {
             16 => _mm512_loadu_ps(values.as_ptr()),

@@ -1,4 +1,5 @@
-//! The clients of the simulated cluster: they write, repeat requests, and maintain a model of the expected records.
+//! The clients of the simulated cluster: they write, repeat requests, and maintain a model of the expected
+//! records.
 
 use std::collections::{BTreeMap, BTreeSet};
 

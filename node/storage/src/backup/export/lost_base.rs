@@ -1,7 +1,8 @@
 //! Describes changes without the earlier view: after a restart, or on a new leader.
 //!
-//! A row's version is the log index of its write on all replicas, so the versions show the written rows. Deleted rows leave no trace.
-//! If some earlier records are gone, the export therefore lists the keys of the remaining ones.
+//! A row's version is the log index of its write on all replicas, so the versions show the written rows.
+//! Deleted rows leave no trace. If some earlier records are gone, the export therefore lists the keys of the
+//! remaining ones.
 //!
 //! The content digest requires a read of all records. The export does not wait for it: see [`PendingDigest`].
 
@@ -35,8 +36,8 @@ impl PendingDigest {
 }
 
 impl Export {
-    /// Describes the changes since `base`, which must be an earlier state of the same log. `owned_keys` contains the keys that the
-    /// partition owns now. Returns `None` if the rows contradict `base`.
+    /// Describes the changes since `base`, which must be an earlier state of the same log. `owned_keys`
+    /// contains the keys that the partition owns now. Returns `None` if the rows contradict `base`.
     pub fn changes_without_view(
         rows: OwnedRows,
         owned_keys: &KeySet,

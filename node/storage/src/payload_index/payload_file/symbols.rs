@@ -1,7 +1,8 @@
 //! Symbol tables, which compress short texts one by one.
 //!
-//! LZ4 and zstd only find repetitions within a payload, and a short text has few. FSST (Boncz, Neumann and Leis, VLDB 2020)
-//! replaces the 255 most useful substrings of many payloads by one byte each. Measured with passages of 320 bytes:
+//! LZ4 and zstd only find repetitions within a payload, and a short text has few. FSST (Boncz, Neumann and
+//! Leis, VLDB 2020) replaces the 255 most useful substrings of many payloads by one byte each. Measured with
+//! passages of 320 bytes:
 //!
 //! | method | size | compression | decompression |
 //! |---|---|---|---|
@@ -10,8 +11,9 @@
 //! | zstd with that dictionary | 56 % | 13 µs | 5.6 µs |
 //! | FSST | 48 % | 3.5 µs | 0.7 µs |
 //!
-//! A table applies from its first row up to the first row of the next table. Its stored form has 256 words of 8 bytes: the
-//! first row, and the symbols, padded with zeros. Only the symbol for the byte 0 ends with a zero.
+//! A table applies from its first row up to the first row of the next table. Its stored form has 256 words of
+//! 8 bytes: the first row, and the symbols, padded with zeros. Only the symbol for the byte 0 ends with a
+//! zero.
 
 use fsst::{Compressor, Decompressor, ESCAPE_CODE, Symbol};
 

@@ -1,11 +1,11 @@
 //! Writes a payload file, and chooses the compression of its rows.
 //!
-//! The rows form *runs* of [`RUN_BYTES`]. The writer buffers the first rows of each run as a sample, and trains a symbol table
-//! on them. The run uses the table only if it clearly beats the configured method on the sample. So short records and long
-//! documents get no table.
+//! The rows form *runs* of [`RUN_BYTES`]. The writer buffers the first rows of each run as a sample, and
+//! trains a symbol table on them. The run uses the table only if it clearly beats the configured method on
+//! the sample. So short records and long documents get no table.
 //!
-//! A table contains substrings of its rows. Only a merge that keeps all rows copies tables, so deleted text leaves the files
-//! together with its rows.
+//! A table contains substrings of its rows. Only a merge that keeps all rows copies tables, so deleted text
+//! leaves the files together with its rows.
 
 use std::collections::HashMap;
 use std::io::Write as _;
@@ -28,7 +28,8 @@ use crate::{Compression, Fault};
 
 /// Minimum size of a payload for LZ4 and zstd, in bytes.
 const COMPRESSED_BYTES_MIN: usize = 256;
-/// Sizes of the payloads that a symbol table compresses. Longer ones contain enough repetitions for the other methods.
+/// Sizes of the payloads that a symbol table compresses. Longer ones contain enough repetitions for the other
+/// methods.
 const SHORT_BYTES: RangeInclusive<usize> = 128..=4_096;
 /// Uncompressed size of a run. The training costs about 5 % of the time that its compression takes.
 const RUN_BYTES: usize = 8 << 20;
@@ -38,7 +39,8 @@ const SAMPLE_BYTES: usize = 128 << 10;
 const SAMPLE_PERCENT_MAX: usize = 85;
 /// If a table shrinks a payload to this percentage, the writer does not try LZ4, which is rarely better then.
 const SUFFICIENT_PERCENT: usize = 62;
-/// A merge copies the tables of a file with this many bytes of payloads per table. Each table needs 2.3 kB of memory.
+/// A merge copies the tables of a file with this many bytes of payloads per table. Each table needs 2.3 kB of
+/// memory.
 const COPIED_BYTES_MIN: usize = 1 << 20;
 
 /// Writes the payload file of `dir` with all rows of the sealed folders `sources`, in order.
@@ -232,7 +234,8 @@ impl PayloadPacker {
         }
     }
 
-    /// Packs a payload without its field names. Fails if there are too many shapes, or if the payload is invalid.
+    /// Packs a payload without its field names. Fails if there are too many shapes, or if the payload is
+    /// invalid.
     fn pack_by_shape(&mut self, payload: &[u8]) -> Result<(), InvalidPayload> {
         let (expires, mut rest) = split_expiry(payload);
         self.key.clear();
@@ -325,7 +328,8 @@ impl RowCompressor {
         alone.map_or(packed, |len| &self.compressed[..len])
     }
 
-    /// Compresses a packed payload into the buffer with the configured method. Returns the new size if it is smaller.
+    /// Compresses a packed payload into the buffer with the configured method. Returns the new size if it is
+    /// smaller.
     fn compress_alone(&mut self, packed: &[u8]) -> Option<usize> {
         let RowCompressor { compressed, compression, zstd, .. } = self;
         compressed.clear();
@@ -336,7 +340,8 @@ impl RowCompressor {
         compressed.push(if zstd.is_some() { ZSTD } else { LZ4 });
         push_varint(compressed, packed.len() as u64);
         let header_len = compressed.len();
-        // LZ4 needs a buffer for the worst case. zstd fails if the result does not fit, which means that it is not smaller.
+        // LZ4 needs a buffer for the worst case. zstd fails if the result does not fit, which means that it
+        // is not smaller.
         compressed.resize(header_len + lz4_flex::block::get_maximum_output_size(packed.len()), 0);
         let output = &mut compressed[header_len..];
         let len = match zstd {

@@ -1,4 +1,5 @@
-//! Tests that compare filters on rows in memory with their definition, with the same values and filters as for sealed rows.
+//! Tests that compare filters on rows in memory with their definition, with the same values and filters as
+//! for sealed rows.
 
 use super::*;
 use crate::growing::GrowingSegment;

@@ -13,7 +13,8 @@ const ENGLISH: NativeRules = NativeRules {
     is_legacy: false,
 };
 
-/// The top-level fields of the test payloads. Paths such as `disks.name` also lead into the maps of other fields.
+/// The top-level fields of the test payloads. Paths such as `disks.name` also lead into the maps of other
+/// fields.
 pub(super) const TOP_LEVEL_FIELDS: &[(&str, FieldType)] = &[
     ("word", FieldType::Keyword),
     ("whole", FieldType::Integer),

@@ -1,4 +1,5 @@
-//! Inverts texts in memory. Each word costs one lookup in a hash table, and each different word is stemmed once.
+//! Inverts texts in memory. Each word costs one lookup in a hash table, and each different word is stemmed
+//! once.
 
 use flotilla_model::filter::FieldCondition;
 use flotilla_model::fulltext::{Analyzer, Tokenizer, hides_parts};
@@ -131,7 +132,8 @@ impl WordIndexBuilder {
         sections.finish()
     }
 
-    /// Returns the row and the position of all occurrences, by the number of their form, and the start of each form and of the end.
+    /// Returns the row and the position of all occurrences, by the number of their form, and the start of
+    /// each form and of the end.
     fn invert(&self) -> (Vec<[u32; 2]>, Vec<usize>) {
         // A counting sort, which keeps the order within a form.
         let mut starts = vec![0; self.numbers.len() + 1];

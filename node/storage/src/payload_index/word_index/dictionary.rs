@@ -1,5 +1,5 @@
-//! The sorted words of an index. A dictionary has three sections: the values; for each word and once more for the end, the offsets of
-//! its text and of its value (u64 each); and the texts without separators.
+//! The sorted words of an index. A dictionary has three sections: the values; for each word and once more for
+//! the end, the offsets of its text and of its value (u64 each); and the texts without separators.
 
 use std::ops::Range;
 
@@ -40,7 +40,8 @@ impl<'a> Dictionary<'a> {
         self.range(ordinal, 1)
     }
 
-    /// Returns the first ordinal in `range` of a word that fails the test. All words that pass it must come first.
+    /// Returns the first ordinal in `range` of a word that fails the test. All words that pass it must come
+    /// first.
     fn partition_point(self, mut range: Range<usize>, passes: impl Fn(&[u8]) -> bool) -> usize {
         while !range.is_empty() {
             let middle = range.start.midpoint(range.end);
@@ -103,8 +104,8 @@ impl<'a> Dictionary<'a> {
         std::str::from_utf8(self.word(ordinal)).unwrap_or_default()
     }
 
-    /// Walks the sorted words like a trie. It keeps the edit distances for the beginning that a word shares with the previous one, and
-    /// skips all words with a beginning that cannot match.
+    /// Walks the sorted words like a trie. It keeps the edit distances for the beginning that a word shares
+    /// with the previous one, and skips all words with a beginning that cannot match.
     fn visit_similar(
         self,
         mut ordinals: Range<usize>,

@@ -79,7 +79,8 @@ impl WordIndex {
         Ok(Bitset::with_rows(self.rows() as usize, found.map(|(row, _)| row)))
     }
 
-    /// Returns the rows that may contain a run of letters and digits: see [`hides_parts`](flotilla_model::fulltext::hides_parts).
+    /// Returns the rows that may contain a run of letters and digits: see
+    /// [`hides_parts`](flotilla_model::fulltext::hides_parts).
     fn with_part(&self, part: &str) -> Result<Option<PartialMatch>, Fault> {
         if part.is_empty() {
             return Ok(None);

@@ -1,4 +1,5 @@
-//! Counts the occurrences of a [pattern](flotilla_model::fulltext::Pattern): a word with its alternatives, or a phrase.
+//! Counts the occurrences of a [pattern](flotilla_model::fulltext::Pattern): a word with its alternatives, or
+//! a phrase.
 
 use std::ops::Range;
 
@@ -103,7 +104,8 @@ impl<'a> PatternReader<'a> {
         }
     }
 
-    /// Sets `counts` to the number of occurrences in each of `rows`, which ascend. After a cancellation, they can be too low.
+    /// Sets `counts` to the number of occurrences in each of `rows`, which ascend. After a cancellation, they
+    /// can be too low.
     pub fn count_occurrences(&mut self, rows: &[u32], counts: &mut Vec<u32>) {
         if self.others.is_empty() {
             return self.rarest.count_occurrences(rows, counts);

@@ -1,5 +1,5 @@
-//! Writes the sections of a word index in their order, as a stream. Only the lengths, one list and the words of one dictionary stay
-//! in memory.
+//! Writes the sections of a word index in their order, as a stream. Only the lengths, one list and the words
+//! of one dictionary stay in memory.
 
 use flotilla_index::postings::{PostingsWriter, push_varint};
 

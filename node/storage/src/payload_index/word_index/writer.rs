@@ -1,5 +1,5 @@
-//! Merges word indexes, and writes them to memory or to files. A merge joins the lists without reading any text, and returns the same
-//! bytes as indexing all rows at once.
+//! Merges word indexes, and writes them to memory or to files. A merge joins the lists without reading any
+//! text, and returns the same bytes as indexing all rows at once.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -16,7 +16,8 @@ use super::sections::{ByteSink, FORMS, HIDDEN, SEVERAL, SectionWriter, TERMS};
 use super::{IN_MEMORY, WordIndex};
 use crate::Fault;
 
-/// Writes the index of any number of rows with limited memory. The caller decides when to move the collected rows to a temporary file.
+/// Writes the index of any number of rows with limited memory. The caller decides when to move the collected
+/// rows to a temporary file.
 pub(crate) struct WordIndexWriter {
     field: TextField,
     path: PathBuf,
@@ -105,8 +106,8 @@ fn write_file(path: &Path, write: impl FnOnce(&mut ByteSink<'_>) -> Result<(), F
     write(&mut |bytes| file.write_all(bytes).map_err(|error| Fault::io(path, &error)))
 }
 
-/// The file loses its name at once, and its space when the index is dropped. Reads must also work on a full disk, so the index is in
-/// memory if the file cannot be written.
+/// The file loses its name at once, and its space when the index is dropped. Reads must also work on a full
+/// disk, so the index is in memory if the file cannot be written.
 fn in_temporary_file(
     path: &Path,
     write: impl Fn(&mut ByteSink<'_>) -> Result<(), Fault>,
@@ -163,7 +164,8 @@ fn merge(parts: &[Arc<WordIndex>], sink: &mut ByteSink<'_>) -> Result<(), Fault>
     sections.finish()
 }
 
-/// Visits the words of one dictionary of all parts in ascending order, each with the parts that contain it and its value in them.
+/// Visits the words of one dictionary of all parts in ascending order, each with the parts that contain it
+/// and its value in them.
 fn for_each_word(
     parts: &[Arc<WordIndex>],
     section: usize,

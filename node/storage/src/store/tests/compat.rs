@@ -1,8 +1,8 @@
 //! Tests that a partition's folder written by an earlier version opens with the same content.
 //!
-//! `tests/compat/<version>/` contains such a folder, with vectors of every kind, fields with every kind of index, deleted records
-//! and expiring records. A release that changes the format must still read it or replace it:
-//! `cargo test -p flotilla-storage --lib -- --ignored write_a_fixture` writes a new one.
+//! `tests/compat/<version>/` contains such a folder, with vectors of every kind, fields with every kind of
+//! index, deleted records and expiring records. A release that changes the format must still read it or
+//! replace it: `cargo test -p flotilla-storage --lib -- --ignored write_a_fixture` writes a new one.
 
 use std::path::PathBuf;
 

@@ -107,7 +107,8 @@ fn nearest(view: &View, name: &str, query: &[f32], method: Method) -> Vec<(f32, 
     found
 }
 
-/// For each vector and method: of the 10 nearest records, the fraction of those without copies that a search finds.
+/// For each vector and method: of the 10 nearest records, the fraction of those without copies that a search
+/// finds.
 fn recalls(view: &View) -> Vec<(String, f64)> {
     let spec = spec();
     let mut recalls = Vec::new();

@@ -25,7 +25,8 @@ fn segments(dir: &Path) -> Vec<String> {
     names
 }
 
-/// Applies commands, and freezes and seals after every `interval` of them. Returns the expected content after each command.
+/// Applies commands, and freezes and seals after every `interval` of them. Returns the expected content after
+/// each command.
 fn fill(store: &Store, rng: &mut TestRandom, commands: u64, interval: u64) -> Vec<Oracle> {
     let mut states = vec![Oracle::default()];
     for index in 1..=commands {
@@ -41,7 +42,8 @@ fn fill(store: &Store, rng: &mut TestRandom, commands: u64, interval: u64) -> Ve
     states
 }
 
-/// Opens the folder. Checks that it contains the state at the manifest's index, and that no other files remain.
+/// Opens the folder. Checks that it contains the state at the manifest's index, and that no other files
+/// remain.
 fn assert_restores(dir: &Path, index: LogIndex, states: &[Oracle], rng: &mut TestRandom) {
     let (store, restored) = open(dir);
     assert_eq!(restored.applied, index);
@@ -67,8 +69,8 @@ fn crash_during_seal_is_recovered() {
     let manifest = fs::read(store_dir.join(MANIFEST)).unwrap();
     assert_restores(&store_dir, 12, &states, &mut rng);
 
-    // The segment's folder exists, but the manifest is still the old one. A new one may exist under its temporary name, complete
-    // or truncated.
+    // The segment's folder exists, but the manifest is still the old one. A new one may exist under its
+    // temporary name, complete or truncated.
     let store_dir = dir.path().join("q");
     let mut rng = TestRandom::new(5);
     let (store, _) = open(&store_dir);

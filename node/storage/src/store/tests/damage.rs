@@ -1,4 +1,5 @@
-//! Tests that flip a byte in each kind of file, at many positions: the store must detect the damage or return correct data.
+//! Tests that flip a byte in each kind of file, at many positions: the store must detect the damage or return
+//! correct data.
 
 use std::fs;
 use std::path::PathBuf;
@@ -44,7 +45,8 @@ fn read_everything(view: &View) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Checks that returned rows equal the oracle's; reads may also fail. Returns the number of vectors that could not be read.
+/// Checks that returned rows equal the oracle's; reads may also fail. Returns the number of vectors that
+/// could not be read.
 fn compare_returned_rows(view: &View, oracle: &Oracle) -> usize {
     let mut unreadable = 0;
     for segment in view.segments() {

@@ -1,4 +1,5 @@
-//! Tests that compare digests with sums over the map of records, in stores that seal and merge at different times.
+//! Tests that compare digests with sums over the map of records, in stores that seal and merge at different
+//! times.
 
 use super::*;
 use crate::digest::{DeepDigestScan, Digest, deep_row_mark, recount, row_mark};

@@ -43,7 +43,8 @@ fn deletions_alone_are_durable() {
     let view = store.view();
     assert_eq!((view.live(), view.find(&1.into()).unwrap()), (1, None));
     assert!(view.find(&2.into()).unwrap().is_some());
-    // Half of the rows are deleted, so the segment is rewritten. After the last row is deleted, it is removed.
+    // Half of the rows are deleted, so the segment is rewritten. After the last row is deleted, it is
+    // removed.
     assert!(store.compact(&Progress::new()).unwrap());
     assert_eq!(store.view().segment(0).unwrap().rows(), 1);
     store.delete(3, &[2.into()]).unwrap();

@@ -1,5 +1,5 @@
-//! Tests for uuid, geo and language text fields that are declared after some rows were sealed: filters return the same rows
-//! before and after the segments are rewritten, and after a restart.
+//! Tests for uuid, geo and language text fields that are declared after some rows were sealed: filters return
+//! the same rows before and after the segments are rewritten, and after a restart.
 
 use flotilla_model::filter::Filter;
 use flotilla_model::fulltext::Language;

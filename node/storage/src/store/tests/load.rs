@@ -1,8 +1,9 @@
 //! A benchmark, not a test: imports records into one partition while the background seals and indexes.
 //!
-//! `FLOTILLA_LOAD=100000 cargo test -p flotilla-storage --lib -- --ignored --nocapture load::` prints once per second: rows
-//! written, rows in memory, vectors that wait for a graph, segments and resident memory. At the end it prints the time until
-//! everything was indexed, and the time to build one graph over the same vectors.
+//! `FLOTILLA_LOAD=100000 cargo test -p flotilla-storage --lib -- --ignored --nocapture load::` prints once
+//! per second: rows written, rows in memory, vectors that wait for a graph, segments and resident memory. At
+//! the end it prints the time until everything was indexed, and the time to build one graph over the same
+//! vectors.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};

@@ -1,8 +1,8 @@
 //! Long words in a segment of a version that indexed only words of up to 39 characters.
 //!
-//! That version wrote `tests/compat/short-words/`, with the text field `t`. Rows 0 to 5 contain `commit HASH`, `commit early`,
-//! `revert HASH today` with the hash in upper case, `commit` with another hash, `東京 commit`, and `commit` with a word of 256 bytes.
-//! The other 94 rows contain `other`.
+//! That version wrote `tests/compat/short-words/`, with the text field `t`. Rows 0 to 5 contain
+//! `commit HASH`, `commit early`, `revert HASH today` with the hash in upper case, `commit` with another
+//! hash, `東京 commit`, and `commit` with a word of 256 bytes. The other 94 rows contain `other`.
 
 use flotilla_model::filter::text;
 use flotilla_model::fulltext::{Analyzer, FieldTotals, TermExpansion};

@@ -152,7 +152,8 @@ fn merge_needs_no_space_for_linked_parts() {
     disk.remove();
 }
 
-/// Runs a merge that links and copies parts after `interrupt`, and opens the store after `restart`. Returns whether it succeeded.
+/// Runs a merge that links and copies parts after `interrupt`, and opens the store after `restart`. Returns
+/// whether it succeeded.
 fn interrupted_merge(name: &str, interrupt: impl Fn(&Disk), restart: impl Fn(&Disk)) -> bool {
     let disk = Disk::mount(format!("/simulated/parts-{name}"), 1);
     let dir = disk.root().join("p");

@@ -1,6 +1,6 @@
-//! Crash tests at every step: the simulated disk stops after the first, second, third … modifying call, loses power, and the
-//! store is opened again. After any step of sealing, building graphs and clusters, merging, linking or committing manifests, the folder must
-//! contain the complete state of a committed manifest.
+//! Crash tests at every step: the simulated disk stops after the first, second, third … modifying call, loses
+//! power, and the store is opened again. After any step of sealing, building graphs and clusters, merging,
+//! linking or committing manifests, the folder must contain the complete state of a committed manifest.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -37,7 +37,8 @@ fn states() -> Vec<(Command, Oracle)> {
         .collect()
 }
 
-/// Applies the commands until the disk stops. Returns the index of the last successful seal, and of the last one attempted.
+/// Applies the commands until the disk stops. Returns the index of the last successful seal, and of the last
+/// one attempted.
 fn run_until_disk_stops(dir: &Path, states: &[(Command, Oracle)]) -> (LogIndex, LogIndex) {
     let mut last_sealed = 0;
     let mut last_attempted = 0;

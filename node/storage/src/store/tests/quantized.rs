@@ -51,8 +51,8 @@ fn nearest(
     segment.nearest(&request, &mut Stats::default()).unwrap()
 }
 
-/// Returns how many of the exact results the codes also find, the number of exact results, and whether the filter's codes were
-/// packed.
+/// Returns how many of the exact results the codes also find, the number of exact results, and whether the
+/// filter's codes were packed.
 fn agreement(view: &View, filter: Option<&CompiledFilter>, uses: usize) -> (usize, usize, bool) {
     let segment = view.segment(0).unwrap();
     assert!(segment.has_codes("a"));

@@ -1,4 +1,5 @@
-//! Tests that few graphs remain: new rows are merged with a graph of similar size, and all segments are merged when writes pause.
+//! Tests that few graphs remain: new rows are merged with a graph of similar size, and all segments are
+//! merged when writes pause.
 
 use std::ops::Range;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Tests for vectors of every form and distance: compares growing, sealed, merged and reopened segments with a simple
-//! implementation.
+//! Tests for vectors of every form and distance: compares growing, sealed, merged and reopened segments with
+//! a simple implementation.
 
 use flotilla_model::schema::{Datatype, Distance, FieldType, Hnsw, IndexKind, VectorForm, VectorSpec};
 

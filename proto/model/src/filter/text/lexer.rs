@@ -1,7 +1,7 @@
 //! Splits the text of a filter into tokens.
 //!
-//! The lexer does not interpret literals, because only the parser knows whether a number is a key and whether a text is a pattern
-//! ([`super::literal`]).
+//! The lexer does not interpret literals, because only the parser knows whether a number is a key and whether
+//! a text is a pattern ([`super::literal`]).
 
 use super::ParseError;
 use crate::schema::check_path;
@@ -283,8 +283,8 @@ impl<'a> Lexer<'a> {
     }
 }
 
-/// Splits the text after an opening backquote into the name and the text after the closing backquote. Two backquotes within the
-/// name represent one. Returns `None` without a closing backquote.
+/// Splits the text after an opening backquote into the name and the text after the closing backquote. Two
+/// backquotes within the name represent one. Returns `None` without a closing backquote.
 pub fn backquoted_name(text: &str) -> Option<(String, &str)> {
     let mut name = String::new();
     let mut rest = text;

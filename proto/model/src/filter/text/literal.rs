@@ -51,7 +51,8 @@ pub(super) fn text(start: usize, content: &str) -> Result<String, ParseError> {
     Ok(text)
 }
 
-/// Unescapes the pattern between two quotes. An escaped special character keeps one backslash, whichever escape the text used.
+/// Unescapes the pattern between two quotes. An escaped special character keeps one backslash, whichever
+/// escape the text used.
 pub(super) fn pattern(start: usize, content: &str) -> Result<String, ParseError> {
     let mut pattern = String::with_capacity(content.len());
     unescape(start, content, |_, char, escape| {

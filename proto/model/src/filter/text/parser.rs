@@ -1,8 +1,8 @@
 //! A recursive descent parser for filters, with one function per grammar rule ([`super`]).
 //!
-//! It counts levels and conditions in the same way as the compiler. So the compiler rejects a parsed filter for its size only if it
-//! compares a datetime field with many dates without a time, which are a condition each. The recursion depth equals the nesting
-//! of brackets and `not`s, which is limited, too.
+//! It counts levels and conditions in the same way as the compiler. So the compiler rejects a parsed filter
+//! for its size only if it compares a datetime field with many dates without a time, which are a condition
+//! each. The recursion depth equals the nesting of brackets and `not`s, which is limited, too.
 
 mod functions;
 mod pattern;
@@ -215,8 +215,8 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Parses the arguments of `within(f, 52.5, 13.4, 1000)` or `within_box(f, 53, 13, 52, 14)`. `names` are the names of the
-    /// numbers.
+    /// Parses the arguments of `within(f, 52.5, 13.4, 1000)` or `within_box(f, 53, 13, 52, 14)`. `names` are
+    /// the names of the numbers.
     fn parse_region(&mut self, start: usize, names: &[&str]) -> Result<ParsedFilter, ParseError> {
         let field = self.parse_path()?;
         let mut offsets = Vec::with_capacity(names.len());
@@ -467,7 +467,8 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Consumes the bracket that closes the one at byte `open`. `others` lists the other tokens that are valid here.
+    /// Consumes the bracket that closes the one at byte `open`. `others` lists the other tokens that are
+    /// valid here.
     fn expect_close(&mut self, open: usize, others: &str) -> Result<(), ParseError> {
         if self.accept(&TokenKind::Symbol(Symbol::Close))? {
             return Ok(());

@@ -9,12 +9,13 @@ use crate::record::{Key, Value};
 
 /// Formats `filter` as text.
 ///
-/// Parsing the text returns an equivalent filter. It can differ in three ways: a [`Filter::All`] or [`Filter::Any`] with one part
-/// becomes that part, a [`Filter::Glob`] that matches a prefix becomes a [`Filter::Prefix`], and patterns lose unnecessary
-/// backslashes.
+/// Parsing the text returns an equivalent filter. It can differ in three ways: a [`Filter::All`] or
+/// [`Filter::Any`] with one part becomes that part, a [`Filter::Glob`] that matches a prefix becomes a
+/// [`Filter::Prefix`], and patterns lose unnecessary backslashes.
 ///
-/// Filters that are invalid for every collection are formatted for people and may not parse: for example a range without bounds,
-/// a comparison with null or a list, or an empty path. The text of a filter close to the limits can exceed the maximum text size.
+/// Filters that are invalid for every collection are formatted for people and may not parse: for example a
+/// range without bounds, a comparison with null or a list, or an empty path. The text of a filter close to
+/// the limits can exceed the maximum text size.
 pub fn print(filter: &Filter) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
@@ -204,7 +205,8 @@ fn value_text(value: &Value) -> String {
         Value::Bool(boolean) => boolean.to_string(),
         Value::Int(int) => int.to_string(),
         Value::Unsigned(int) => int.to_string(),
-        // The debug format always writes a fraction or an exponent, and enough digits to parse the same value.
+        // The debug format always writes a fraction or an exponent, and enough digits to parse the same
+        // value.
         Value::Float(float) => format!("{float:?}"),
         Value::Text(text) => quoted(text),
         Value::List(items) => list(items, value_text),
@@ -241,7 +243,8 @@ fn prefix_text(prefix: &str) -> String {
     quoted
 }
 
-/// Formats a pattern. Keeps the escapes `\*`, `\?` and `\\`, and removes the backslash before any other character.
+/// Formats a pattern. Keeps the escapes `\*`, `\?` and `\\`, and removes the backslash before any other
+/// character.
 fn pattern_text(pattern: &str) -> String {
     let mut quoted = String::from("\"");
     let mut chars = pattern.chars();

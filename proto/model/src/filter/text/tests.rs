@@ -90,7 +90,8 @@ fn range(field: &str, bounds: Bounds) -> Filter {
     Filter::Range(field.into(), bounds)
 }
 
-/// Checks that each text parses to the filter next to it, and that the printed filter parses to the same filter.
+/// Checks that each text parses to the filter next to it, and that the printed filter parses to the same
+/// filter.
 fn assert_parses(table: impl IntoIterator<Item = (&'static str, Filter)>) {
     for (text, expected) in table {
         let parsed = parse(text).unwrap_or_else(|error| panic!("{error}\n{}", error.snippet(text)));
@@ -497,7 +498,8 @@ fn filter() -> impl Strategy<Value = Filter> {
     })
 }
 
-/// serde stores the index of the variant first, and rejects an index that the enum lacks. So a new variant needs no change here.
+/// serde stores the index of the variant first, and rejects an index that the enum lacks. So a new variant
+/// needs no change here.
 #[test]
 fn generator_covers_every_variant() {
     let mut arguments = OddArguments(TestRunner::deterministic());
@@ -510,7 +512,8 @@ fn generator_covers_every_variant() {
     assert_eq!(generated, (0..128).filter(exists).collect());
 }
 
-/// Simplifies a filter as the printer does: no list with a single part, and prefixes instead of equivalent patterns.
+/// Simplifies a filter as the printer does: no list with a single part, and prefixes instead of equivalent
+/// patterns.
 fn simplified(filter: Filter) -> Filter {
     let simplify_all = |parts: Vec<Filter>| parts.into_iter().map(simplified).collect::<Vec<_>>();
     match filter {

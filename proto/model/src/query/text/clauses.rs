@@ -1,7 +1,7 @@
 //! Converts the parts of an input to clauses.
 //!
-//! Fields can split the input differently: `diskFull` has one word in prose and two in code. The finest split determines the
-//! clauses, and each field contributes its word that covers the clause's bytes.
+//! Fields can split the input differently: `diskFull` has one word in prose and two in code. The finest split
+//! determines the clauses, and each field contributes its word that covers the clause's bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -15,7 +15,8 @@ use crate::fulltext::{
 };
 use crate::limits::{TEXT_SYNONYM_WORDS_MAX, TEXT_WORDS_MAX};
 
-/// The highest weight of a substitute relative to that of the typed word. With more, their ranges of scores would overlap.
+/// The highest weight of a substitute relative to that of the typed word. With more, their ranges of scores
+/// would overlap.
 pub(super) const SUBSTITUTE_FACTOR: f64 = 0.5;
 
 /// Collects the clauses of a query within its limits.
@@ -29,7 +30,8 @@ pub(super) struct ClauseBuilder<'a> {
     /// The typed words in the clauses, including each word of a phrase.
     word_count: usize,
     synonym_word_count: usize,
-    /// The synonyms of similar words are added last, so that those of the typed words have priority within the limit.
+    /// The synonyms of similar words are added last, so that those of the typed words have priority within
+    /// the limit.
     similar_synonyms: Vec<SimilarSynonym<'a>>,
 }
 
@@ -173,8 +175,8 @@ impl<'a> ClauseBuilder<'a> {
             let mut role = role;
             let mut positions = Vec::new();
             for (number, &FieldWords { field, ref words }) in analyzed.iter().enumerate() {
-                // A record that has all words in this field must match. So if the field omits the word, as an elision or as a
-                // stop word, the other fields cannot require it.
+                // A record that has all words in this field must match. So if the field omits the word, as an
+                // elision or as a stop word, the other fields cannot require it.
                 let Some(position) = covering(words, range) else {
                     if self.analyzer(field).qdrant().is_none() {
                         role = Role::Bonus;
@@ -222,8 +224,8 @@ impl<'a> ClauseBuilder<'a> {
         }
     }
 
-    /// Looks up the words in the list of synonyms itself, because no record needs to contain the correct or finished word.
-    /// `clauses` has a list for each word.
+    /// Looks up the words in the list of synonyms itself, because no record needs to contain the correct or
+    /// finished word. `clauses` has a list for each word.
     fn find_similar_synonyms(
         &mut self,
         &FieldWords { field, ref words }: &FieldWords,
@@ -324,7 +326,8 @@ impl<'a> ClauseBuilder<'a> {
         UnfinishedWord { text: part.text, token: &word.token, analyzer: self.analyzer(field) }
     }
 
-    /// Returns the ways in which a word matches other words. A stem need not start like its words, so prefixes refer to forms.
+    /// Returns the ways in which a word matches other words. A stem need not start like its words, so
+    /// prefixes refer to forms.
     fn expansions(
         &self,
         field: usize,
@@ -369,7 +372,8 @@ impl<'a> ClauseBuilder<'a> {
         )
     }
 
-    /// Returns the position of the clause, or of an earlier one for the same word. Returns `None` if it is empty or does not fit.
+    /// Returns the position of the clause, or of an earlier one for the same word. Returns `None` if it is
+    /// empty or does not fit.
     fn add_clause(&mut self, draft: ClauseDraft, part: &InputPart<'_>, role: Role) -> Option<usize> {
         let ClauseDraft { patterns, spellings, expansions, shortened } = draft;
         let words = patterns.iter().map(|pattern| pattern.slots.len()).max()?;
@@ -397,7 +401,8 @@ impl<'a> ClauseBuilder<'a> {
         Some(clause)
     }
 
-    /// Adds the synonyms of an entry to the clause of one of its words. A record with a synonym thus matches each of the words.
+    /// Adds the synonyms of an entry to the clause of one of its words. A record with a synonym thus matches
+    /// each of the words.
     fn add_synonyms(&mut self, clause: usize, field: usize, entry: &[TypedWord]) {
         let rules = &self.fields[field].rules;
         let found = rules.synonyms.as_ref().and_then(|synonyms| synonyms.longest_match(terms_of(entry)));
@@ -412,8 +417,8 @@ impl<'a> ClauseBuilder<'a> {
         added.iter_mut().for_each(|variant| variant.is_substitute = true);
     }
 
-    /// In code, the case splits words: `JavaScript` has two, and `javascript` one. The latter is a variant, so that the
-    /// former finds it, requires it or excludes it.
+    /// In code, the case splits words: `JavaScript` has two, and `javascript` one. The latter is a variant,
+    /// so that the former finds it, requires it or excludes it.
     fn add_lower_case(&mut self, clause: usize, field: usize, words: &[TypedWord], text: &str) {
         let [first, .., last] = words else { return };
         let is_code = matches!(self.analyzer(field), Analyzer::Native(rules) if rules.splits_identifiers);

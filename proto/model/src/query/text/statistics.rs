@@ -1,7 +1,8 @@
-//! Completes a query with the counts of all partitions, and with the words that match by a prefix or by edits.
+//! Completes a query with the counts of all partitions, and with the words that match by a prefix or by
+//! edits.
 //!
-//! The words of a clause form one variant for each edit distance, so the typed word keeps its own weight. [`VariantOrder`] ranks
-//! these variants.
+//! The words of a clause form one variant for each edit distance, so the typed word keeps its own weight.
+//! [`VariantOrder`] ranks these variants.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +24,8 @@ pub struct FieldCounts {
 }
 
 impl FieldCounts {
-    /// Keeps the expansions that `selected` counts in at least one record. They keep their own counts, for the weights.
+    /// Keeps the expansions that `selected` counts in at least one record. They keep their own counts, for
+    /// the weights.
     pub fn narrow_expansions(&mut self, selected: FieldCounts) {
         for (list, selected) in self.expansions.iter_mut().zip(selected.expansions) {
             let found = selected.into_iter().filter(|(_, records)| *records > 0);
@@ -33,19 +35,22 @@ impl FieldCounts {
     }
 }
 
-/// The further words for a clause in one field, each with its edit distance. The nearest are first, then the most frequent.
+/// The further words for a clause in one field, each with its edit distance. The nearest are first, then the
+/// most frequent.
 struct ExpandedWords {
     clause: usize,
     field: usize,
     words: Vec<(u8, Word)>,
-    /// Whether the dictionary has the typed word. With a filter for the statistics, its count can be 0 anyway.
+    /// Whether the dictionary has the typed word. With a filter for the statistics, its count can be 0
+    /// anyway.
     has_typed_word: bool,
 }
 
 /// How the further words of a clause rank against the typed word.
 #[derive(Clone, Copy)]
 enum VariantOrder {
-    /// The typed prefix is a word of some records. All other words are substitutes, so these records are first.
+    /// The typed prefix is a word of some records. All other words are substitutes, so these records are
+    /// first.
     Below,
     /// The words with this number of edits join the typed word, and each further edit halves the score.
     Beside { edits: u8 },
@@ -63,7 +68,8 @@ impl TextQuery {
         self.sources[clause].expansions.iter().filter(move |expansion| expansion.field == field)
     }
 
-    /// Returns the query with the counts of each field, and whether it omits words because of [`TEXT_EXPANSIONS_MAX`].
+    /// Returns the query with the counts of each field, and whether it omits words because of
+    /// [`TEXT_EXPANSIONS_MAX`].
     pub fn with_counts(&self, counts: Vec<FieldCounts>) -> (TermQuery, bool) {
         assert_eq!(counts.len(), self.terms.fields.len(), "each field has counts");
         let mut query = TermQuery::clone(&self.terms);
@@ -112,7 +118,8 @@ impl TextQuery {
                 self.sources[clause].expansions.iter().any(|expansion| expansion.words.is_prefix());
             return if is_prefix { VariantOrder::Below } else { VariantOrder::Beside { edits: 0 } };
         }
-        // Substitutes rank below the first variant. If they are only the synonyms of a corrected word, that word must be in it.
+        // Substitutes rank below the first variant. If they are only the synonyms of a corrected word, that
+        // word must be in it.
         let factors = variants.iter().filter(|variant| variant.is_substitute).map(|variant| variant.factor);
         let is_corrected = factors.reduce(f64::max).is_some_and(|factor| factor < SUBSTITUTE_FACTOR);
         let nearest = lists.filter_map(|list| list.words.first()).map(|(edits, _)| *edits).min();
@@ -161,7 +168,8 @@ impl TextQuery {
 }
 
 impl VariantOrder {
-    /// Moves the factor of the words that join the typed one to the whole clause, so that they keep their weight.
+    /// Moves the factor of the words that join the typed one to the whole clause, so that they keep their
+    /// weight.
     fn scale(self, clause: &mut Clause) {
         let VariantOrder::Beside { edits } = self else { return };
         clause.boost *= edit_factor(edits);
@@ -170,8 +178,8 @@ impl VariantOrder {
         }
     }
 
-    /// Returns the position of the variant for words with this edit distance. The variants before `first_added` are the typed
-    /// one and synonyms.
+    /// Returns the position of the variant for words with this edit distance. The variants before
+    /// `first_added` are the typed one and synonyms.
     fn variant_for(self, clause: &mut Clause, first_added: usize, edits: u8) -> usize {
         let (factor, is_substitute) = match self {
             VariantOrder::Below => (SUBSTITUTE_FACTOR * edit_factor(edits), true),

@@ -1,11 +1,12 @@
-//! The syntax of a search box. Each input is valid: a character that is not in the place of an operator is ordinary text.
+//! The syntax of a search box. Each input is valid: a character that is not in the place of an operator is
+//! ordinary text.
 //!
 //! ```text
 //! item = [ + | - ] [ field: ] ( "phrase" | word ) [ * ]
 //! ```
 //!
-//! White space separates the items, and the end of the input closes a phrase. An item can name only a field that the query
-//! searches, so that the user of an application cannot search or highlight other fields.
+//! White space separates the items, and the end of the input closes a phrase. An item can name only a field
+//! that the query searches, so that the user of an application cannot search or highlight other fields.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +43,8 @@ impl<'a> InputPart<'a> {
     }
 }
 
-/// Returns the parts of an input. Exclusions are first, then required parts, so that a limit cuts optional words first.
+/// Returns the parts of an input. Exclusions are first, then required parts, so that a limit cuts optional
+/// words first.
 pub(super) fn parse<'a>(
     input: &'a str,
     spec: &CollectionSpec,

@@ -1,4 +1,5 @@
-//! Describes the matches of a full-text query by a filter, so that totals and aggregations need no list of all hits.
+//! Describes the matches of a full-text query by a filter, so that totals and aggregations need no list of
+//! all hits.
 
 use super::TextQuery;
 use crate::filter::Filter;
@@ -11,7 +12,8 @@ const CONDITIONS_MAX: usize = SMALL_FILTER_NODES_MAX / 2;
 const CONDITION_WORDS_MAX: usize = TEXT_QUERY_BYTES_MAX / (TEXT_WORD_BYTES_MAX + 1);
 
 impl TextQuery {
-    /// Returns a filter for the same records, if there is one. No filter matches by prefix or by edit distance.
+    /// Returns a filter for the same records, if there is one. No filter matches by prefix or by edit
+    /// distance.
     pub fn to_filter(&self) -> Option<Filter> {
         if self.has_expansions() {
             return None;
@@ -26,7 +28,8 @@ impl TextQuery {
         (condition_count(&filter) <= CONDITIONS_MAX).then_some(filter)
     }
 
-    /// Returns a filter that each match passes, by the required words without expansions. Returns `None` if there are none.
+    /// Returns a filter that each match passes, by the required words without expansions. Returns `None` if
+    /// there are none.
     pub fn filter_of_complete_words(&self) -> Option<Filter> {
         let complete =
             self.clauses(Role::Required).filter(|clause| self.sources[*clause].expansions.is_empty());

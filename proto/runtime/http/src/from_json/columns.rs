@@ -1,7 +1,7 @@
 //! Records as columns.
 //!
-//! An encoded message is the concatenation of its encoded fields. So each cell is encoded as a field of a record, column by column, and
-//! the cells are then copied in the order of the rows.
+//! An encoded message is the concatenation of its encoded fields. So each cell is encoded as a field of a
+//! record, column by column, and the cells are then copied in the order of the rows.
 
 use std::ops::Range;
 

@@ -17,7 +17,8 @@ use tonic::Status;
 /// Number of base64 characters that are decoded in one step; a multiple of 4.
 const BASE64_STEP: usize = 4 << 10;
 
-/// The methods return errors of the parser, which contain only a text. The encoder stores the other parts of an error.
+/// The methods return errors of the parser, which contain only a text. The encoder stores the other parts of
+/// an error.
 pub(super) struct Encoder {
     pub buffer: ReservedBuffer,
     /// The position of the first record in errors.

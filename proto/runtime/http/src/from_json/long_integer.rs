@@ -1,4 +1,5 @@
-//! Finds integers with more than 64 bits in a JSON text. The parser returns them as floats, without their digits.
+//! Finds integers with more than 64 bits in a JSON text. The parser returns them as floats, without their
+//! digits.
 
 /// The least magnitude of the float of such an integer.
 pub(super) const START: f64 = -(i64::MIN as f64);
@@ -19,7 +20,8 @@ fn is_rounded(number: &str) -> bool {
     if number.contains(['.', 'e', 'E']) || number.parse::<i64>().is_ok() || number.parse::<u64>().is_ok() {
         return false;
     }
-    // JavaScript and Go write floats below 1e21 without an exponent, with their shortest digits and zeros after them.
+    // JavaScript and Go write floats below 1e21 without an exponent, with their shortest digits and zeros
+    // after them.
     number.parse::<f64>().is_ok_and(|float| number != float.to_string() && number != format!("{float:.0}"))
 }
 

@@ -10,7 +10,8 @@ use prost_types::{
 use super::{Cardinality, EnumType, EnumValue, Field, Kind, MessageId, MessageType, Notation, Rpc, Schema};
 
 const PACKAGE: &str = "flotilla.v1";
-/// Field numbers in `descriptor.proto`, from which the paths of comments are built. `MEMBERS` are fields, values or methods.
+/// Field numbers in `descriptor.proto`, from which the paths of comments are built. `MEMBERS` are fields,
+/// values or methods.
 const MEMBERS: i32 = 2;
 const NESTED_MESSAGES: i32 = 3;
 const NESTED_ENUMS: i32 = 4;

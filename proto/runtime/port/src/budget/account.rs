@@ -1,8 +1,9 @@
 //! The part of the budget that one request uses.
 //!
-//! The port makes the account **current** while it runs the request and while it polls the response. Any layer below, down to a
-//! node in the same process, can then reserve memory. Work on another task or thread needs a clone of the account. Outside of a
-//! request there is no current account, and all reservations succeed.
+//! The port makes the account **current** while it runs the request and while it polls the response. Any
+//! layer below, down to a node in the same process, can then reserve memory. Work on another task or thread
+//! needs a clone of the account. Outside of a request there is no current account, and all reservations
+//! succeed.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -17,7 +18,8 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::{CALLER_REQUESTS_MAX, CallerShare, MemoryBudget, Owner, exhausted};
 
-/// An account gets its memory from the budget in steps of this size. A small request thus changes the shared counters only twice.
+/// An account gets its memory from the budget in steps of this size. A small request thus changes the shared
+/// counters only twice.
 const STEP_BYTES: usize = 48 << 10;
 /// Memory of an open request without its messages: headers, buffers and the task.
 const REQUEST_BYTES: usize = 16 << 10;
@@ -95,7 +97,8 @@ impl Drop for Account {
 }
 
 impl RequestAccount {
-    /// Creates an empty account. An unfinished message of the request must make progress within `body_timeout`.
+    /// Creates an empty account. An unfinished message of the request must make progress within
+    /// `body_timeout`.
     pub fn new(budget: Arc<MemoryBudget>, body_timeout: Duration) -> RequestAccount {
         RequestAccount(Arc::new(Account {
             budget,
@@ -105,7 +108,8 @@ impl RequestAccount {
         }))
     }
 
-    /// Creates an empty account in the same budget, for a call that this request makes to the services of its port.
+    /// Creates an empty account in the same budget, for a call that this request makes to the services of its
+    /// port.
     pub fn for_nested_call(&self) -> RequestAccount {
         RequestAccount(Arc::new(Account {
             budget: self.0.budget.clone(),
@@ -141,7 +145,8 @@ impl RequestAccount {
     /// Assigns the current request to its owner. Call this once, before any reservation.
     ///
     /// # Errors
-    /// [`ApiError::Exhausted`] if the owner has too many open requests, or if no memory is left for another one.
+    /// [`ApiError::Exhausted`] if the owner has too many open requests, or if no memory is left for another
+    /// one.
     pub fn open(owner: Owner<'_>) -> Result<(), ApiError> {
         with_current(|account, balance| {
             debug_assert!(balance.share.is_none() && balance.granted == 0, "the account is already in use");
@@ -170,7 +175,8 @@ impl RequestAccount {
         CURRENT.try_with(|account| account.0.balance.lock().for_request).unwrap_or(0)
     }
 
-    /// Returns the memory of [`RequestAccount::reserve_for_request`], so that a stream can release it with each message.
+    /// Returns the memory of [`RequestAccount::reserve_for_request`], so that a stream can release it with
+    /// each message.
     pub fn take_request_memory() -> Reservation {
         let account = RequestAccount::current();
         let bytes =
@@ -178,7 +184,8 @@ impl RequestAccount {
         Reservation { bytes, account }
     }
 
-    /// Reserves memory to build a response. When the port receives the next part of the response, it reserves the exact size instead.
+    /// Reserves memory to build a response. When the port receives the next part of the response, it reserves
+    /// the exact size instead.
     ///
     /// # Errors
     /// As [`Reservation::grow`].
@@ -200,8 +207,8 @@ impl RequestAccount {
         CURRENT.try_with(|account| account.0.body_timeout).ok()
     }
 
-    /// Runs a computation on `bytes` bytes of data. A long one waits for one of the owner's threads, and other requests do not wait
-    /// for it.
+    /// Runs a computation on `bytes` bytes of data. A long one waits for one of the owner's threads, and
+    /// other requests do not wait for it.
     pub async fn compute<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
         if bytes <= INLINE_BYTES_MAX || Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
             return work();
@@ -223,7 +230,8 @@ fn with_current(change: impl FnOnce(&Account, &mut Balance) -> Result<(), ApiErr
     CURRENT.try_with(|account| change(&account.0, &mut account.0.balance.lock())).unwrap_or(Ok(()))
 }
 
-/// Memory of a request that is reserved until the value is dropped. The default value belongs to no request and has no limit.
+/// Memory of a request that is reserved until the value is dropped. The default value belongs to no request
+/// and has no limit.
 #[derive(Debug, Default)]
 pub struct Reservation {
     account: Option<RequestAccount>,
@@ -244,7 +252,8 @@ impl Reservation {
     /// Reserves further bytes.
     ///
     /// # Errors
-    /// [`ApiError::Exhausted`] if other requests use the memory. [`ApiError::Invalid`] if the request alone exceeds the budget.
+    /// [`ApiError::Exhausted`] if other requests use the memory. [`ApiError::Invalid`] if the request alone
+    /// exceeds the budget.
     pub fn grow(&mut self, bytes: usize) -> Result<(), ApiError> {
         if let Some(RequestAccount(account)) = &self.account {
             account.reserve(&mut account.balance.lock(), bytes)?;
@@ -261,7 +270,8 @@ impl Reservation {
         self.grow(2 * bytes)
     }
 
-    /// Keeps the memory reserved until the last of these records is dropped. Readers consume records in order.
+    /// Keeps the memory reserved until the last of these records is dropped. Readers consume records in
+    /// order.
     pub fn attach(self, records: &mut [Bytes]) {
         if let Some(last) = records.last_mut().filter(|_| self.account.is_some()) {
             *last = Bytes::from_owner(ReservedRecord { record: std::mem::take(last), _memory: self });

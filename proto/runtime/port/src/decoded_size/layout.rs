@@ -24,7 +24,8 @@ const RECORD_LISTS: [(&str, &str); 6] = [
     (".flotilla.shard.v1.ReplacePart.records", ".flotilla.v1.Record"),
     (".qdrant.UpsertPoints.points", ".qdrant.PointStruct"),
 ];
-/// Messages that the server copies while it checks them or sends them to a partition, with the number of copies.
+/// Messages that the server copies while it checks them or sends them to a partition, with the number of
+/// copies.
 const COPIED_MESSAGES: [(&str, usize); 11] = [
     (".flotilla.v1.AggregateRequest", 1),
     (".flotilla.v1.CountRequest", 1),
@@ -88,7 +89,8 @@ pub(super) enum Content {
 }
 
 impl ServiceLayouts {
-    /// Computes the layouts from an encoded `FileDescriptorSet`. The result has no methods if the descriptors are damaged.
+    /// Computes the layouts from an encoded `FileDescriptorSet`. The result has no methods if the descriptors
+    /// are damaged.
     pub fn new(descriptors: &[u8]) -> ServiceLayouts {
         let files = FileDescriptorSet::decode(descriptors).unwrap_or_default().file;
         let mut types = MessageTypes::default();
@@ -179,7 +181,8 @@ impl<'a> MessageTypes<'a> {
         self.indexes.get(field.type_name()).copied()
     }
 
-    /// Returns whether the value of the field can contain its parent without a list between them. The generator boxes such fields.
+    /// Returns whether the value of the field can contain its parent without a list between them. The
+    /// generator boxes such fields.
     fn is_boxed(&self, parent: usize, field: &FieldDescriptorProto) -> bool {
         let mut reached: Vec<usize> = self.message_of(field).into_iter().collect();
         let mut position = 0;
@@ -228,7 +231,8 @@ impl<'a> MessageTypes<'a> {
     }
 }
 
-/// Returns the size of an optional enum with variants of these sizes. The compiler stores the tag within a single collection.
+/// Returns the size of an optional enum with variants of these sizes. The compiler stores the tag within a
+/// single collection.
 fn enum_bytes(variants: &[usize]) -> usize {
     let largest = variants.iter().copied().max().unwrap_or(0);
     let collections = variants.iter().filter(|bytes| **bytes >= COLLECTION_BYTES).count();

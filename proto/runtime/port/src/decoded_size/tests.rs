@@ -7,7 +7,8 @@ fn decoded_bytes(method: &str, message: &[u8]) -> Result<usize, Violation> {
     FLOTILLA_LAYOUTS.method(&format!("/flotilla.v1.{method}")).unwrap().decoded_bytes(message)
 }
 
-/// Compares the computed size with the allocations of the decoder. `copies` counts the decoded message and the server's copies.
+/// Compares the computed size with the allocations of the decoder. `copies` counts the decoded message and
+/// the server's copies.
 fn check_estimate<M: Message + Default>(method: &str, message: M, copies: u64) {
     let encoded = message.encode_to_vec();
     let mut decoded = None;

@@ -141,7 +141,8 @@ async fn rejected_certificate_is_a_permanent_reason() {
             AuditRecorder::new(None, metrics.clone()),
         )
     };
-    // The client accepts the server. The server rejects the client after the handshake, and the call fails with another reason.
+    // The client accepts the server. The server rejects the client after the handshake, and the call fails
+    // with another reason.
     let mut closed = Status::new(Code::Unknown, "broken pipe");
     closed.set_source(Arc::new(std::io::Error::from(std::io::ErrorKind::BrokenPipe)));
     let reason = trust(&ours).certificate_rejection(&address, &closed).await.unwrap();

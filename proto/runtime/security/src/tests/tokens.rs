@@ -1,4 +1,5 @@
-//! Tests with valid and hostile tokens. The tests sign them manually, because libraries refuse to create most of them.
+//! Tests with valid and hostile tokens. The tests sign them manually, because libraries refuse to create most
+//! of them.
 
 use flotilla_proto::access::Right;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, RSA_PKCS1_SHA256, RsaKeyPair};

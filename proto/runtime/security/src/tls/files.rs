@@ -38,7 +38,8 @@ fn pair_error(error: rustls::Error) -> String {
     }
 }
 
-/// Builds the server configuration from a certificate, its key, and the authorities of client certificates, if any.
+/// Builds the server configuration from a certificate, its key, and the authorities of client certificates,
+/// if any.
 pub(super) fn server(files: &[Bytes], is_required: bool) -> Result<ServerConfig, String> {
     let [own, secret, rest @ ..] = files else { return Err("files are missing".to_owned()) };
     let provider = Arc::new(default_provider());

@@ -1,7 +1,8 @@
 //! Checks the certificate of a cluster member before the member uses it.
 //!
-//! Other members reject a wrong certificate only when they connect, and each side then logs a failed connection. These checks use the
-//! same verification as a handshake. So they return the reason before the member joins its cluster.
+//! Other members reject a wrong certificate only when they connect, and each side then logs a failed
+//! connection. These checks use the same verification as a handshake. So they return the reason before the
+//! member joins its cluster.
 
 use std::path::Path;
 use std::time::Duration;
@@ -39,8 +40,8 @@ pub struct MemberCertificate<'a> {
 pub struct CertificateReport {
     /// Why other members reject the certificate.
     pub problems: Vec<String>,
-    /// Why other members may reject the certificate: the own CA file contains no authority that has signed it. The member only uses
-    /// this file to check the others, which can have another one.
+    /// Why other members may reject the certificate: the own CA file contains no authority that has signed
+    /// it. The member only uses this file to check the others, which can have another one.
     pub warning: Option<String>,
 }
 
@@ -66,7 +67,8 @@ impl MemberCertificate<'_> {
 
         let mut problems = Vec::new();
         let mut time = UnixTime::since_unix_epoch(Duration::from_secs(unix_seconds()));
-        // An expired certificate can have further problems. Check them for the last time at which it was valid.
+        // An expired certificate can have further problems. Check them for the last time at which it was
+        // valid.
         if let Err(Error::CertExpired { not_after, .. }) = verify(KEY_USAGES[0], time) {
             problems.push(format!("the certificate expired on {}", date(not_after)));
             time = not_after;
@@ -155,8 +157,8 @@ pub fn role_in_file(cert_file: &Path) -> Option<CertificateRole> {
 
 const NO_NAME: &str = "no host name";
 
-/// Lists the host names and IP addresses among the names in a certificate. `presented` contains the names as in the errors of
-/// *webpki*, such as `DnsName("db-0.db")`.
+/// Lists the host names and IP addresses among the names in a certificate. `presented` contains the names as
+/// in the errors of *webpki*, such as `DnsName("db-0.db")`.
 pub(super) fn host_names(presented: &[String]) -> String {
     let hosts = presented.iter().filter(|name| !name.starts_with("UniformResourceIdentifier("));
     let names = hosts.map(|name| {

@@ -1,8 +1,9 @@
 //! Keeps the views that a stream of pages shows.
 //!
-//! Nodes drop a view that is not used for some time. So the stream also calls the partitions from which it needs no records yet, at
-//! an interval. Each of these calls reads one record and has a short timeout of its own. A failed call changes nothing, because the
-//! buffered records remain valid. If a node has dropped the view, the next call for records detects it.
+//! Nodes drop a view that is not used for some time. So the stream also calls the partitions from which it
+//! needs no records yet, at an interval. Each of these calls reads one record and has a short timeout of its
+//! own. A failed call changes nothing, because the buffered records remain valid. If a node has dropped the
+//! view, the next call for records detects it.
 
 use std::time::Duration;
 

@@ -11,8 +11,8 @@ use crate::schema::check_max;
 const COMMA: TokenKind<'static> = TokenKind::Symbol(Symbol::Comma);
 
 impl Parser<'_> {
-    /// Parses the arguments and the closing bracket of a function that starts at byte `start`. Returns `None` if no function has
-    /// this name.
+    /// Parses the arguments and the closing bracket of a function that starts at byte `start`. Returns `None`
+    /// if no function has this name.
     pub(super) fn parse_function(
         &mut self,
         start: usize,
