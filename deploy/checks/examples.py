@@ -11,7 +11,7 @@ from cluster import ends_with_us, free_port, within
 from report import Skip
 from tools import ROOT, binary, quiet
 
-PAGE = ROOT / "docs/src/python-grpc.md"
+PAGE = ROOT / "docs/src/clients.md"
 PORT = "15002"
 # A part of the output of each program in client/examples. The checks on Kubernetes run steady_load.
 RUST_EXAMPLES = {"hybrid_search": "backups [Restore] a backup to a new [disk]", "inventory": "north: 1 written, 1 removed"}

@@ -72,7 +72,7 @@ def check_commands(product):
 
 
 def check_commands_are_run():
-    """Checks that the checks on Kubernetes contain each command of the pages about scaling and operations."""
+    """Checks that the checks on Kubernetes contain each command of the page about its operation."""
     source = "".join(path.read_text() for path in (Path(__file__).parent / "kubernetes").glob("*.py"))
     run_by_checks = {command for _, command in re.findall(r"""\.documented\((["'])(.+)\1\)""", source)}
     commands_of = {page.name: documented_commands(page) for page in PAGES}

@@ -1,4 +1,4 @@
-"""One test for each intended difference from Qdrant. Each shows the behavior of both, as `docs/src/qdrant.md` describes it.
+"""One test for each intended difference from Qdrant. Each shows the behavior of both, as in `docs/src/qdrant-compatibility.md`.
 
 Qdrant's behavior is that of its engine in qdrant-edge-py. If this package lacks the request, it is that of the in-process
 engine of qdrant-client.

@@ -1,4 +1,4 @@
-"""Runs the examples of the pages about frameworks and about text search, and compares their output with the pages."""
+"""Runs the examples of the pages about Qdrant's API, and compares their output with the pages."""
 
 import re
 from pathlib import Path
@@ -12,12 +12,12 @@ URL = "http://127.0.0.1:6333"
 @pytest.mark.parametrize(
     ("page", "title"),
     [
-        ("qdrant-frameworks.md", "LangChain"),
-        ("qdrant-frameworks.md", "LlamaIndex"),
-        ("qdrant-snapshots.md", "Snapshots"),
-        ("qdrant-settings.md", "Example"),
-        ("qdrant-text.md", "The query `text`"),
-        ("qdrant-text.md", "The model `Qdrant/bm25`"),
+        ("qdrant.md", "LangChain"),
+        ("qdrant.md", "LlamaIndex"),
+        ("qdrant.md", "Snapshots"),
+        ("qdrant-compatibility.md", "Strict mode"),
+        ("qdrant.md", "The query `text`"),
+        ("qdrant.md", "The model `Qdrant/bm25`"),
     ],
 )
 def test_example_prints_documented_output(server, capsys, page, title):

@@ -60,7 +60,8 @@ def best(name, options):
 
 
 def test_documented_commands_succeed():
-    blocks = re.findall(r"^```sh\n(.*?)^```", (ROOT / "docs/src/model-commands.md").read_text(), re.M | re.S)
+    section = (ROOT / "docs/src/embeddings.md").read_text().split("\n## On the command line\n")[1]
+    blocks = re.findall(r"^```sh\n(.*?)^```", section, re.M | re.S)
     assert "Uploads fail" in subprocess.check_output(["sh", "-ec", "".join(blocks)], text=True, timeout=60)
     run("collections delete notes --yes")
 

@@ -326,8 +326,11 @@ def test_denied_request_calls_no_model(endpoint, tmp_path):
         assert http.post(f"/collections/{name}/points/query", json={"query": text}, headers=reader).is_success
 
 
-@pytest.mark.parametrize("page", ["embeddings.md", "reranking.md", "qdrant-embeddings.md"])
-def test_example_prints_documented_output(server, capsys, page):
-    program, expected = re.findall(r"^```\w+\n(.*?)^```$", (ROOT / "docs/src" / page).read_text(), re.M | re.S)
+@pytest.mark.parametrize(
+    ("page", "title"), [("embeddings.md", "Search by meaning"), ("embeddings.md", "Reranking"), ("qdrant.md", "Embeddings")]
+)
+def test_example_prints_documented_output(server, capsys, page, title):
+    section = (ROOT / "docs/src" / page).read_text().split(f"\n## {title}\n")[1].split("\n## ")[0]
+    program, expected = re.findall(r"^```\w+\n(.*?)^```$", section, re.M | re.S)
     exec(re.sub(r"http://[\d.:]+", server.url, program).replace("Xenova/all-MiniLM-L6-v2", "m384"), {})
     assert capsys.readouterr().out == expected

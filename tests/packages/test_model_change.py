@@ -98,7 +98,7 @@ def notes(endpoint):
 
 
 def test_documented_steps_change_the_model(endpoint, notes):
-    page = (ROOT / "docs/src/model-change.md").read_text("utf-8")
+    page = (ROOT / "docs/src/embeddings.md").read_text("utf-8")
     add, get, drop = [(method, json.loads(body)) for method, body in re.findall(r"/v1/(\S+) --json '([^']*)'", page)]
     texts = {key: f"note {key}" for key in range(150)} | {150: "", 151: " \n", 152: None, 153: {"a": 1}}
     notes.upsert(texts, ttl_ms=3_600_000)

@@ -1,10 +1,9 @@
-"""Runs the commands of the pages about full-text search, and compares their output with the pages."""
+"""Runs the commands of the page about full-text search, and compares their output with the page."""
 
 import os
 import re
 import subprocess
 
-import pytest
 from servers import BINARY, ROOT, single_server
 
 EXAMPLE = re.compile(r"^```sh\n(.*?)^```\n(?:\n```text\n(.*?)^```$)?", re.M | re.S)
@@ -14,9 +13,8 @@ def without_times(output):
     return re.sub(r"[\d.]+ ms", "", output)
 
 
-@pytest.mark.parametrize("page", ["full-text", "text-analysis"])
-def test_commands_print_documented_output(page, tmp_path):
-    examples = EXAMPLE.findall((ROOT / f"docs/src/{page}.md").read_text("utf-8"))
+def test_commands_print_documented_output(tmp_path):
+    examples = EXAMPLE.findall((ROOT / "docs/src/full-text.md").read_text("utf-8"))
     assert any(output for _, output in examples)
     with single_server() as server:
         environment = {"PATH": f"{BINARY.parent}:{os.environ['PATH']}", "FLOTILLA_URL": server.url}

@@ -21,6 +21,7 @@ fn backup_walkthrough_works_as_written() {
 #[test]
 #[ignore = "slow"]
 fn backup_jobs_page_works_as_written() {
-    let output = run_shell_blocks(include_str!("../../docs/src/backup-jobs.md"));
+    let section = PAGE.split("\n## ").find(|section| section.starts_with("Backups on request\n")).unwrap();
+    let output = run_shell_blocks(section);
     assert!(output.contains(r#""kind":"restore","state":"succeeded""#), "{output}");
 }

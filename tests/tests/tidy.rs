@@ -57,7 +57,7 @@ const LINES_LONG: usize = 600;
 /// Long files and their maximum number of lines.
 const LONG_FILES: &[(&str, usize)] = &[];
 /// Maximum number of lines of a documentation page.
-const PAGE_LINES_MAX: usize = 300;
+const PAGE_LINES_MAX: usize = 360;
 
 /// The top-level modules of a source folder, lowest first. A module may use only lower ones. Cargo enforces
 /// the order of the crates.

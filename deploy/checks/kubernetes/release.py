@@ -21,7 +21,7 @@ COLLECTION = "docs"
 # Must match client/examples/steady_load.rs.
 DIMS = 32
 # The pages with the commands that the checks run.
-PAGES = [ROOT / "docs/src" / name for name in ("kubernetes.md", "kubernetes-scaling.md", "kubernetes-operations.md")]
+PAGES = [ROOT / "docs/src" / name for name in ("kubernetes.md", "kubernetes-operations.md")]
 
 
 def documented_commands(page):

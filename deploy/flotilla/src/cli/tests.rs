@@ -150,8 +150,9 @@ fn documented_messages_contain_only_fields_of_the_api() {
     let files = std::fs::read_dir(API).unwrap();
     let api: String = files.map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap()).collect();
     let page = std::fs::read_to_string(format!("{BOOK}/clients.md")).unwrap();
+    let section = page.split("\n## ").find(|section| section.starts_with("gRPC\n")).unwrap();
     let mut count = 0;
-    for block in page.split("\n## gRPC\n").nth(1).unwrap().split("```").skip(1).step_by(2) {
+    for block in section.split("```").skip(1).step_by(2) {
         let parts: Vec<&str> = block.split('"').collect();
         // Every other part is in quotes. A colon follows the name of a field.
         for pair in parts[1..].chunks_exact(2).filter(|pair| pair[1].trim_start().starts_with(':')) {
