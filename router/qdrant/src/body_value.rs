@@ -25,6 +25,8 @@ pub(crate) enum BodyValue {
 pub(crate) type Member = (&'static str, Option<BodyValue>);
 
 impl BodyValue {
+    pub(crate) const EMPTY_OBJECT: BodyValue = BodyValue::Object(Vec::new());
+
     /// Creates an object with the members that have a value.
     pub(crate) fn object(members: impl IntoIterator<Item = Member>) -> BodyValue {
         let present = members.into_iter().filter_map(|(name, value)| Some((Cow::Borrowed(name), value?)));

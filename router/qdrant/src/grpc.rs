@@ -7,18 +7,15 @@
 mod codec;
 mod collections;
 mod filter;
-mod health;
+mod from_json;
 mod hits;
+mod into_body;
 mod older_queries;
 mod queries;
 mod reads;
 mod request;
-mod response;
 mod results;
-mod selection;
 mod settings;
-mod snapshots;
-mod text_index;
 mod values;
 mod writes;
 
@@ -44,7 +41,7 @@ use tower::service_fn;
 
 use self::codec::EncodedCodec;
 use self::request::{EndpointRequest, RequestMessage};
-use self::response::ResponseMessage;
+use self::results::ResponseMessage;
 use self::writes::EncodedUpsert;
 use crate::answer::Answer;
 use crate::backend::{Identity, LastCoverage};

@@ -1,263 +1,103 @@
-//! Collections, their vectors, aliases and payload indexes.
+//! Collections, their vectors, aliases, payload indexes and snapshots.
 
-use std::collections::BTreeMap;
+use serde_json::Value;
 
-use serde::Deserialize;
-use serde_json::{Map, Value};
-
-use super::request::{EndpointRequest, RequestMessage, enum_name};
-use super::response::{ResponseMessage, enum_number};
-use super::settings::{Setting, member};
+use super::from_json::{FromJson, impl_parsed_objects, impl_parsed_values, parsed};
+use super::into_body::{IntoBody, enum_body, impl_conversions, impl_objects, impl_oneofs, impl_wrappers};
+use super::settings::{DATATYPES, DISTANCES, MEMORIES, MODIFIERS, SHARDING_METHODS};
 use crate::body_value::BodyValue;
-use crate::call::Parameters;
-use crate::messages::alias_operations::Action;
-use crate::messages::create_vector_name_request::VectorConfig as NewVectorConfig;
-use crate::messages::{
-    AliasDescription, ChangeAliases, CollectionDescription, CollectionExists, CollectionExistsRequest,
-    CollectionExistsResponse, CollectionInfo, CollectionOperationResponse, CollectionWarning,
-    CreateCollection, CreateFieldIndexCollection, CreateVectorNameRequest, DeleteCollection,
-    DeleteFieldIndexCollection, DeleteVectorNameRequest, GetCollectionInfoRequest, GetCollectionInfoResponse,
-    ListAliasesRequest, ListAliasesResponse, ListCollectionAliasesRequest, ListCollectionsRequest,
-    ListCollectionsResponse, OptimizerStatus, PayloadSchemaInfo, UpdateCollection,
-};
+use crate::messages::*;
 
-/// The names of the enums' values, by number.
-const INDEX_TYPES: &[&str] = &["keyword", "integer", "float", "geo", "text", "bool", "datetime", "uuid"];
+/// The names of the enums' values, by number. Only descriptions have a number for an unknown type of index.
+const DESCRIBED_TYPES: &[&str] =
+    &["", "keyword", "integer", "float", "geo", "text", "bool", "datetime", "uuid"];
+const INDEX_TYPES: &[&str] = DESCRIBED_TYPES.split_at(1).1;
 const STATUSES: &[&str] = &["unknown", "green", "yellow", "red", "grey"];
 
-impl RequestMessage for CreateCollection {
-    fn into_request(self) -> EndpointRequest {
-        EndpointRequest::new(
-            self.collection_name.clone(),
-            self.timeout,
-            self.into_body().unwrap_or(BodyValue::Null),
-        )
+impl_objects! {
+    CreateCollection => {
+        hnsw_config, wal_config, optimizers_config, shard_number, on_disk_payload,
+        vectors_config as "vectors", replication_factor, write_consistency_factor, quantization_config,
+        sharding_method in SHARDING_METHODS, sparse_vectors_config as "sparse_vectors", strict_mode_config,
+        metadata, payload, id_tracker
+    }
+    UpdateCollection => {
+        optimizers_config, params, hnsw_config, vectors_config as "vectors", quantization_config,
+        sparse_vectors_config as "sparse_vectors", strict_mode_config, metadata
+    }
+    CollectionParamsDiff => {
+        replication_factor, write_consistency_factor, on_disk_payload, read_fan_out_factor,
+        read_fan_out_delay_ms, payload, id_tracker
+    }
+    VectorParamsDiff => { hnsw_config, quantization_config, on_disk, memory in MEMORIES }
+    DenseVectorCreationConfig => { size, distance in DISTANCES, multivector_config, datatype in DATATYPES }
+    SparseVectorCreationConfig => { modifier in MODIFIERS, datatype in DATATYPES }
+    CreateFieldIndexCollection => { field_name, field_schema = field_schema(field_index_params, field_type) }
+    ChangeAliases => { actions }
+    CreateAlias => { collection_name, alias_name }
+    RenameAlias => { old_alias_name, new_alias_name }
+    DeleteAlias => { alias_name }
+}
+
+impl_wrappers! {
+    VectorsConfigDiff.config,
+    VectorParamsDiffMap.map,
+    QuantizationConfigDiff.quantization,
+    AliasOperations.action,
+}
+
+impl_oneofs! {
+    vectors_config_diff::Config => { Params as "", ParamsMap }
+    quantization_config_diff::Quantization => {
+        Scalar as "scalar", Product as "product", Binary as "binary", Turboquant as "turbo", Disabled
+    }
+    create_vector_name_request::VectorConfig => { DenseConfig as "dense", SparseConfig as "sparse" }
+    alias_operations::Action => {
+        CreateAlias as "create_alias", RenameAlias as "rename_alias", DeleteAlias as "delete_alias"
     }
 }
 
-impl RequestMessage for UpdateCollection {
-    fn into_request(self) -> EndpointRequest {
-        EndpointRequest::new(
-            self.collection_name.clone(),
-            self.timeout,
-            self.into_body().unwrap_or(BodyValue::Null),
-        )
+impl_conversions! { Disabled => |_| "Disabled"; }
+
+fn field_schema(params: Option<PayloadIndexParams>, field_type: Option<i32>) -> Option<BodyValue> {
+    params.into_member().or(enum_body(field_type, INDEX_TYPES))
+}
+
+impl_parsed_objects! {
+    CollectionInfo => {
+        status in STATUSES, optimizer_status, segments_count, config, warnings, payload_schema, points_count,
+        indexed_vectors_count
     }
-}
-
-impl RequestMessage for CreateVectorNameRequest {
-    fn into_request(self) -> EndpointRequest {
-        let body = self.vector_config.and_then(|config| match config {
-            NewVectorConfig::DenseConfig(config) => member("dense", config),
-            NewVectorConfig::SparseConfig(config) => member("sparse", config),
-        });
-        let body = body.unwrap_or(BodyValue::Null);
-        EndpointRequest::new(self.collection_name, self.timeout, body)
-            .waiting(self.wait)
-            .for_part(self.vector_name)
+    CollectionConfig => {
+        params, hnsw_config, optimizer_config, wal_config, quantization_config, strict_mode_config, metadata
     }
-}
-
-impl RequestMessage for DeleteVectorNameRequest {
-    fn into_request(self) -> EndpointRequest {
-        EndpointRequest::new(self.collection_name, self.timeout, BodyValue::Null)
-            .waiting(self.wait)
-            .for_part(self.vector_name)
+    CollectionParams => {
+        shard_number, on_disk_payload, vectors_config as "vectors", replication_factor,
+        write_consistency_factor, read_fan_out_factor, sharding_method in SHARDING_METHODS,
+        sparse_vectors_config as "sparse_vectors", read_fan_out_delay_ms, payload, id_tracker
     }
+    PayloadSchemaInfo => { data_type in DESCRIBED_TYPES, params, points }
+    CollectionWarning => { message }
+    CollectionDescription => { name }
+    CollectionExists => { exists }
+    AliasDescription => { alias_name, collection_name }
+    SnapshotDescription => { name, creation_time, size, checksum }
 }
 
-impl RequestMessage for ChangeAliases {
-    fn into_request(self) -> EndpointRequest {
-        fn name(member: &'static str, name: String) -> (&'static str, Option<BodyValue>) {
-            (member, Some(name.into()))
-        }
-        let actions = BodyValue::list(self.actions, |operation| match operation.action {
-            Some(Action::CreateAlias(create)) => {
-                let names =
-                    [name("collection_name", create.collection_name), name("alias_name", create.alias_name)];
-                BodyValue::member("create_alias", BodyValue::object(names))
-            }
-            Some(Action::RenameAlias(rename)) => {
-                let names = [
-                    name("old_alias_name", rename.old_alias_name),
-                    name("new_alias_name", rename.new_alias_name),
-                ];
-                BodyValue::member("rename_alias", BodyValue::object(names))
-            }
-            Some(Action::DeleteAlias(delete)) => {
-                BodyValue::member("delete_alias", BodyValue::member("alias_name", delete.alias_name))
-            }
-            None => BodyValue::Null,
-        });
-        let parameters = Parameters { waits: false, timeout: self.timeout };
-        EndpointRequest { path: Vec::new(), parameters, body: BodyValue::member("actions", actions) }
-    }
-}
-
-impl RequestMessage for DeleteCollection {
-    fn into_request(self) -> EndpointRequest {
-        EndpointRequest::new(self.collection_name, self.timeout, BodyValue::Null)
-    }
-}
-
-/// Implements requests that only contain the name of a collection.
-macro_rules! impl_requests {
-    ($($message:ty,)*) => {
-        $(impl RequestMessage for $message {
-            fn into_request(self) -> EndpointRequest {
-                EndpointRequest::new(self.collection_name, None, BodyValue::Null)
-            }
-        })*
-    };
-}
-
-impl_requests! { GetCollectionInfoRequest, CollectionExistsRequest, ListCollectionAliasesRequest, }
-
-impl RequestMessage for ListCollectionsRequest {
-    fn into_request(self) -> EndpointRequest {
-        EndpointRequest::without_collection()
-    }
-}
-
-impl RequestMessage for ListAliasesRequest {
-    fn into_request(self) -> EndpointRequest {
-        EndpointRequest::without_collection()
-    }
-}
-
-impl RequestMessage for CreateFieldIndexCollection {
-    fn into_request(self) -> EndpointRequest {
-        let schema =
-            self.field_index_params.into_body().or(self.field_type.map(|kind| enum_name(kind, INDEX_TYPES)));
-        let body =
-            BodyValue::object([("field_name", Some(self.field_name.into())), ("field_schema", schema)]);
-        EndpointRequest::new(self.collection_name, self.timeout, body).waiting(self.wait)
-    }
-}
-
-impl RequestMessage for DeleteFieldIndexCollection {
-    fn into_request(self) -> EndpointRequest {
-        EndpointRequest::new(self.collection_name, self.timeout, BodyValue::Null)
-            .waiting(self.wait)
-            .for_part(self.field_name)
-    }
-}
-
-impl ResponseMessage for CollectionOperationResponse {
-    type Result = bool;
-
-    fn from_result(result: bool, time: f64) -> CollectionOperationResponse {
-        CollectionOperationResponse { result, time }
-    }
-}
-
-#[derive(Deserialize)]
-pub(super) struct ExistsResult {
-    exists: bool,
-}
-
-impl ResponseMessage for CollectionExistsResponse {
-    type Result = ExistsResult;
-
-    fn from_result(ExistsResult { exists }: ExistsResult, time: f64) -> CollectionExistsResponse {
-        CollectionExistsResponse { result: Some(CollectionExists { exists }), time }
-    }
-}
-
-#[derive(Deserialize)]
-pub(super) struct ListResult {
-    collections: Vec<NamedResult>,
-}
-
-#[derive(Deserialize)]
-struct NamedResult {
-    name: String,
-}
-
-impl ResponseMessage for ListCollectionsResponse {
-    type Result = ListResult;
-
-    fn from_result(result: ListResult, time: f64) -> ListCollectionsResponse {
-        let collections = result.collections.into_iter();
-        let collections = collections.map(|NamedResult { name }| CollectionDescription { name }).collect();
-        ListCollectionsResponse { collections, time }
-    }
-}
-
-#[derive(Deserialize)]
-pub(super) struct AliasesResult {
-    aliases: Vec<AliasResult>,
-}
-
-#[derive(Deserialize)]
-struct AliasResult {
-    alias_name: String,
-    collection_name: String,
-}
-
-impl ResponseMessage for ListAliasesResponse {
-    type Result = AliasesResult;
-
-    fn from_result(result: AliasesResult, time: f64) -> ListAliasesResponse {
-        let aliases = result.aliases.into_iter().map(|AliasResult { alias_name, collection_name }| {
-            AliasDescription { alias_name, collection_name }
-        });
-        ListAliasesResponse { aliases: aliases.collect(), time }
-    }
-}
-
-impl ResponseMessage for GetCollectionInfoResponse {
-    type Result = Value;
-
-    fn from_result(result: Value, time: f64) -> GetCollectionInfoResponse {
-        GetCollectionInfoResponse { result: Some(collection_info(&result)), time }
-    }
-}
-
-fn collection_info(result: &Value) -> CollectionInfo {
-    let warnings = result["warnings"].as_array().into_iter().flatten();
-    let warnings = warnings.filter_map(|warning| String::from_json(&warning["message"]));
-    CollectionInfo {
-        status: enum_number(&result["status"], STATUSES).unwrap_or_default(),
-        optimizer_status: Some(OptimizerStatus { ok: result["optimizer_status"] == "ok" }),
-        segments_count: u64_at(result, "/segments_count").unwrap_or_default(),
-        config: Setting::from_json(&result["config"]),
-        warnings: warnings.map(|message| CollectionWarning { message }).collect(),
-        payload_schema: members(&result["payload_schema"], |index| PayloadSchemaInfo {
-            // The first number means an unknown type.
-            data_type: enum_number(&index["data_type"], INDEX_TYPES).map_or(0, |kind| kind + 1),
-            params: Setting::from_json(&index["params"]),
-            points: index["points"].as_u64(),
-        }),
-        points_count: u64_at(result, "/points_count"),
-        indexed_vectors_count: u64_at(result, "/indexed_vectors_count"),
-    }
-}
-
-fn u64_at(result: &Value, path: &str) -> Option<u64> {
-    result.pointer(path).and_then(Value::as_u64)
-}
-
-/// Converts the members of an object.
-fn members<T>(object: &Value, convert: impl Fn(&Value) -> T) -> BTreeMap<String, T> {
-    let members = object.as_object().into_iter().flat_map(Map::iter);
-    members.map(|(name, value)| (name.clone(), convert(value))).collect()
-}
+impl_parsed_values! { OptimizerStatus => |json| Some(Self { ok: json == "ok" }); }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
+    use serde::Deserialize as _;
     use serde_json::json;
 
-    use super::super::settings::{DATATYPES, DISTANCES, MODIFIERS};
     use super::*;
+    use crate::grpc::request::RequestMessage;
     use crate::messages::payload_index_params::IndexParams;
     use crate::messages::stemming_algorithm::StemmingParams;
     use crate::messages::vectors_config::Config;
-    use crate::messages::{
-        Datatype, Distance, FieldType, HnswConfigDiff, Modifier, MultiVectorConfig, PayloadIndexParams,
-        PayloadSchemaType, SnowballParams, SparseVectorConfig, SparseVectorParams, StemmingAlgorithm,
-        TextIndexParams, VectorParams, VectorParamsMap, VectorsConfig,
-    };
 
     fn body(message: impl RequestMessage) -> Value {
         Value::deserialize(message.into_request().body).unwrap()
@@ -342,7 +182,7 @@ mod tests {
 
     #[test]
     fn collections_are_described_as_in_the_rest_api() {
-        let described = collection_info(&json!({
+        let described: CollectionInfo = parsed(&json!({
             "status": "yellow",
             "optimizer_status": "ok",
             "indexed_vectors_count": 5,

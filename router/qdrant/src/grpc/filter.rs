@@ -1,127 +1,47 @@
 //! Filters in requests.
 
-use super::values::point_id;
+use super::into_body::{IntoBody, impl_objects, impl_oneofs, impl_wrappers, non_empty, or_default};
 use crate::body_value::BodyValue;
-use crate::messages::condition::ConditionOneOf;
-use crate::messages::r#match::MatchValue;
-use crate::messages::{self, Condition, FieldCondition, GeoLineString, GeoPoint, MinShould};
+use crate::messages::*;
 
-pub(super) fn filter(filter: messages::Filter) -> BodyValue {
-    let messages::Filter { should, must, must_not, min_should } = filter;
-    BodyValue::object([
-        ("should", conditions(should)),
-        ("must", conditions(must)),
-        ("must_not", conditions(must_not)),
-        ("min_should", min_should.map(at_least)),
-    ])
-}
-
-fn conditions(conditions: Vec<Condition>) -> Option<BodyValue> {
-    (!conditions.is_empty()).then(|| BodyValue::list(conditions, condition))
-}
-
-fn at_least(MinShould { conditions, min_count }: MinShould) -> BodyValue {
-    let conditions = BodyValue::list(conditions, condition);
-    BodyValue::object([("conditions", Some(conditions)), ("min_count", Some(min_count.into()))])
-}
-
-pub(super) fn condition(condition: Condition) -> BodyValue {
-    let Some(kind) = condition.condition_one_of else { return BodyValue::Null };
-    match kind {
-        ConditionOneOf::Field(field) => field_condition(field),
-        ConditionOneOf::IsEmpty(empty) => BodyValue::member("is_empty", BodyValue::member("key", empty.key)),
-        ConditionOneOf::IsNull(null) => BodyValue::member("is_null", BodyValue::member("key", null.key)),
-        ConditionOneOf::HasId(ids) => BodyValue::member("has_id", BodyValue::list(ids.has_id, point_id)),
-        ConditionOneOf::Filter(inner) => filter(inner),
-        ConditionOneOf::Nested(nested) => {
-            let inner = filter(nested.filter.unwrap_or_default());
-            let members = [("key", Some(nested.key.into())), ("filter", Some(inner))];
-            BodyValue::member("nested", BodyValue::object(members))
-        }
-        ConditionOneOf::HasVector(vector) => BodyValue::member("has_vector", vector.has_vector),
-        ConditionOneOf::Slice(slice) => {
-            let members = [("total", Some(slice.total.into())), ("index", Some(slice.index.into()))];
-            BodyValue::member("slice", BodyValue::object(members))
-        }
+impl_objects! {
+    Filter => { should = non_empty(should), must = non_empty(must), must_not = non_empty(must_not), min_should }
+    MinShould => { conditions, min_count }
+    // With both ranges, the member occurs twice, and the endpoint rejects the condition.
+    FieldCondition => {
+        key, r#match as "match", range, datetime_range as "range", values_count, geo_bounding_box, geo_radius,
+        geo_polygon, is_empty, is_null
     }
+    IsEmptyCondition, IsNullCondition => { key }
+    HasIdCondition => { has_id }
+    HasVectorCondition => { has_vector }
+    NestedCondition => { key, filter = or_default(filter) }
+    SliceCondition => { total, index }
+    Range, DatetimeRange, ValuesCount => { lt, gt, gte, lte }
+    GeoPoint => { lon, lat }
+    GeoBoundingBox => { top_left, bottom_right }
+    GeoRadius => { center, radius }
+    GeoPolygon => { exterior, interiors }
+    GeoLineString => { points }
 }
 
-fn field_condition(field: FieldCondition) -> BodyValue {
-    let numbers = field.range.map(|range| bounds([range.lt, range.gt, range.gte, range.lte]));
-    let datetimes = field.datetime_range.map(|range| {
-        bounds([range.lt, range.gt, range.gte, range.lte].map(|time| time.map(|time| time.to_string())))
-    });
-    let counts = field.values_count.map(|count| bounds([count.lt, count.gt, count.gte, count.lte]));
-    let geo_box = field.geo_bounding_box.map(|geo_box| {
-        let corners = [
-            ("top_left", geo_box.top_left.map(geo_point)),
-            ("bottom_right", geo_box.bottom_right.map(geo_point)),
-        ];
-        BodyValue::object(corners)
-    });
-    let geo_radius = field.geo_radius.map(|circle| {
-        let members = [("center", circle.center.map(geo_point)), ("radius", Some(circle.radius.into()))];
-        BodyValue::object(members)
-    });
-    let geo_polygon = field.geo_polygon.map(|polygon| {
-        let interiors = BodyValue::list(polygon.interiors, line);
-        BodyValue::object([("exterior", polygon.exterior.map(line)), ("interiors", Some(interiors))])
-    });
-    BodyValue::object([
-        ("key", Some(field.key.into())),
-        ("match", field.r#match.map(match_value)),
-        // With both ranges, the member occurs twice, and the endpoint rejects the condition.
-        ("range", numbers),
-        ("range", datetimes),
-        ("values_count", counts),
-        ("geo_bounding_box", geo_box),
-        ("geo_radius", geo_radius),
-        ("geo_polygon", geo_polygon),
-        ("is_empty", field.is_empty.map(BodyValue::from)),
-        ("is_null", field.is_null.map(BodyValue::from)),
-    ])
+impl_wrappers! {
+    Condition.condition_one_of else BodyValue::Null,
+    Match.match_value else BodyValue::EMPTY_OBJECT,
+    RepeatedStrings.strings,
+    RepeatedIntegers.integers,
 }
 
-fn bounds<T: Into<BodyValue>>([lt, gt, gte, lte]: [Option<T>; 4]) -> BodyValue {
-    BodyValue::object([
-        ("lt", lt.map(T::into)),
-        ("gt", gt.map(T::into)),
-        ("gte", gte.map(T::into)),
-        ("lte", lte.map(T::into)),
-    ])
-}
-
-pub(super) fn geo_point(GeoPoint { lon, lat }: GeoPoint) -> BodyValue {
-    BodyValue::object([("lon", Some(lon.into())), ("lat", Some(lat.into()))])
-}
-
-fn line(line: GeoLineString) -> BodyValue {
-    BodyValue::member("points", BodyValue::list(line.points, geo_point))
-}
-
-fn match_value(message: messages::Match) -> BodyValue {
-    let Some(value) = message.match_value else { return BodyValue::object([]) };
-    match value {
-        MatchValue::Keyword(text) => BodyValue::member("value", text),
-        MatchValue::Integer(integer) => BodyValue::member("value", integer),
-        MatchValue::Boolean(boolean) => BodyValue::member("value", boolean),
-        MatchValue::Text(words) => BodyValue::member("text", words),
-        MatchValue::TextAny(words) => BodyValue::member("text_any", words),
-        MatchValue::Phrase(words) => BodyValue::member("phrase", words),
-        MatchValue::Prefix(prefix) => BodyValue::member("prefix", prefix),
-        MatchValue::Substring(part) => BodyValue::member("substring", part),
-        MatchValue::Keywords(texts) => {
-            BodyValue::member("any", BodyValue::list(texts.strings, BodyValue::from))
-        }
-        MatchValue::Integers(list) => {
-            BodyValue::member("any", BodyValue::list(list.integers, BodyValue::from))
-        }
-        MatchValue::ExceptKeywords(texts) => {
-            BodyValue::member("except", BodyValue::list(texts.strings, BodyValue::from))
-        }
-        MatchValue::ExceptIntegers(list) => {
-            BodyValue::member("except", BodyValue::list(list.integers, BodyValue::from))
-        }
+impl_oneofs! {
+    condition::ConditionOneOf => {
+        Field, Filter, HasId, HasVector,
+        IsEmpty as "is_empty", IsNull as "is_null", Nested as "nested", Slice as "slice"
+    }
+    r#match::MatchValue => {
+        Keyword as "value", Integer as "value", Boolean as "value",
+        Keywords as "any", Integers as "any",
+        ExceptKeywords as "except", ExceptIntegers as "except",
+        Text as "text", TextAny as "text_any", Phrase as "phrase", Prefix as "prefix", Substring as "substring"
     }
 }
 
@@ -129,15 +49,14 @@ fn match_value(message: messages::Match) -> BodyValue {
 mod tests {
     use flotilla_model::schema::CollectionSpec;
     use flotilla_proto::v1;
-    use messages::{
-        DatetimeRange, GeoBoundingBox, GeoRadius, HasIdCondition, IsEmptyCondition, NestedCondition, PointId,
-        Range, RepeatedIntegers, RepeatedStrings, ValuesCount,
-    };
     use serde::Deserialize as _;
     use serde_json::{Value, json};
 
     use super::*;
     use crate::filter::FilterJson;
+    use crate::messages;
+    use crate::messages::condition::ConditionOneOf;
+    use crate::messages::r#match::MatchValue;
     use crate::messages::point_id::PointIdOptions;
 
     type Converted = Result<Option<v1::Filter>, String>;
@@ -148,7 +67,7 @@ mod tests {
         let message = messages::Filter { must, ..Default::default() };
         let spec = CollectionSpec::default();
         let read =
-            [FilterJson::deserialize(filter(message)), FilterJson::deserialize(json!({"must": [json]}))];
+            [FilterJson::deserialize(message.into_body()), FilterJson::deserialize(json!({"must": [json]}))];
         read.map(|filter| filter.unwrap().convert(&spec).map_err(|failure| failure.text))
     }
 
@@ -242,7 +161,7 @@ mod tests {
         let time = prost_types::Timestamp { seconds: 1_767_225_600, nanos: 0 };
         let datetime_range = Some(DatetimeRange { gt: Some(time), ..Default::default() });
         let field = FieldCondition { key: "t".into(), datetime_range, ..Default::default() };
-        let condition = condition(Condition { condition_one_of: Some(ConditionOneOf::Field(field)) });
+        let condition = ConditionOneOf::Field(field).into_body();
         let expected = json!({"key": "t", "range": {"gt": "2026-01-01T00:00:00Z"}});
         assert_eq!(Value::deserialize(condition).unwrap(), expected);
     }
@@ -251,7 +170,7 @@ mod tests {
     fn invalid_conditions_are_not_ignored() {
         let converted = |condition_one_of| {
             let must = vec![Condition { condition_one_of }];
-            let read = FilterJson::deserialize(filter(messages::Filter { must, ..Default::default() }));
+            let read = FilterJson::deserialize(messages::Filter { must, ..Default::default() }.into_body());
             read.map_err(|error| error.to_string())?
                 .convert(&CollectionSpec::default())
                 .map_err(|failure| failure.text)

@@ -4,17 +4,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flotilla_model::record::{Key, Payload, Value};
+use flotilla_model::record::{Payload, Value};
 use flotilla_proto::passed;
 use prost::Message;
 
-use super::results::vectors_message;
+use super::results::{id_message, vectors_message};
 use crate::answer::check_result_size;
 use crate::call::HitsEncoder;
 use crate::failure::Failure;
 use crate::messages::group_id::Kind as GroupKind;
 use crate::messages::order_value::Variant as OrderKind;
-use crate::messages::point_id::PointIdOptions;
 use crate::messages::value::Kind;
 use crate::messages::{
     self, GroupId, ListValue, PointId, QueryResponse, RetrievedPoint, Struct, VectorsOutput,
@@ -118,12 +117,9 @@ fn listed_point(point: ShownPoint<'_>) -> ListedPoint {
         OrderValue::Float(float) => OrderKind::Float(float),
     });
     let (record, vectors) = point.into_parts();
-    let id = match record.key {
-        Key::Number(number) => PointIdOptions::Num(number),
-        Key::Text(text) => PointIdOptions::Uuid(text),
-    };
+
     ListedPoint {
-        id: Some(PointId { point_id_options: Some(id) }),
+        id: Some(id_message(crate::ids::PointId(record.key))),
         payload: record
             .payload
             .into_iter()
@@ -169,7 +165,7 @@ mod tests {
     use flotilla_proto::convert::record_to_encoded;
     use serde_json::json;
 
-    use super::super::response::ResponseMessage as _;
+    use super::super::results::ResponseMessage as _;
     use super::*;
     use crate::messages::{
         GetResponse, QueryBatchResponse, QueryGroupsResponse, RecommendResponse, ScoredPoint, SearchResponse,

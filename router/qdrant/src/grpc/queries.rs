@@ -1,284 +1,97 @@
-//! Queries.
+//! Queries and their formulas.
 
-use super::filter::{condition, filter, geo_point};
-use super::request::{EndpointRequest, RequestMessage, enum_name, shard_key};
-use super::selection::{with_payload, with_vectors};
-use super::values::{payload, vector_input};
-use crate::body_value::{BodyValue, Member};
-use crate::messages::expression::Variant as Operation;
-use crate::messages::feedback_strategy::Variant::Naive;
-use crate::messages::query::Variant as QueryKind;
-use crate::messages::start_from::Value as FirstValue;
-use crate::messages::text_query::Scoring;
-use crate::messages::{
-    ContextInput, ContextInputPair, DecayParamsExpression, DivExpression, Expression, Formula,
-    LookupLocation, OrderBy, PowExpression, PrefetchQuery, Query, QueryBatchPoints, QueryPointGroups,
-    QueryPoints, RecommendInput, RelevanceFeedbackInput, SearchParams, TextQuery, WithLookup,
+use super::into_body::{
+    IntoBody, enum_body, impl_objects, impl_oneofs, impl_wrappers, non_empty, or_default,
 };
+use crate::body_value::BodyValue;
+use crate::messages::*;
 
-impl RequestMessage for QueryPoints {
-    fn into_request(self) -> EndpointRequest {
-        EndpointRequest::new(self.collection_name.clone(), self.timeout, query_points(self))
+/// The names of the enums' values, by number.
+pub(super) const STRATEGIES: &[&str] = &["average_vector", "best_score", "sum_scores"];
+const DIRECTIONS: &[&str] = &["asc", "desc"];
+const FUSIONS: &[&str] = &["rrf", "dbsf"];
+const SAMPLES: &[&str] = &["random"];
+
+impl_objects! {
+    QueryPoints => {
+        prefetch = non_empty(prefetch), query, using, filter, params, score_threshold, limit, offset,
+        with_payload, with_vectors as "with_vector", lookup_from, shard_key_selector as "shard_key"
     }
-}
-
-impl RequestMessage for QueryBatchPoints {
-    fn into_request(self) -> EndpointRequest {
-        let searches = BodyValue::list(self.query_points, query_points);
-        EndpointRequest::new(self.collection_name, self.timeout, BodyValue::member("searches", searches))
+    QueryPointGroups => {
+        prefetch = non_empty(prefetch), query, using, filter, params, score_threshold, limit,
+        with_payload, with_vectors as "with_vector", lookup_from, shard_key_selector as "shard_key",
+        group_by, group_size, with_lookup
     }
-}
-
-impl RequestMessage for QueryPointGroups {
-    fn into_request(self) -> EndpointRequest {
-        let groups = groups(self.group_by, self.group_size, self.with_lookup);
-        let query = QueryPoints {
-            collection_name: self.collection_name,
-            prefetch: self.prefetch,
-            query: self.query,
-            using: self.using,
-            filter: self.filter,
-            params: self.params,
-            score_threshold: self.score_threshold,
-            limit: self.limit,
-            offset: None,
-            with_vectors: self.with_vectors,
-            with_payload: self.with_payload,
-            shard_key_selector: self.shard_key_selector,
-            lookup_from: self.lookup_from,
-            timeout: self.timeout,
-        };
-        let collection = query.collection_name.clone();
-        let timeout = query.timeout;
-        let body = BodyValue::object(query_members(query).into_iter().chain(groups));
-        EndpointRequest::new(collection, timeout, body)
+    QueryBatchPoints => { query_points as "searches" }
+    PrefetchQuery => {
+        prefetch = non_empty(prefetch), query, using, filter, params, score_threshold, limit, lookup_from
     }
-}
-
-/// Returns the members that describe the groups of a result.
-pub(super) fn groups(path: String, size: Option<u64>, lookup: Option<WithLookup>) -> [Member; 3] {
-    let lookup = lookup.map(|lookup| {
-        BodyValue::object([
-            ("collection", Some(lookup.collection.into())),
-            ("with_payload", lookup.with_payload.and_then(with_payload)),
-            ("with_vectors", lookup.with_vectors.and_then(with_vectors)),
-        ])
-    });
-    [("group_by", Some(path.into())), ("group_size", size.map(BodyValue::from)), ("with_lookup", lookup)]
-}
-
-fn query_points(message: QueryPoints) -> BodyValue {
-    BodyValue::object(query_members(message))
-}
-
-fn query_members(message: QueryPoints) -> [Member; 12] {
-    [
-        ("prefetch", prefetches(message.prefetch)),
-        ("query", message.query.map(query)),
-        ("using", message.using.map(BodyValue::from)),
-        ("filter", message.filter.map(filter)),
-        ("params", message.params.map(search_params)),
-        ("score_threshold", message.score_threshold.map(BodyValue::from)),
-        ("limit", message.limit.map(BodyValue::from)),
-        ("offset", message.offset.map(BodyValue::from)),
-        ("with_payload", message.with_payload.and_then(with_payload)),
-        ("with_vector", message.with_vectors.and_then(with_vectors)),
-        ("lookup_from", message.lookup_from.map(lookup_location)),
-        ("shard_key", shard_key(message.shard_key_selector)),
-    ]
-}
-
-fn prefetches(queries: Vec<PrefetchQuery>) -> Option<BodyValue> {
-    (!queries.is_empty()).then(|| BodyValue::list(queries, prefetch))
-}
-
-fn prefetch(message: PrefetchQuery) -> BodyValue {
-    BodyValue::object([
-        ("prefetch", prefetches(message.prefetch)),
-        ("query", message.query.map(query)),
-        ("using", message.using.map(BodyValue::from)),
-        ("filter", message.filter.map(filter)),
-        ("params", message.params.map(search_params)),
-        ("score_threshold", message.score_threshold.map(BodyValue::from)),
-        ("limit", message.limit.map(BodyValue::from)),
-        ("lookup_from", message.lookup_from.map(lookup_location)),
-    ])
-}
-
-pub(super) fn search_params(message: SearchParams) -> BodyValue {
-    let oversampling = message.quantization.and_then(|quantization| quantization.oversampling);
-    let quantization = oversampling.map(|times| BodyValue::member("oversampling", times));
-    let selectivity = message.acorn.and_then(|acorn| acorn.max_selectivity);
-    let idf = message.idf.map(|idf| BodyValue::object([("corpus", idf.corpus.map(filter))]));
-    BodyValue::object([
-        ("hnsw_ef", message.hnsw_ef.map(BodyValue::from)),
-        ("exact", message.exact.map(BodyValue::from)),
-        ("quantization", quantization),
-        ("acorn", selectivity.map(|share| BodyValue::member("max_selectivity", share))),
-        ("idf", idf),
-    ])
-}
-
-pub(super) fn lookup_location(message: LookupLocation) -> BodyValue {
-    BodyValue::object([
-        ("collection", Some(message.collection_name.into())),
-        ("vector", message.vector_name.map(BodyValue::from)),
-        ("shard_key", shard_key(message.shard_key_selector)),
-    ])
-}
-
-pub(super) fn order_by(message: OrderBy) -> BodyValue {
-    let start_from = message.start_from.and_then(|start| start.value).map(|value| match value {
-        FirstValue::Float(float) => BodyValue::from(float),
-        FirstValue::Integer(integer) => integer.into(),
-        FirstValue::Timestamp(time) => time.to_string().into(),
-        FirstValue::Datetime(text) => text.into(),
-    });
-    BodyValue::object([
-        ("key", Some(message.key.into())),
-        ("direction", message.direction.map(|direction| enum_name(direction, &["asc", "desc"]))),
-        ("start_from", start_from),
-    ])
-}
-
-fn query(message: Query) -> BodyValue {
-    let Some(kind) = message.variant else { return BodyValue::object([]) };
-    match kind {
-        QueryKind::Nearest(vector) => BodyValue::member("nearest", vector_input(vector)),
-        QueryKind::Recommend(examples) => BodyValue::member("recommend", recommend(examples)),
-        QueryKind::Discover(discover) => {
-            let target = discover.target.map(vector_input);
-            BodyValue::member(
-                "discover",
-                BodyValue::object([("target", target), ("context", discover.context.map(context))]),
-            )
-        }
-        QueryKind::Context(pairs) => BodyValue::member("context", context(pairs)),
-        QueryKind::OrderBy(order) => BodyValue::member("order_by", order_by(order)),
-        QueryKind::Fusion(fusion) => BodyValue::member("fusion", enum_name(fusion, &["rrf", "dbsf"])),
-        QueryKind::Sample(sample) => BodyValue::member("sample", enum_name(sample, &["random"])),
-        QueryKind::Formula(formula) => self::formula(formula),
-        QueryKind::NearestWithMmr(nearest) => {
-            let mmr = nearest.mmr.unwrap_or_default();
-            let mmr = BodyValue::object([
-                ("diversity", mmr.diversity.map(BodyValue::from)),
-                ("candidates_limit", mmr.candidates_limit.map(BodyValue::from)),
-            ]);
-            BodyValue::object([("nearest", nearest.nearest.map(vector_input)), ("mmr", Some(mmr))])
-        }
-        QueryKind::Rrf(rrf) => {
-            let weights = Some(rrf.weights).filter(|weights| !weights.is_empty());
-            let members = [("k", rrf.k.map(BodyValue::from)), ("weights", weights.map(BodyValue::from))];
-            BodyValue::member("rrf", BodyValue::object(members))
-        }
-        QueryKind::RelevanceFeedback(input) => BodyValue::member("relevance_feedback", feedback(input)),
-        QueryKind::Text(text) => BodyValue::member("text", text_query(text)),
+    WithLookup => { collection, with_payload, with_vectors }
+    LookupLocation => {
+        collection_name as "collection", vector_name as "vector", shard_key_selector as "shard_key"
     }
+    SearchParams => { hnsw_ef, exact, quantization, acorn, idf }
+    QuantizationSearchParams => { oversampling }
+    AcornSearchParams => { max_selectivity }
+    IdfParams => { corpus }
+
+    OrderBy => { key, direction in DIRECTIONS, start_from }
+    RecommendInput => { positive, negative, strategy in STRATEGIES }
+    DiscoverInput => { target, context }
+    ContextInputPair => { positive, negative }
+    NearestInputWithMmr => { nearest, mmr = or_default(mmr) }
+    Mmr => { diversity, candidates_limit }
+    Rrf => { k, weights = non_empty(weights) }
+    RelevanceFeedbackInput => { target, feedback, strategy }
+    FeedbackItem => { example, score }
+    NaiveFeedbackStrategy => { a, b, c }
+    Bm25Params => { k, b }
+
+    Formula => { expression as "formula", defaults }
+    GeoDistance => { origin, to }
+    MultExpression => { mult }
+    SumExpression => { sum }
+    MaxExpression => { max }
+    MinExpression => { min }
+    DivExpression => { left, right, by_zero_default }
+    PowExpression => { base, exponent }
+    DecayParamsExpression => { x, target, scale, midpoint }
 }
 
-pub(super) fn recommend_strategy(strategy: i32) -> BodyValue {
-    enum_name(strategy, &["average_vector", "best_score", "sum_scores"])
+impl_wrappers! {
+    Query.variant else BodyValue::EMPTY_OBJECT,
+    Expression.variant else BodyValue::Null,
+    StartFrom.value,
+    ContextInput.pairs,
+    FeedbackStrategy.variant,
 }
 
-fn recommend(message: RecommendInput) -> BodyValue {
-    BodyValue::object([
-        ("positive", Some(BodyValue::list(message.positive, vector_input))),
-        ("negative", Some(BodyValue::list(message.negative, vector_input))),
-        ("strategy", message.strategy.map(recommend_strategy)),
-    ])
-}
-
-fn context(message: ContextInput) -> BodyValue {
-    BodyValue::list(message.pairs, |ContextInputPair { positive, negative }| {
-        BodyValue::object([
-            ("positive", positive.map(vector_input)),
-            ("negative", negative.map(vector_input)),
-        ])
-    })
-}
-
-fn feedback(message: RelevanceFeedbackInput) -> BodyValue {
-    let examples = BodyValue::list(message.feedback, |item| {
-        BodyValue::object([("example", item.example.map(vector_input)), ("score", Some(item.score.into()))])
-    });
-    let strategy = message.strategy.and_then(|strategy| strategy.variant).map(|Naive(naive)| {
-        let weights =
-            [("a", naive.a), ("b", naive.b), ("c", naive.c)].map(|(name, value)| (name, Some(value.into())));
-        BodyValue::member("naive", BodyValue::object(weights))
-    });
-    BodyValue::object([
-        ("target", message.target.map(vector_input)),
-        ("feedback", Some(examples)),
-        ("strategy", strategy),
-    ])
-}
-
-fn text_query(message: TextQuery) -> BodyValue {
-    let Some(Scoring::Bm25(bm25)) = message.scoring else { return message.query.into() };
-    let params = BodyValue::object([("k", bm25.k.map(BodyValue::from)), ("b", bm25.b.map(BodyValue::from))]);
-    let scoring = BodyValue::member("bm25", params);
-    BodyValue::object([("query", Some(message.query.into())), ("scoring", Some(scoring))])
-}
-
-fn formula(message: Formula) -> BodyValue {
-    let defaults = Some(payload(message.defaults));
-    BodyValue::object([("formula", message.expression.map(expression)), ("defaults", defaults)])
-}
-
-fn expression(message: Expression) -> BodyValue {
-    let Some(operation) = message.variant else { return BodyValue::Null };
-    match operation {
-        Operation::Constant(number) => number.into(),
-        Operation::Variable(name) => name.into(),
-        Operation::Condition(inner) => condition(inner),
-        Operation::GeoDistance(distance) => {
-            let members = [("origin", distance.origin.map(geo_point)), ("to", Some(distance.to.into()))];
-            BodyValue::member("geo_distance", BodyValue::object(members))
-        }
-        Operation::Datetime(text) => BodyValue::member("datetime", text),
-        Operation::DatetimeKey(key) => BodyValue::member("datetime_key", key),
-        Operation::Mult(list) => BodyValue::member("mult", BodyValue::list(list.mult, expression)),
-        Operation::Sum(list) => BodyValue::member("sum", BodyValue::list(list.sum, expression)),
-        Operation::Max(list) => BodyValue::member("max", BodyValue::list(list.max, expression)),
-        Operation::Min(list) => BodyValue::member("min", BodyValue::list(list.min, expression)),
-        Operation::Div(division) => {
-            let DivExpression { left, right, by_zero_default } = *division;
-            let default = by_zero_default.map(BodyValue::from);
-            let members =
-                [("left", optional(left)), ("right", optional(right)), ("by_zero_default", default)];
-            BodyValue::member("div", BodyValue::object(members))
-        }
-        Operation::Pow(power) => {
-            let PowExpression { base, exponent } = *power;
-            let members = [("base", optional(base)), ("exponent", optional(exponent))];
-            BodyValue::member("pow", BodyValue::object(members))
-        }
-        Operation::Neg(inner) => BodyValue::member("neg", expression(*inner)),
-        Operation::Abs(inner) => BodyValue::member("abs", expression(*inner)),
-        Operation::Sqrt(inner) => BodyValue::member("sqrt", expression(*inner)),
-        Operation::Exp(inner) => BodyValue::member("exp", expression(*inner)),
-        Operation::Log10(inner) => BodyValue::member("log10", expression(*inner)),
-        Operation::Ln(inner) => BodyValue::member("ln", expression(*inner)),
-        Operation::Acosh(inner) => BodyValue::member("acosh", expression(*inner)),
-        Operation::ExpDecay(params) => decay("exp_decay", *params),
-        Operation::GaussDecay(params) => decay("gauss_decay", *params),
-        Operation::LinDecay(params) => decay("lin_decay", *params),
+impl_oneofs! {
+    query::Variant => {
+        Nearest as "nearest", NearestWithMmr, Text as "text",
+        Recommend as "recommend", Discover as "discover", Context as "context",
+        RelevanceFeedback as "relevance_feedback",
+        OrderBy as "order_by", Sample as "sample" in SAMPLES,
+        Fusion as "fusion" in FUSIONS, Rrf as "rrf", Formula
     }
+    expression::Variant => {
+        Constant, Variable, Condition,
+        GeoDistance as "geo_distance", Datetime as "datetime", DatetimeKey as "datetime_key",
+        Mult, Sum, Max, Min, Div as "div", Pow as "pow",
+        Neg as "neg", Abs as "abs", Sqrt as "sqrt", Exp as "exp", Log10 as "log10", Ln as "ln", Acosh as "acosh",
+        ExpDecay as "exp_decay", GaussDecay as "gauss_decay", LinDecay as "lin_decay"
+    }
+    start_from::Value => { Float, Integer, Timestamp, Datetime }
+    feedback_strategy::Variant => { Naive as "naive" }
+    text_query::Scoring => { Bm25 as "bm25" }
 }
 
-fn decay(name: &'static str, params: DecayParamsExpression) -> BodyValue {
-    let DecayParamsExpression { x, target, scale, midpoint } = params;
-    let params = BodyValue::object([
-        ("x", optional(x)),
-        ("target", optional(target)),
-        ("scale", scale.map(BodyValue::from)),
-        ("midpoint", midpoint.map(BodyValue::from)),
-    ]);
-    BodyValue::member(name, params)
-}
-
-fn optional(message: Option<Box<Expression>>) -> Option<BodyValue> {
-    message.map(|message| expression(*message))
+impl IntoBody for TextQuery {
+    fn into_member(self) -> Option<BodyValue> {
+        let query = self.query.into_member();
+        let Some(scoring) = self.scoring else { return query };
+        Some(BodyValue::object([("query", query), ("scoring", scoring.into_member())]))
+    }
 }
 
 #[cfg(test)]
@@ -287,8 +100,10 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::grpc::request::{EndpointRequest, RequestMessage};
+    use crate::messages::expression::Variant as Operation;
+    use crate::messages::query::Variant as QueryKind;
     use crate::messages::vector_input::Variant as Input;
-    use crate::messages::{DenseVector, Fusion, GeoDistance, GeoPoint, Rrf, SumExpression, VectorInput};
 
     fn dense(data: &[f32]) -> VectorInput {
         VectorInput { variant: Some(Input::Dense(DenseVector { data: data.to_vec() })) }
@@ -364,7 +179,7 @@ mod tests {
             ),
             (QueryKind::Text(TextQuery { query: "fox".to_owned(), scoring: None }), json!({"text": "fox"})),
         ] {
-            assert_eq!(json_of(query(Query { variant: Some(kind) })), expected);
+            assert_eq!(json_of(Query { variant: Some(kind) }.into_body()), expected);
         }
     }
 }

@@ -1,71 +1,31 @@
-//! Reads of points, except queries.
+//! Reads of points, except queries, and the requested parts of points.
 
-use super::filter::filter;
-use super::queries::order_by;
-use super::request::{EndpointRequest, RequestMessage, shard_key};
-use super::selection::{with_payload, with_vectors};
-use super::values::point_id;
+use super::into_body::{IntoBody, impl_objects, impl_oneofs, impl_wrappers};
 use crate::body_value::BodyValue;
-use crate::messages::{CountPoints, FacetCounts, GetPoints, ScrollPoints, SearchMatrixPoints};
+use crate::messages::*;
 
-impl RequestMessage for GetPoints {
-    fn into_request(self) -> EndpointRequest {
-        let body = BodyValue::object([
-            ("ids", Some(BodyValue::list(self.ids, point_id))),
-            ("with_payload", self.with_payload.and_then(with_payload)),
-            ("with_vector", self.with_vectors.and_then(with_vectors)),
-            ("shard_key", shard_key(self.shard_key_selector)),
-        ]);
-        EndpointRequest::new(self.collection_name, self.timeout, body)
+impl_objects! {
+    GetPoints => { ids, with_payload, with_vectors as "with_vector", shard_key_selector as "shard_key" }
+    ScrollPoints => {
+        filter, offset, limit, with_payload, with_vectors as "with_vector", order_by,
+        shard_key_selector as "shard_key"
     }
+    CountPoints => { filter, shard_key_selector as "shard_key" }
+    FacetCounts => { key, filter, limit, shard_key_selector as "shard_key" }
+    SearchMatrixPoints => { filter, sample, limit, using, shard_key_selector as "shard_key" }
+    PayloadIncludeSelector => { fields as "include" }
+    PayloadExcludeSelector => { fields as "exclude" }
 }
 
-impl RequestMessage for ScrollPoints {
-    fn into_request(self) -> EndpointRequest {
-        let body = BodyValue::object([
-            ("filter", self.filter.map(filter)),
-            ("offset", self.offset.map(point_id)),
-            ("limit", self.limit.map(BodyValue::from)),
-            ("with_payload", self.with_payload.and_then(with_payload)),
-            ("with_vector", self.with_vectors.and_then(with_vectors)),
-            ("order_by", self.order_by.map(order_by)),
-            ("shard_key", shard_key(self.shard_key_selector)),
-        ]);
-        EndpointRequest::new(self.collection_name, self.timeout, body)
-    }
+impl_wrappers! {
+    WithPayloadSelector.selector_options,
+    WithVectorsSelector.selector_options,
+    VectorsSelector.names,
 }
 
-impl RequestMessage for CountPoints {
-    fn into_request(self) -> EndpointRequest {
-        let members =
-            [("filter", self.filter.map(filter)), ("shard_key", shard_key(self.shard_key_selector))];
-        EndpointRequest::new(self.collection_name, self.timeout, BodyValue::object(members))
-    }
-}
-
-impl RequestMessage for FacetCounts {
-    fn into_request(self) -> EndpointRequest {
-        let body = BodyValue::object([
-            ("key", Some(self.key.into())),
-            ("filter", self.filter.map(filter)),
-            ("limit", self.limit.map(BodyValue::from)),
-            ("shard_key", shard_key(self.shard_key_selector)),
-        ]);
-        EndpointRequest::new(self.collection_name, self.timeout, body)
-    }
-}
-
-impl RequestMessage for SearchMatrixPoints {
-    fn into_request(self) -> EndpointRequest {
-        let body = BodyValue::object([
-            ("filter", self.filter.map(filter)),
-            ("sample", self.sample.map(BodyValue::from)),
-            ("limit", self.limit.map(BodyValue::from)),
-            ("using", self.using.map(BodyValue::from)),
-            ("shard_key", shard_key(self.shard_key_selector)),
-        ]);
-        EndpointRequest::new(self.collection_name, self.timeout, body)
-    }
+impl_oneofs! {
+    with_payload_selector::SelectorOptions => { Enable, Include, Exclude }
+    with_vectors_selector::SelectorOptions => { Enable, Include }
 }
 
 #[cfg(test)]
@@ -74,12 +34,10 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::grpc::request::RequestMessage;
     use crate::messages::point_id::PointIdOptions;
     use crate::messages::with_payload_selector::SelectorOptions as PayloadOptions;
     use crate::messages::with_vectors_selector::SelectorOptions as VectorOptions;
-    use crate::messages::{
-        PayloadExcludeSelector, PointId, VectorsSelector, WithPayloadSelector, WithVectorsSelector,
-    };
 
     fn body(message: impl RequestMessage) -> Value {
         Value::deserialize(message.into_request().body).unwrap()

@@ -1,13 +1,13 @@
 //! How messages become calls of endpoints.
 
+use std::mem::take;
+
 use prost::Message;
 
+use super::into_body::IntoBody;
 use crate::body_value::BodyValue;
 use crate::call::Parameters;
-use crate::messages::ShardKeySelector;
-
-/// The names of the values of `Memory`, by number.
-pub(super) const MEMORIES: &[&str] = &["", "cold", "cached", "pinned"];
+use crate::messages::*;
 
 /// A message that becomes a call of an endpoint.
 pub(super) trait RequestMessage: Message + Default {
@@ -23,47 +23,55 @@ pub(super) struct EndpointRequest {
 }
 
 impl EndpointRequest {
-    /// Creates a request to a collection. `timeout` is in seconds.
-    pub(super) fn new(collection: String, timeout: Option<u64>, body: BodyValue) -> EndpointRequest {
-        EndpointRequest { path: vec![collection], parameters: Parameters { waits: false, timeout }, body }
-    }
-
-    /// Creates a request that concerns no single collection.
-    pub(super) fn without_collection() -> EndpointRequest {
-        EndpointRequest { path: Vec::new(), parameters: Parameters::default(), body: BodyValue::Null }
-    }
-
-    /// Adds the name of a field or of a vector to the path.
-    pub(super) fn for_part(mut self, name: String) -> EndpointRequest {
-        self.path.push(name);
-        self
-    }
-
-    /// Sets whether the client waits until a write is completed.
-    pub(super) fn waiting(mut self, waits: Option<bool>) -> EndpointRequest {
-        self.parameters.waits = waits.unwrap_or(false);
-        self
+    /// `timeout` is in seconds.
+    pub(super) fn new(path: Vec<String>, timeout: Option<u64>, wait: Option<bool>, body: BodyValue) -> Self {
+        EndpointRequest { path, parameters: Parameters { waits: wait == Some(true), timeout }, body }
     }
 }
 
-/// Returns the name of a value of an enum. Returns the number itself if it has no name, which the endpoint
-/// then rejects.
-pub(super) fn enum_name(number: i32, names: &[&'static str]) -> BodyValue {
-    match usize::try_from(number).ok().and_then(|index| names.get(index)) {
-        Some(name) => (*name).into(),
-        None => i64::from(number).into(),
-    }
+/// Implements [`RequestMessage`] with the arguments of [`EndpointRequest::new`].
+macro_rules! impl_requests {
+    ($($($type:ty),+ => |$message:pat_param| $arguments:tt;)*) => {
+        $($(impl RequestMessage for $type {
+            fn into_request(self) -> EndpointRequest {
+                let $message = self;
+                EndpointRequest::new $arguments
+            }
+        })+)*
+    };
 }
 
-/// Like [`enum_name`], but an absent value, and the value 0 with an empty name, result in no member.
-pub(super) fn enum_body(number: impl Into<Option<i32>>, names: &[&'static str]) -> Option<BodyValue> {
-    let number = number.into().filter(|number| *number != 0 || names.first() != Some(&""))?;
-    Some(enum_name(number, names))
-}
+impl_requests! {
+    QueryPoints, QueryBatchPoints, QueryPointGroups,
+    SearchPoints, SearchBatchPoints, SearchPointGroups,
+    RecommendPoints, RecommendBatchPoints, RecommendPointGroups,
+    DiscoverPoints, DiscoverBatchPoints,
+    GetPoints, ScrollPoints, CountPoints, FacetCounts, SearchMatrixPoints,
+    CreateCollection, UpdateCollection
+        => |mut call| (vec![take(&mut call.collection_name)], call.timeout, None, call.into_body());
 
-/// Returns the member `shard_key`, which endpoints reject if it has a value.
-pub(super) fn shard_key(selector: Option<ShardKeySelector>) -> Option<BodyValue> {
-    let selector = selector?;
-    let has_key = !selector.shard_keys.is_empty() || selector.fallback.is_some();
-    has_key.then(|| true.into())
+    DeletePoints, UpdateBatchPoints, UpdatePointVectors, DeletePointVectors,
+    SetPayloadPoints, DeletePayloadPoints, ClearPayloadPoints, CreateFieldIndexCollection
+        => |mut call| (vec![take(&mut call.collection_name)], call.timeout, call.wait, call.into_body());
+
+    CreateVectorNameRequest => |call| (
+        vec![call.collection_name, call.vector_name], call.timeout, call.wait, call.vector_config.into_body()
+    );
+    DeleteVectorNameRequest
+        => |call| (vec![call.collection_name, call.vector_name], call.timeout, call.wait, BodyValue::Null);
+    DeleteFieldIndexCollection
+        => |call| (vec![call.collection_name, call.field_name], call.timeout, call.wait, BodyValue::Null);
+    ChangeAliases => |call| (Vec::new(), call.timeout, None, call.into_body());
+    DeleteCollection => |call| (vec![call.collection_name], call.timeout, None, BodyValue::Null);
+    DeleteSnapshotRequest
+        => |call| (vec![call.collection_name, call.snapshot_name], None, None, BodyValue::Null);
+    DeleteFullSnapshotRequest => |call| (vec![call.snapshot_name], None, None, BodyValue::Null);
+
+    GetCollectionInfoRequest, CollectionExistsRequest, ListCollectionAliasesRequest,
+    CreateSnapshotRequest, ListSnapshotsRequest
+        => |call| (vec![call.collection_name], None, None, BodyValue::Null);
+
+    ListCollectionsRequest, ListAliasesRequest, HealthCheckRequest,
+    CreateFullSnapshotRequest, ListFullSnapshotsRequest
+        => |_| (Vec::new(), None, None, BodyValue::Null);
 }

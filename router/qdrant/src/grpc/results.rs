@@ -1,26 +1,94 @@
-//! Results of reads and writes of points.
+//! How results of endpoints become responses. Results that can be large have their own types, which take less
+//! memory than JSON values.
 
 use std::collections::BTreeMap;
 
 use flotilla_model::record::{Key, Vector};
+use prost::Message;
 use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Map, Number, Value};
 
-use super::response::ResponseMessage;
+use super::from_json::{FromJson, impl_parsed_objects, impl_parsed_values, parsed};
+use crate::VERSION;
 use crate::ids::PointId;
 use crate::messages::facet_value::Variant as FacetKind;
 use crate::messages::order_value::Variant as OrderKind;
 use crate::messages::point_id::PointIdOptions;
 use crate::messages::value::Kind;
 use crate::messages::vectors_output::VectorsOptions;
-use crate::messages::{
-    self, CountResponse, CountResult, DenseVector, FacetHit, FacetResponse, FacetValue, GetResponse,
-    ListValue, MultiDenseVector, NamedVectorsOutput, OrderValue, PointsOperationResponse, RetrievedPoint,
-    ScrollResponse, SearchMatrixOffsets, SearchMatrixOffsetsResponse, SearchMatrixPair, SearchMatrixPairs,
-    SearchMatrixPairsResponse, SparseVector, Struct, UpdateBatchResponse, UpdateStatus, VectorOutput,
-    VectorsOutput, vector_output,
-};
+use crate::messages::{self, *};
 use crate::vectors::NamedVectors;
+
+/// A message that contains the result of an endpoint.
+pub(super) trait ResponseMessage: Message {
+    /// The type of the result in JSON.
+    type Result: DeserializeOwned;
+
+    /// Creates the message. `time` is the processing time in seconds.
+    fn from_result(result: Self::Result, time: f64) -> Self;
+}
+
+/// Implements [`ResponseMessage`]. Each entry contains the message, the result in JSON, and all fields except
+/// the time.
+macro_rules! impl_responses {
+    ($($message:ident => |$json:ident: $result:ty| { $($field:ident: $value:expr),* })*) => {
+        $(impl ResponseMessage for $message {
+            type Result = $result;
+
+            fn from_result($json: $result, time: f64) -> $message {
+                $message { $($field: $value,)* time }
+            }
+        })*
+    };
+}
+
+impl_responses! {
+    GetResponse => |points: Vec<PointResult>| { result: converted(points) }
+    ScrollResponse => |page: PointsResult| {
+        result: converted(page.points),
+        next_page_offset: page.next_page_offset.map(id_message)
+    }
+    CountResponse => |json: Value| { result: parsed(&json) }
+    FacetResponse => |json: Value| { hits: parsed(&json["hits"]) }
+    SearchMatrixPairsResponse => |pairs: PairsResult| { result: Some(pairs.into()) }
+    SearchMatrixOffsetsResponse => |matrix: MatrixResult| { result: Some(matrix.into()) }
+    PointsOperationResponse => |write: WriteResult| { result: Some(write.into()) }
+    UpdateBatchResponse => |writes: Vec<WriteResult>| { result: converted(writes) }
+
+    CollectionOperationResponse => |is_changed: bool| { result: is_changed }
+    CollectionExistsResponse => |json: Value| { result: parsed(&json) }
+    GetCollectionInfoResponse => |json: Value| { result: parsed(&json) }
+    ListCollectionsResponse => |json: Value| { collections: parsed(&json["collections"]) }
+    ListAliasesResponse => |json: Value| { aliases: parsed(&json["aliases"]) }
+
+    CreateSnapshotResponse => |json: Value| { snapshot_description: parsed(&json) }
+    ListSnapshotsResponse => |json: Value| { snapshot_descriptions: parsed(&json) }
+    DeleteSnapshotResponse => |_json: IgnoredAny| {}
+}
+
+impl ResponseMessage for HealthCheckReply {
+    type Result = IgnoredAny;
+
+    fn from_result(_: IgnoredAny, _: f64) -> HealthCheckReply {
+        HealthCheckReply { title: "Flotilla".to_owned(), version: VERSION.to_owned() }
+    }
+}
+
+impl_parsed_objects! {
+    CountResult => { count }
+    FacetHit => { value, count }
+}
+
+impl_parsed_values! {
+    messages::Value => |json| Some(value_message(json.clone()));
+    FacetValue => |json| Some(Self { variant: parsed(json) });
+    FacetKind => |json| Some(match json {
+        Value::Bool(boolean) => Self::BoolValue(*boolean),
+        Value::String(text) => Self::StringValue(text.clone()),
+        _ => json.as_i64().map_or_else(|| Self::StringValue(json.to_string()), Self::IntegerValue),
+    });
+}
 
 /// A point in a result.
 #[derive(Deserialize)]
@@ -50,7 +118,7 @@ impl From<PointResult> for RetrievedPoint {
 }
 
 /// Converts an id. Keeps its notation, so that clients can read and delete the point with it.
-fn id_message(PointId(key): PointId) -> messages::PointId {
+pub(super) fn id_message(PointId(key): PointId) -> messages::PointId {
     let id = match key {
         Key::Number(number) => PointIdOptions::Num(number),
         Key::Text(text) => PointIdOptions::Uuid(text),
@@ -62,7 +130,7 @@ fn payload_message(payload: Map<String, Value>) -> BTreeMap<String, messages::Va
     payload.into_iter().map(|(name, value)| (name, value_message(value))).collect()
 }
 
-pub(super) fn value_message(value: Value) -> messages::Value {
+fn value_message(value: Value) -> messages::Value {
     let kind = match value {
         Value::Null => Kind::NullValue(0),
         Value::Bool(boolean) => Kind::BoolValue(boolean),
@@ -156,40 +224,8 @@ impl From<MatrixResult> for SearchMatrixOffsets {
     }
 }
 
-fn converted(points: Vec<PointResult>) -> Vec<RetrievedPoint> {
-    points.into_iter().map(RetrievedPoint::from).collect()
-}
-
-/// Implements responses with the members `result` and `time`. Each line contains the message, the type of the
-/// result in JSON, and the conversion.
-macro_rules! impl_results {
-    ($($message:ident = $result:ty, $json:ident => $converted:expr;)*) => {
-        $(impl ResponseMessage for $message {
-            type Result = $result;
-
-            fn from_result($json: $result, time: f64) -> $message {
-                $message { result: $converted, time }
-            }
-        })*
-    };
-}
-
-impl_results! {
-    GetResponse = Vec<PointResult>, points => converted(points);
-    PointsOperationResponse = WriteResult, result => Some(result.into());
-    CountResponse = CountedResult, result => Some(CountResult { count: result.count });
-    SearchMatrixPairsResponse = PairsResult, result => Some(result.into());
-    SearchMatrixOffsetsResponse = MatrixResult, result => Some(result.into());
-    UpdateBatchResponse = Vec<WriteResult>, results => results.into_iter().map(messages::UpdateResult::from).collect();
-}
-
-impl ResponseMessage for ScrollResponse {
-    type Result = PointsResult;
-
-    fn from_result(result: PointsResult, time: f64) -> ScrollResponse {
-        let next_page_offset = result.next_page_offset.map(id_message);
-        ScrollResponse { next_page_offset, result: converted(result.points), time }
-    }
+fn converted<T: Into<M>, M>(results: Vec<T>) -> Vec<M> {
+    results.into_iter().map(T::into).collect()
 }
 
 /// The result of a write.
@@ -206,41 +242,6 @@ impl From<WriteResult> for messages::UpdateResult {
             _ => UpdateStatus::Acknowledged,
         };
         messages::UpdateResult { operation_id: Some(operation_id), status: status.into() }
-    }
-}
-
-#[derive(Deserialize)]
-pub(super) struct CountedResult {
-    count: u64,
-}
-
-#[derive(Deserialize)]
-pub(super) struct FacetResult {
-    hits: Vec<HitResult>,
-}
-
-#[derive(Deserialize)]
-struct HitResult {
-    value: Value,
-    count: u64,
-}
-
-impl ResponseMessage for FacetResponse {
-    type Result = FacetResult;
-
-    fn from_result(result: FacetResult, time: f64) -> FacetResponse {
-        let hits = result.hits.into_iter().map(|HitResult { value, count }| {
-            let variant = match value {
-                Value::Bool(boolean) => FacetKind::BoolValue(boolean),
-                Value::String(text) => FacetKind::StringValue(text),
-                value => match value.as_i64() {
-                    Some(integer) => FacetKind::IntegerValue(integer),
-                    None => FacetKind::StringValue(value.to_string()),
-                },
-            };
-            FacetHit { value: Some(FacetValue { variant: Some(variant) }), count }
-        });
-        FacetResponse { hits: hits.collect(), time }
     }
 }
 

@@ -1,110 +1,85 @@
 //! Ids, payloads and vectors in requests.
 
-use std::collections::BTreeMap;
-
-use crate::body_value::BodyValue;
-use crate::messages::point_id::PointIdOptions;
+use super::into_body::{IntoBody, impl_conversions, impl_objects, impl_oneofs, impl_wrappers};
+use crate::body_value::BodyValue::{self, Numbers};
 use crate::messages::value::Kind;
-use crate::messages::vector::Vector as VectorKind;
-use crate::messages::vector_input::Variant as InputKind;
-use crate::messages::vectors::VectorsOptions;
-use crate::messages::{self, PointId, VectorInput, Vectors};
+use crate::messages::*;
 
-pub(super) fn point_id(id: PointId) -> BodyValue {
-    match id.point_id_options {
-        Some(PointIdOptions::Num(number)) => number.into(),
-        Some(PointIdOptions::Uuid(text)) => text.into(),
-        None => BodyValue::Null,
-    }
+impl_objects! {
+    SparseVector => { indices, values = Numbers(values) }
+    Document => { text, model, options }
 }
 
-pub(super) fn payload(fields: BTreeMap<String, messages::Value>) -> BodyValue {
-    BodyValue::map(fields, value)
+impl_wrappers! {
+    PointId.point_id_options else BodyValue::Null,
+    Vectors.vectors_options else BodyValue::EMPTY_OBJECT,
+    VectorInput.variant else BodyValue::Null,
+    NamedVectors.vectors,
+    MultiDenseVector.vectors,
 }
 
-pub(super) fn value(value: messages::Value) -> BodyValue {
-    match value.kind {
-        None | Some(Kind::NullValue(_)) => BodyValue::Null,
-        Some(Kind::DoubleValue(float)) => float.into(),
-        Some(Kind::IntegerValue(integer)) => integer.into(),
-        Some(Kind::StringValue(text)) => text.into(),
-        Some(Kind::BoolValue(boolean)) => boolean.into(),
-        Some(Kind::StructValue(object)) => payload(object.fields),
-        Some(Kind::ListValue(list)) => BodyValue::list(list.values, self::value),
-    }
+impl_oneofs! {
+    point_id::PointIdOptions => { Num, Uuid }
+    // The vector without a name has an empty one.
+    vectors::VectorsOptions => { Vector as "", Vectors }
+    vector::Vector => { Dense, Sparse, MultiDense, Document, Image as "image", Object as "object" }
+    vector_input::Variant => { Id, Dense, Sparse, MultiDense, Document, Image as "image", Object as "object" }
 }
 
-/// Converts the vectors of a point. The vector without a name has an empty one.
-pub(super) fn vectors(vectors: Option<Vectors>) -> BodyValue {
-    match vectors.and_then(|vectors| vectors.vectors_options) {
-        None => BodyValue::object([]),
-        Some(VectorsOptions::Vector(unnamed)) => BodyValue::member("", vector(unnamed)),
-        Some(VectorsOptions::Vectors(named)) => BodyValue::map(named.vectors, vector),
-    }
+impl_conversions! {
+    DenseVector => |dense| Numbers(dense.data);
+    // Without their content, because the endpoints reject them.
+    Image, InferenceObject => |_| "";
+    ShardKeySelector => |keys| (!keys.shard_keys.is_empty() || keys.fallback.is_some()).then_some(true);
 }
 
-/// Converts a vector, also one in the form of older clients.
-pub(super) fn vector(message: messages::Vector) -> BodyValue {
-    let messages::Vector { data, indices, vectors_count, vector } = message;
-    match (vector, indices, vectors_count) {
-        (Some(vector), ..) => current_vector(vector),
-        (None, Some(indices), _) => sparse_vector(indices.data, data),
-        (None, None, Some(count)) => {
-            let dims = data.len().checked_div(count as usize).unwrap_or(0);
-            if dims == 0 || data.len() != dims * count as usize {
-                return BodyValue::Null;
-            }
-            let members: Vec<Vec<f32>> = data.chunks_exact(dims).map(<[f32]>::to_vec).collect();
-            BodyValue::list(members, BodyValue::from)
+impl IntoBody for Value {
+    fn into_member(self) -> Option<BodyValue> {
+        match self.kind? {
+            Kind::NullValue(_) => None,
+            Kind::DoubleValue(float) => float.into_member(),
+            Kind::IntegerValue(integer) => integer.into_member(),
+            Kind::StringValue(text) => text.into_member(),
+            Kind::BoolValue(boolean) => boolean.into_member(),
+            Kind::StructValue(object) => object.fields.into_member(),
+            Kind::ListValue(list) => list.values.into_member(),
         }
-        (None, None, None) => data.into(),
     }
 }
 
-/// Converts the vector of a query, or the id of a point with this vector.
-pub(super) fn vector_input(input: VectorInput) -> BodyValue {
-    match input.variant {
-        None => BodyValue::Null,
-        Some(InputKind::Id(id)) => point_id(id),
-        Some(InputKind::Dense(dense)) => dense.data.into(),
-        Some(InputKind::Sparse(sparse)) => sparse_vector(sparse.indices, sparse.values),
-        Some(InputKind::MultiDense(multi)) => current_vector(VectorKind::MultiDense(multi)),
-        Some(InputKind::Document(document)) => current_vector(VectorKind::Document(document)),
-        Some(InputKind::Image(image)) => current_vector(VectorKind::Image(image)),
-        Some(InputKind::Object(object)) => current_vector(VectorKind::Object(object)),
+/// Older clients set the other fields instead of `vector`.
+impl IntoBody for Vector {
+    fn into_member(self) -> Option<BodyValue> {
+        let Vector { data, indices, vectors_count, vector } = self;
+        match (vector, indices, vectors_count) {
+            (Some(vector), ..) => vector.into_member(),
+            (None, Some(indices), _) => SparseVector { indices: indices.data, values: data }.into_member(),
+            (None, None, Some(count)) => {
+                let dims = data.len().checked_div(count as usize).unwrap_or(0);
+                if dims == 0 || data.len() != dims * count as usize {
+                    return Some(BodyValue::Null);
+                }
+                Some(BodyValue::list(data.chunks_exact(dims).map(<[f32]>::to_vec).collect(), Numbers))
+            }
+            (None, None, None) => Some(Numbers(data)),
+        }
     }
-}
-
-fn current_vector(vector: VectorKind) -> BodyValue {
-    match vector {
-        VectorKind::Dense(dense) => dense.data.into(),
-        VectorKind::Sparse(sparse) => sparse_vector(sparse.indices, sparse.values),
-        VectorKind::MultiDense(multi) => BodyValue::list(multi.vectors, |member| member.data.into()),
-        VectorKind::Document(document) => BodyValue::object([
-            ("text", Some(document.text.into())),
-            ("model", Some(document.model.into())),
-            ("options", Some(payload(document.options))),
-        ]),
-        // Without their content, because the server rejects them.
-        VectorKind::Image(_) => BodyValue::member("image", String::new()),
-        VectorKind::Object(_) => BodyValue::member("object", String::new()),
-    }
-}
-
-pub(super) fn sparse_vector(indices: Vec<u32>, values: Vec<f32>) -> BodyValue {
-    let indices = BodyValue::list(indices, BodyValue::from);
-    BodyValue::object([("indices", Some(indices)), ("values", Some(values.into()))])
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use flotilla_model::record::Vector;
-    use messages::{DenseVector, MultiDenseVector, NamedVectors, SparseIndices, SparseVector};
     use serde::Deserialize as _;
     use serde_json::json;
 
     use super::*;
     use crate::ids;
+    use crate::messages;
+    use crate::messages::point_id::PointIdOptions;
+    use crate::messages::vector::Vector as VectorKind;
+    use crate::messages::vectors::VectorsOptions;
     use crate::vectors::NamedVectors as ReadVectors;
 
     #[test]
@@ -112,10 +87,10 @@ mod tests {
         for (id, expected) in
             [(PointIdOptions::Num(7), json!(7)), (PointIdOptions::Uuid("a".into()), json!("a"))]
         {
-            let id = point_id(PointId { point_id_options: Some(id) });
+            let id = PointId { point_id_options: Some(id) }.into_body();
             assert_eq!(ids::PointId::deserialize(id).unwrap(), ids::PointId::deserialize(expected).unwrap());
         }
-        assert!(ids::PointId::deserialize(point_id(PointId::default())).is_err());
+        assert!(ids::PointId::deserialize(PointId::default().into_body()).is_err());
 
         let kind = |kind| messages::Value { kind: Some(kind) };
         let list = vec![kind(Kind::DoubleValue(1.0)), kind(Kind::NullValue(0)), kind(Kind::BoolValue(true))];
@@ -126,7 +101,7 @@ mod tests {
             ("text".to_owned(), kind(Kind::StringValue("a".to_owned()))),
         ]);
         let expected = json!({"list": [1.0, null, true], "map": {"x": -1}, "text": "a"});
-        assert_eq!(serde_json::Value::deserialize(payload(fields)).unwrap(), expected);
+        assert_eq!(serde_json::Value::deserialize(fields.into_body()).unwrap(), expected);
     }
 
     #[test]
@@ -161,11 +136,11 @@ mod tests {
                 [(VectorsOptions::Vector(message), ""), (VectorsOptions::Vectors(named), "a")]
             {
                 let message = Vectors { vectors_options: Some(options) };
-                let read = ReadVectors::deserialize(vectors(Some(message)));
+                let read = ReadVectors::deserialize(message.into_body());
                 let expected = expected.clone().map(|vector| BTreeMap::from([(name.to_owned(), vector)]));
                 assert_eq!(read.ok().map(|read| read.0), expected);
             }
         }
-        assert_eq!(ReadVectors::deserialize(vectors(None)).unwrap().0, BTreeMap::new());
+        assert_eq!(ReadVectors::deserialize(Vectors::default().into_body()).unwrap().0, BTreeMap::new());
     }
 }

@@ -1,23 +1,24 @@
 //! Writes of points.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use prost::Message;
 
-use super::filter::filter;
-use super::request::{EndpointRequest, RequestMessage, enum_name, shard_key};
-use super::values::{payload, point_id, vectors};
+use super::into_body::{
+    IntoBody, enum_body, impl_conversions, impl_objects, impl_oneofs, impl_wrappers, or_default,
+};
+use super::request::{EndpointRequest, RequestMessage};
 use crate::body_value::{BodyValue, Member};
 use crate::messages::points_selector::PointsSelectorOneOf;
-use crate::messages::points_update_operation::{Operation, UpdateVectors};
-use crate::messages::{
-    ClearPayloadPoints, DeletePayloadPoints, DeletePointVectors, DeletePoints, Filter, PointStruct,
-    PointVectors, PointsSelector, PointsUpdateOperation, SetPayloadPoints, ShardKeySelector,
-    UpdateBatchPoints, UpdatePointVectors, Value, VectorsSelector,
+use crate::messages::points_update_operation::{
+    ClearPayload, DeletePayload, DeleteVectors, Operation, OverwritePayload, PointStructList, SetPayload,
+    UpdateVectors,
 };
+use crate::messages::*;
 
-/// Has the encoding of [`UpsertPoints`](crate::messages::UpsertPoints). Its points are decoded one at a time,
+/// The names of the values of `UpdateMode`, by number.
+const MODES: &[&str] = &["upsert", "insert_only", "update_only"];
+
+/// Has the encoding of [`UpsertPoints`]. Its points are decoded one at a time,
 /// because a decoded point takes much more memory than an encoded one.
 #[derive(Clone, Message)]
 pub(super) struct EncodedUpsert {
@@ -38,149 +39,56 @@ pub(super) struct EncodedUpsert {
 }
 
 impl RequestMessage for EncodedUpsert {
-    fn into_request(self) -> EndpointRequest {
-        // The endpoint rejects the text, and its error contains it.
-        let points = BodyValue::list(self.points, |bytes| {
-            PointStruct::decode(bytes).map_or_else(|error| error.to_string().into(), point)
-        });
-        let body = upsert(points, self.update_mode, self.update_filter, self.shard_key_selector);
-        EndpointRequest::new(self.collection_name, self.timeout, body).waiting(self.wait)
+    fn into_request(mut self) -> EndpointRequest {
+        let path = vec![std::mem::take(&mut self.collection_name)];
+        EndpointRequest::new(path, self.timeout, self.wait, self.into_body())
     }
 }
 
-impl RequestMessage for UpdatePointVectors {
-    fn into_request(self) -> EndpointRequest {
-        let UpdatePointVectors { collection_name, wait, points, shard_key_selector, update_filter, timeout } =
-            self;
-        let body = update_vectors(UpdateVectors { points, shard_key_selector, update_filter });
-        EndpointRequest::new(collection_name, timeout, body).waiting(wait)
+impl_objects! {
+    EncodedUpsert => {
+        points = decoded(points), update_mode in MODES, update_filter, shard_key_selector as "shard_key"
+    }
+    PointStructList => { points, update_mode in MODES, update_filter, shard_key_selector as "shard_key" }
+    PointStruct => { id, vector = or_default(vectors), payload }
+    UpdatePointVectors, UpdateVectors => { points, update_filter, shard_key_selector as "shard_key" }
+    PointVectors => { id, vector = or_default(vectors) }
+    UpdateBatchPoints => { operations }
+}
+
+impl_wrappers! { PointsUpdateOperation.operation else BodyValue::EMPTY_OBJECT, }
+
+impl_oneofs! {
+    Operation => {
+        Upsert as "upsert", DeletePoints as "delete", DeleteDeprecated as "delete",
+        SetPayload as "set_payload", OverwritePayload as "overwrite_payload", DeletePayload as "delete_payload",
+        ClearPayload as "clear_payload", ClearPayloadDeprecated as "clear_payload",
+        UpdateVectors as "update_vectors", DeleteVectors as "delete_vectors"
     }
 }
 
-impl RequestMessage for DeletePoints {
-    fn into_request(self) -> EndpointRequest {
-        let body = change(self.points, self.shard_key_selector, []);
-        EndpointRequest::new(self.collection_name, self.timeout, body).waiting(self.wait)
-    }
+impl_conversions! {
+    PointsSelector => |points| change(Some(points), None, []);
+    DeletePoints, points_update_operation::DeletePoints, ClearPayloadPoints, ClearPayload => |delete| {
+        change(delete.points, delete.shard_key_selector, [])
+    };
+    SetPayloadPoints, SetPayload, OverwritePayload => |set| {
+        let members = [("payload", set.payload.into_member()), ("key", set.key.into_member())];
+        change(set.points_selector, set.shard_key_selector, members)
+    };
+    DeletePayloadPoints, DeletePayload => |delete| {
+        change(delete.points_selector, delete.shard_key_selector, [("keys", delete.keys.into_member())])
+    };
+    DeletePointVectors, DeleteVectors => |delete| {
+        change(delete.points_selector, delete.shard_key_selector, [("vector", delete.vectors.into_member())])
+    };
 }
 
-impl RequestMessage for ClearPayloadPoints {
-    fn into_request(self) -> EndpointRequest {
-        let body = change(self.points, self.shard_key_selector, []);
-        EndpointRequest::new(self.collection_name, self.timeout, body).waiting(self.wait)
-    }
-}
-
-impl RequestMessage for DeletePointVectors {
-    fn into_request(self) -> EndpointRequest {
-        let body = change(self.points_selector, self.shard_key_selector, [vector_names(self.vectors)]);
-        EndpointRequest::new(self.collection_name, self.timeout, body).waiting(self.wait)
-    }
-}
-
-impl RequestMessage for SetPayloadPoints {
-    fn into_request(self) -> EndpointRequest {
-        let members = new_payload(self.payload, self.key);
-        let body = change(self.points_selector, self.shard_key_selector, members);
-        EndpointRequest::new(self.collection_name, self.timeout, body).waiting(self.wait)
-    }
-}
-
-impl RequestMessage for DeletePayloadPoints {
-    fn into_request(self) -> EndpointRequest {
-        let body = change(self.points_selector, self.shard_key_selector, [paths(self.keys)]);
-        EndpointRequest::new(self.collection_name, self.timeout, body).waiting(self.wait)
-    }
-}
-
-impl RequestMessage for UpdateBatchPoints {
-    fn into_request(self) -> EndpointRequest {
-        let body = BodyValue::member("operations", BodyValue::list(self.operations, operation));
-        EndpointRequest::new(self.collection_name, self.timeout, body).waiting(self.wait)
-    }
-}
-
-fn operation(message: PointsUpdateOperation) -> BodyValue {
-    let Some(operation) = message.operation else { return BodyValue::object([]) };
-    match operation {
-        Operation::Upsert(list) => {
-            let points = BodyValue::list(list.points, point);
-            BodyValue::member(
-                "upsert",
-                upsert(points, list.update_mode, list.update_filter, list.shard_key_selector),
-            )
-        }
-        Operation::DeleteDeprecated(points) => BodyValue::member("delete", change(Some(points), None, [])),
-        Operation::DeletePoints(delete) => {
-            BodyValue::member("delete", change(delete.points, delete.shard_key_selector, []))
-        }
-        Operation::SetPayload(set) => {
-            let members = new_payload(set.payload, set.key);
-            BodyValue::member("set_payload", change(set.points_selector, set.shard_key_selector, members))
-        }
-        Operation::OverwritePayload(set) => {
-            let members = new_payload(set.payload, set.key);
-            BodyValue::member(
-                "overwrite_payload",
-                change(set.points_selector, set.shard_key_selector, members),
-            )
-        }
-        Operation::DeletePayload(delete) => {
-            let members = [paths(delete.keys)];
-            BodyValue::member(
-                "delete_payload",
-                change(delete.points_selector, delete.shard_key_selector, members),
-            )
-        }
-        Operation::ClearPayloadDeprecated(points) => {
-            BodyValue::member("clear_payload", change(Some(points), None, []))
-        }
-        Operation::ClearPayload(clear) => {
-            BodyValue::member("clear_payload", change(clear.points, clear.shard_key_selector, []))
-        }
-        Operation::UpdateVectors(update) => BodyValue::member("update_vectors", update_vectors(update)),
-        Operation::DeleteVectors(delete) => {
-            let members = [vector_names(delete.vectors)];
-            BodyValue::member(
-                "delete_vectors",
-                change(delete.points_selector, delete.shard_key_selector, members),
-            )
-        }
-    }
-}
-
-fn upsert(
-    points: BodyValue,
-    mode: Option<i32>,
-    update_filter: Option<Filter>,
-    shard_keys: Option<ShardKeySelector>,
-) -> BodyValue {
-    const MODES: &[&str] = &["upsert", "insert_only", "update_only"];
-    BodyValue::object([
-        ("points", Some(points)),
-        ("update_mode", mode.map(|mode| enum_name(mode, MODES))),
-        ("update_filter", update_filter.map(filter)),
-        ("shard_key", shard_key(shard_keys)),
-    ])
-}
-
-fn point(message: PointStruct) -> BodyValue {
-    BodyValue::object([
-        ("id", message.id.map(point_id)),
-        ("vector", Some(vectors(message.vectors))),
-        ("payload", Some(payload(message.payload))),
-    ])
-}
-
-fn update_vectors(message: UpdateVectors) -> BodyValue {
-    let points = BodyValue::list(message.points, |PointVectors { id, vectors: changed }| {
-        BodyValue::object([("id", id.map(point_id)), ("vector", Some(vectors(changed)))])
-    });
-    BodyValue::object([
-        ("points", Some(points)),
-        ("update_filter", message.update_filter.map(filter)),
-        ("shard_key", shard_key(message.shard_key_selector)),
-    ])
+/// An invalid point becomes a text. The endpoint rejects the text, and its error contains it.
+fn decoded(points: Vec<Bytes>) -> BodyValue {
+    BodyValue::list(points, |bytes| {
+        PointStruct::decode(bytes).map_or_else(|error| error.to_string().into(), PointStruct::into_body)
+    })
 }
 
 /// Returns a change of the selected points. `members` describe the change.
@@ -191,35 +99,23 @@ fn change<const N: usize>(
 ) -> BodyValue {
     let selected = match points.and_then(|points| points.points_selector_one_of) {
         None => ("points", None),
-        Some(PointsSelectorOneOf::Points(points)) => ("points", Some(BodyValue::list(points.ids, point_id))),
-        Some(PointsSelectorOneOf::Filter(points)) => ("filter", Some(filter(points))),
+        Some(PointsSelectorOneOf::Points(points)) => ("points", points.ids.into_member()),
+        Some(PointsSelectorOneOf::Filter(points)) => ("filter", points.into_member()),
     };
-    BodyValue::object([selected, ("shard_key", shard_key(shard_keys))].into_iter().chain(members))
-}
-
-fn new_payload(fields: BTreeMap<String, Value>, key: Option<String>) -> [Member; 2] {
-    [("payload", Some(payload(fields))), ("key", key.map(BodyValue::from))]
-}
-
-fn paths(keys: Vec<String>) -> Member {
-    ("keys", Some(BodyValue::list(keys, BodyValue::from)))
-}
-
-fn vector_names(vectors: Option<VectorsSelector>) -> Member {
-    ("vector", vectors.map(|vectors| BodyValue::list(vectors.names, BodyValue::from)))
+    BodyValue::object([selected, ("shard_key", shard_keys.into_member())].into_iter().chain(members))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use serde::Deserialize as _;
     use serde_json::json;
 
     use super::*;
     use crate::messages::point_id::PointIdOptions;
-    use crate::messages::points_update_operation::PointStructList;
     use crate::messages::value::Kind;
     use crate::messages::vectors::VectorsOptions;
-    use crate::messages::{PointId, PointsIdsList, ShardKey, UpsertPoints, Vector, Vectors};
 
     fn body(message: impl RequestMessage) -> serde_json::Value {
         serde_json::Value::deserialize(message.into_request().body).unwrap()
