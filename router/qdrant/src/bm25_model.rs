@@ -9,6 +9,7 @@ use flotilla_model::fulltext::QdrantTokenizer;
 use flotilla_model::limits::{PAYLOAD_BYTES_MAX, SPARSE_PAIRS_MAX};
 use flotilla_model::parse_memory::take_memory;
 use flotilla_model::record::Vector;
+use flotilla_model::schema::check_max;
 use murmurhash32::murmurhash3_with_seed;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -54,12 +55,7 @@ impl Bm25Model {
     }
 
     fn weights(self, text: &str, role: TextRole) -> Result<Vec<(u32, f32)>, Violation> {
-        if text.len() > PAYLOAD_BYTES_MAX {
-            return Err(Violation::new(
-                "text",
-                format!("{} bytes, the limit is {PAYLOAD_BYTES_MAX}", text.len()),
-            ));
-        }
+        check_max("text", "bytes", PAYLOAD_BYTES_MAX, text.len())?;
         let k = self.k.unwrap_or(1.2);
         if !(0.0..f64::INFINITY).contains(&k) {
             return Err(Violation::new("options.k", format!("must be finite and at least 0, got {k}")));

@@ -1,5 +1,5 @@
-//! Bodies of requests. A large body is parsed block by block, and each block is dropped when it is parsed. So
-//! a body and its result together take hardly more memory than the body.
+//! Bodies of requests. A large body with vectors is parsed block by block, and each block is dropped when it
+//! is parsed. So a body and its result together take hardly more memory than the body.
 //!
 //! Only bodies with the content type of JSON are accepted. Otherwise any web page could send requests to a
 //! server on the machine of its reader: browsers ask a server before they send JSON to it, but not before
@@ -130,30 +130,45 @@ impl JsonBody {
         BufReader::with_capacity(BUFFER_BYTES, BlockReader { blocks: self.blocks, position: 0 })
     }
 
-    /// Parses the body with `seed`, in at most `memory_max` bytes. Other requests do not wait for a large
-    /// one.
-    pub(crate) async fn parse<S, T>(self, seed: S, memory_max: usize) -> Result<T, Failure>
-    where
-        S: for<'de> DeserializeSeed<'de, Value = T>,
-    {
-        RequestAccount::compute(self.len, || limit_memory(memory_max, || self.deserialize(seed))).await
-    }
-
-    /// Parses the body on this thread. Drops each block when it is parsed.
-    fn deserialize<S, T>(self, seed: S) -> serde_json::Result<T>
+    /// Parses the body with `seed`, in at most `memory_max` bytes. Drops each block when it is parsed.
+    pub(crate) fn parse_blocks<S, T>(self, seed: S, memory_max: usize) -> Result<T, Failure>
     where
         S: for<'de> DeserializeSeed<'de, Value = T>,
     {
         if self.blocks.len() == 1 {
-            let mut deserializer = serde_json::Deserializer::from_slice(self.blocks[0].as_ref());
-            let value = seed.deserialize(Metered(&mut deserializer))?;
-            deserializer.end()?;
-            return Ok(value);
+            return self.parse_joined(seed, memory_max);
         }
-        let mut deserializer = serde_json::Deserializer::from_reader(self.into_reader());
-        let value = seed.deserialize(Metered(&mut deserializer))?;
-        deserializer.end()?;
-        Ok(value)
+        let mut parser = serde_json::Deserializer::from_reader(self.into_reader());
+        limit_memory(memory_max, || {
+            let value = seed.deserialize(Metered(&mut parser))?;
+            parser.end().map(|()| value)
+        })
+    }
+
+    /// Like [`JsonBody::parse_blocks`], but keeps the whole body in memory. The code of the parsed types is
+    /// then
+    /// compiled for one kind of input instead of two.
+    pub(crate) fn parse_joined<S, T>(self, seed: S, memory_max: usize) -> Result<T, Failure>
+    where
+        S: for<'de> DeserializeSeed<'de, Value = T>,
+    {
+        let json = self.join()?;
+        let mut parser = serde_json::Deserializer::from_slice(json.as_ref());
+        limit_memory(memory_max, || {
+            let value = seed.deserialize(Metered(&mut parser))?;
+            parser.end().map(|()| value)
+        })
+    }
+
+    fn join(self) -> Result<ReservedBuffer, Status> {
+        let mut json = ReservedBuffer::new(self.len);
+        for block in self.blocks {
+            if block.as_ref().len() == self.len {
+                return Ok(block);
+            }
+            json.append(block.as_ref())?;
+        }
+        Ok(json)
     }
 }
 
@@ -217,7 +232,10 @@ mod tests {
             let json = serde_json::to_string(&expected).unwrap();
             for part_bytes in [700, 50_000, 3 << 20] {
                 let parse = async {
-                    read(reader, &json, part_bytes).await?.parse(PhantomData::<Vec<u64>>, usize::MAX).await
+                    let seed = PhantomData::<Vec<u64>>;
+                    let joined = read(reader, &json, part_bytes).await?.parse_joined(seed, usize::MAX)?;
+                    assert!(joined == expected);
+                    read(reader, &json, part_bytes).await?.parse_blocks(seed, usize::MAX)
                 };
                 assert!(account(&budget).scope(parse).await.unwrap() == expected);
             }
@@ -230,7 +248,7 @@ mod tests {
         let reader = BodyReader { bytes_max: 4 << 20 };
         let text = async |json: &str| {
             let body = read(reader, json, 1 << 16).await?;
-            body.parse(PhantomData::<Vec<u64>>, usize::MAX).await.map(drop)
+            body.parse_blocks(PhantomData::<Vec<u64>>, usize::MAX).map(drop)
         };
         let long = format!("[{}0]", "0,".repeat(1 << 20));
         for (json, expected) in [

@@ -15,7 +15,7 @@ use serde::de::{DeserializeOwned, DeserializeSeed, Error, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::backend::Backend;
-use crate::body::BodyReader;
+use crate::body::JsonBody;
 use crate::body_value::BodyValue;
 use crate::failure::Failure;
 use crate::filter::FilterJson;
@@ -24,12 +24,10 @@ use crate::selection::{Selection, ShownGroup};
 use crate::state::SharedState;
 use crate::strict_mode::check_limit;
 use crate::target::TargetCollection;
-use crate::usage::UsageTracker;
 
 /// A call of an identified caller that may use the endpoint.
 pub(crate) struct RestCall {
     pub(crate) backend: Backend,
-    pub(crate) usage: Arc<UsageTracker>,
     /// The variable parts of the path, for example the name of the collection.
     pub(crate) path: Vec<String>,
     pub(crate) parameters: Parameters,
@@ -39,7 +37,6 @@ pub(crate) struct RestCall {
     pub(crate) headers: HeaderMap,
     /// In a mutex, because other threads must not share a body. Nothing waits for it.
     pub(crate) body: Mutex<CallBody>,
-    pub(crate) reader: BodyReader,
     /// The right that the endpoint requires.
     pub(crate) right: Right,
     /// For a gRPC call: encodes the results of queries without JSON.
@@ -100,12 +97,13 @@ impl RestCall {
         filter: Option<&FilterJson>,
         limit: Option<usize>,
     ) -> Result<(), Failure> {
-        self.usage.charge_read(collection, collection.strict_mode.check_read(collection, filter, limit)?)
+        let cost = collection.strict_mode.check_read(collection, filter, limit)?;
+        self.state.usage.charge_read(collection, cost)
     }
 
     /// Reads and parses the body of a call that writes no vectors.
     pub(crate) async fn json<T: DeserializeOwned>(&mut self) -> Result<T, Failure> {
-        self.parse(PhantomData, MESSAGE_BYTES_MAX).await
+        self.parse(PhantomData, MESSAGE_BYTES_MAX, JsonBody::parse_joined).await
     }
 
     /// Reads and parses a body that can be large.
@@ -113,25 +111,29 @@ impl RestCall {
     where
         S: for<'de> DeserializeSeed<'de, Value = T>,
     {
-        self.parse(seed, usize::MAX).await
+        self.parse(seed, usize::MAX, JsonBody::parse_blocks).await
     }
 
-    async fn parse<S, T>(&mut self, seed: S, bytes_max: usize) -> Result<T, Failure>
+    async fn parse<S, T>(
+        &mut self,
+        seed: S,
+        bytes_max: usize,
+        parse_json: fn(JsonBody, S, usize) -> Result<T, Failure>,
+    ) -> Result<T, Failure>
     where
         S: for<'de> DeserializeSeed<'de, Value = T>,
     {
         let copies = if self.right == Right::Admin { CATALOGUE_CHANGE_COPIES } else { 1 };
+        // Other requests do not wait for a large body.
         match self.take_body() {
             CallBody::Json(body) => {
-                let body = self.reader.read(&self.headers, body, bytes_max).await?;
+                let body = self.state.reader.read(&self.headers, body, bytes_max).await?;
                 let memory_max = decoded_bytes_max(body.len) / copies;
-                body.parse(seed, memory_max).await
+                RequestAccount::compute(body.len, || parse_json(body, seed, memory_max)).await
             }
             CallBody::Message(value, size) => {
-                RequestAccount::compute(size.encoded, || {
-                    limit_memory(size.remaining / copies, || seed.deserialize(Metered(value)))
-                })
-                .await
+                let parse = || limit_memory(size.remaining / copies, || seed.deserialize(Metered(value)));
+                RequestAccount::compute(size.encoded, parse).await
             }
         }
     }

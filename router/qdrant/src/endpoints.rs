@@ -22,11 +22,10 @@ use tonic::Status;
 
 use crate::answer::Answer;
 use crate::backend::{Backend, Identity, LastCoverage};
-use crate::body::BodyReader;
 use crate::call::{CallBody, Parameters, RestCall};
 use crate::failure::Failure;
+use crate::query::request::{DiscoverRequest, QueryRequest, RecommendRequest, SearchRequest};
 use crate::state::SharedState;
-use crate::usage::UsageTracker;
 use crate::{
     aliases, cluster, collections, description, facet, optimizations, payload_index, points_read,
     points_write, query, scroll, snapshots, telemetry,
@@ -62,109 +61,76 @@ impl Endpoint {
     }
 }
 
-const fn endpoint(name: &'static str, right: Right, answer: Handler) -> Endpoint {
-    Endpoint { name, right, answer }
+/// Lists endpoints. Each line contains the name, the right and the function.
+macro_rules! endpoints {
+    ($($name:literal, $right:ident => $answer:expr;)*) => {
+        &[$(Endpoint { name: $name, right: $right, answer: |call| Box::pin($answer(call)) }),*]
+    };
 }
 
 /// All endpoints, the most frequent ones first. Of two endpoints that match a path, the first one is used.
-const ENDPOINTS: &[Endpoint] = &[
-    endpoint("POST /collections/{name}/points/query", Read, |call| Box::pin(query::query(call))),
-    endpoint("POST /collections/{name}/points/query/batch", Read, |call| Box::pin(query::query_batch(call))),
-    endpoint("POST /collections/{name}/points/search", Read, |call| Box::pin(query::search(call))),
-    endpoint("POST /collections/{name}/points/search/batch", Read, |call| {
-        Box::pin(query::search_batch(call))
-    }),
-    endpoint("POST /collections/{name}/points/query/groups", Read, |call| {
-        Box::pin(query::query_groups(call))
-    }),
-    endpoint("POST /collections/{name}/points/search/groups", Read, |call| {
-        Box::pin(query::search_groups(call))
-    }),
-    endpoint("POST /collections/{name}/points/recommend", Read, |call| Box::pin(query::recommend(call))),
-    endpoint("POST /collections/{name}/points/recommend/batch", Read, |call| {
-        Box::pin(query::recommend_batch(call))
-    }),
-    endpoint("POST /collections/{name}/points/recommend/groups", Read, |call| {
-        Box::pin(query::recommend_groups(call))
-    }),
-    endpoint("POST /collections/{name}/points/discover", Read, |call| Box::pin(query::discover(call))),
-    endpoint("POST /collections/{name}/points/discover/batch", Read, |call| {
-        Box::pin(query::discover_batch(call))
-    }),
-    endpoint("POST /collections/{name}/points/search/matrix/pairs", Read, |call| {
-        Box::pin(query::matrix_pairs(call))
-    }),
-    endpoint("POST /collections/{name}/points/search/matrix/offsets", Read, |call| {
-        Box::pin(query::matrix_offsets(call))
-    }),
-    endpoint("PUT /collections/{name}/points", Write, |call| Box::pin(points_write::upsert(call))),
-    endpoint("POST /collections/{name}/points", Read, |call| Box::pin(points_read::retrieve(call))),
-    endpoint("POST /collections/{name}/points/scroll", Read, |call| Box::pin(scroll::scroll(call))),
-    endpoint("POST /collections/{name}/points/count", Read, |call| Box::pin(points_read::count(call))),
-    endpoint("POST /collections/{name}/facet", Read, |call| Box::pin(facet::facet(call))),
-    endpoint("POST /collections/{name}/points/delete", Write, |call| Box::pin(points_write::delete(call))),
-    endpoint("POST /collections/{name}/points/batch", Write, |call| Box::pin(points_write::batch(call))),
-    endpoint("PUT /collections/{name}/points/vectors", Write, |call| {
-        Box::pin(points_write::update_vectors(call))
-    }),
-    endpoint("POST /collections/{name}/points/vectors/delete", Write, |call| {
-        Box::pin(points_write::delete_vectors(call))
-    }),
-    endpoint("POST /collections/{name}/points/payload", Write, |call| {
-        Box::pin(points_write::set_payload(call))
-    }),
-    endpoint("PUT /collections/{name}/points/payload", Write, |call| {
-        Box::pin(points_write::overwrite_payload(call))
-    }),
-    endpoint("POST /collections/{name}/points/payload/delete", Write, |call| {
-        Box::pin(points_write::delete_payload(call))
-    }),
-    endpoint("POST /collections/{name}/points/payload/clear", Write, |call| {
-        Box::pin(points_write::clear_payload(call))
-    }),
-    endpoint("GET /collections/{name}/points/{id}", Read, |call| Box::pin(points_read::get(call))),
-    endpoint("GET /collections", Read, |call| Box::pin(collections::list(call))),
-    endpoint("GET /collections/{name}", Read, |call| Box::pin(description::get(call))),
-    endpoint("GET /collections/{name}/exists", Read, |call| Box::pin(collections::exists(call))),
-    endpoint("PUT /collections/{name}", Admin, |call| Box::pin(collections::create(call))),
-    endpoint("PATCH /collections/{name}", Admin, |call| Box::pin(collections::update(call))),
-    endpoint("DELETE /collections/{name}", Admin, |call| Box::pin(collections::delete(call))),
-    endpoint("PUT /collections/{name}/index", Admin, |call| Box::pin(payload_index::create(call))),
-    endpoint("DELETE /collections/{name}/index/{field}", Admin, |call| Box::pin(payload_index::delete(call))),
-    endpoint("GET /collections/{name}/cluster", Read, |call| Box::pin(cluster::collection(call))),
-    endpoint("GET /collections/{name}/aliases", Read, |call| Box::pin(aliases::list(call))),
-    endpoint("GET /aliases", Read, |call| Box::pin(aliases::list(call))),
-    endpoint("POST /collections/aliases", Admin, |call| Box::pin(aliases::update(call))),
-    endpoint("PUT /collections/{name}/vectors/{vector}", Admin, |call| {
-        Box::pin(collections::create_vector(call))
-    }),
-    endpoint("DELETE /collections/{name}/vectors/{vector}", Admin, |call| {
-        Box::pin(collections::delete_vector(call))
-    }),
-    endpoint("GET /collections/{name}/optimizations", Read, |call| Box::pin(optimizations::report(call))),
-    endpoint("POST /collections/{name}/snapshots/upload", Admin, |call| Box::pin(snapshots::upload(call))),
-    endpoint("PUT /collections/{name}/snapshots/recover", Admin, |call| Box::pin(snapshots::recover(call))),
-    endpoint("POST /collections/{name}/snapshots", Backup, |call| Box::pin(snapshots::create(call))),
-    endpoint("GET /collections/{name}/snapshots", Backup, |call| Box::pin(snapshots::list(call))),
-    endpoint("GET /collections/{name}/snapshots/{snapshot}", Backup, |call| {
-        Box::pin(snapshots::download(call))
-    }),
-    endpoint("DELETE /collections/{name}/snapshots/{snapshot}", Backup, |call| {
-        Box::pin(snapshots::delete(call))
-    }),
-    endpoint("POST /snapshots", Backup, |call| Box::pin(snapshots::create(call))),
-    endpoint("GET /snapshots", Backup, |call| Box::pin(snapshots::list(call))),
-    endpoint("GET /snapshots/{snapshot}", Backup, |call| Box::pin(snapshots::download(call))),
-    endpoint("DELETE /snapshots/{snapshot}", Backup, |call| Box::pin(snapshots::delete(call))),
-    endpoint("GET /openapi.json", Open, |_| Box::pin(async { Ok(Answer::Document(OPENAPI)) })),
-    endpoint("GET /cluster", Read, |call| Box::pin(cluster::cluster(call))),
-    endpoint("POST /cluster/recover", Admin, |call| Box::pin(cluster::reject_change(call))),
-    endpoint("DELETE /cluster/peer/{id}", Admin, |call| Box::pin(cluster::reject_change(call))),
-    endpoint("GET /telemetry", Read, |call| Box::pin(telemetry::telemetry(call))),
-    endpoint("GET /issues", Read, |call| Box::pin(telemetry::issues(call))),
-    endpoint("DELETE /issues", Admin, |_| Box::pin(async { Answer::json(&true) })),
-    endpoint("GET /healthz", Open, |_| Box::pin(async { Ok(Answer::Text("healthz check passed")) })),
-];
+const ENDPOINTS: &[Endpoint] = endpoints! {
+    "POST /collections/{name}/points/query", Read => query::single::<QueryRequest>;
+    "POST /collections/{name}/points/query/batch", Read => query::batch::<QueryRequest>;
+    "POST /collections/{name}/points/search", Read => query::single::<SearchRequest>;
+    "POST /collections/{name}/points/search/batch", Read => query::batch::<SearchRequest>;
+    "POST /collections/{name}/points/query/groups", Read => query::groups::<QueryRequest>;
+    "POST /collections/{name}/points/search/groups", Read => query::groups::<SearchRequest>;
+    "POST /collections/{name}/points/recommend", Read => query::single::<RecommendRequest>;
+    "POST /collections/{name}/points/recommend/batch", Read => query::batch::<RecommendRequest>;
+    "POST /collections/{name}/points/recommend/groups", Read => query::groups::<RecommendRequest>;
+    "POST /collections/{name}/points/discover", Read => query::single::<DiscoverRequest>;
+    "POST /collections/{name}/points/discover/batch", Read => query::batch::<DiscoverRequest>;
+    "POST /collections/{name}/points/search/matrix/pairs", Read => query::matrix_pairs;
+    "POST /collections/{name}/points/search/matrix/offsets", Read => query::matrix_offsets;
+    "PUT /collections/{name}/points", Write => points_write::upsert;
+    "POST /collections/{name}/points", Read => points_read::retrieve;
+    "POST /collections/{name}/points/scroll", Read => scroll::scroll;
+    "POST /collections/{name}/points/count", Read => points_read::count;
+    "POST /collections/{name}/facet", Read => facet::facet;
+    "POST /collections/{name}/points/delete", Write => points_write::delete;
+    "POST /collections/{name}/points/batch", Write => points_write::batch;
+    "PUT /collections/{name}/points/vectors", Write => points_write::update_vectors;
+    "POST /collections/{name}/points/vectors/delete", Write => points_write::delete_vectors;
+    "POST /collections/{name}/points/payload", Write => points_write::set_payload;
+    "PUT /collections/{name}/points/payload", Write => points_write::overwrite_payload;
+    "POST /collections/{name}/points/payload/delete", Write => points_write::delete_payload;
+    "POST /collections/{name}/points/payload/clear", Write => points_write::clear_payload;
+    "GET /collections/{name}/points/{id}", Read => points_read::get;
+    "GET /collections", Read => collections::list;
+    "GET /collections/{name}", Read => description::get;
+    "GET /collections/{name}/exists", Read => collections::exists;
+    "PUT /collections/{name}", Admin => collections::create;
+    "PATCH /collections/{name}", Admin => collections::update;
+    "DELETE /collections/{name}", Admin => collections::delete;
+    "PUT /collections/{name}/index", Admin => payload_index::create;
+    "DELETE /collections/{name}/index/{field}", Admin => payload_index::delete;
+    "GET /collections/{name}/cluster", Read => cluster::collection;
+    "GET /collections/{name}/aliases", Read => aliases::list;
+    "GET /aliases", Read => aliases::list;
+    "POST /collections/aliases", Admin => aliases::update;
+    "PUT /collections/{name}/vectors/{vector}", Admin => collections::create_vector;
+    "DELETE /collections/{name}/vectors/{vector}", Admin => collections::delete_vector;
+    "GET /collections/{name}/optimizations", Read => optimizations::report;
+    "POST /collections/{name}/snapshots/upload", Admin => snapshots::upload;
+    "PUT /collections/{name}/snapshots/recover", Admin => snapshots::recover;
+    "POST /collections/{name}/snapshots", Backup => snapshots::create;
+    "GET /collections/{name}/snapshots", Backup => snapshots::list;
+    "GET /collections/{name}/snapshots/{snapshot}", Backup => snapshots::download;
+    "DELETE /collections/{name}/snapshots/{snapshot}", Backup => snapshots::delete;
+    "POST /snapshots", Backup => snapshots::create;
+    "GET /snapshots", Backup => snapshots::list;
+    "GET /snapshots/{snapshot}", Backup => snapshots::download;
+    "DELETE /snapshots/{snapshot}", Backup => snapshots::delete;
+    "GET /openapi.json", Open => async |_| Ok(Answer::Document(OPENAPI));
+    "GET /cluster", Read => cluster::cluster;
+    "POST /cluster/recover", Admin => cluster::reject_change;
+    "DELETE /cluster/peer/{id}", Admin => cluster::reject_change;
+    "GET /telemetry", Read => telemetry::telemetry;
+    "GET /issues", Read => telemetry::issues;
+    "DELETE /issues", Admin => async |_| Answer::json(&true);
+    "GET /healthz", Open => async |_| Ok(Answer::Text("healthz check passed"));
+};
 
 /// Endpoints of Qdrant that Flotilla does not have, each with the reason. Variable parts as in [`ENDPOINTS`];
 /// `*` matches the rest.
@@ -201,8 +167,6 @@ const ROUTES: &[&str] = &[
 pub(crate) struct RestServer {
     pub(crate) api: PublicApi,
     pub(crate) authenticator: Option<Arc<dyn Authenticator>>,
-    pub(crate) reader: BodyReader,
-    pub(crate) usage: Arc<UsageTracker>,
     pub(crate) state: Arc<SharedState>,
 }
 
@@ -253,8 +217,6 @@ impl RestServer {
             state: self.state.clone(),
             headers: head.headers,
             body: Mutex::new(CallBody::Json(body)),
-            reader: self.reader,
-            usage: self.usage.clone(),
             right: endpoint.right,
             hits_encoder: None,
         };

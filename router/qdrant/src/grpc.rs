@@ -172,21 +172,25 @@ async fn answer(server: Arc<RestServer>, request: Request) -> Response {
         // The port adds an explanation.
         return Status::unimplemented("").into_http();
     }
-    let coverage = Arc::new(LastCoverage::default());
-    let call = match MethodCall::new(server, &request, coverage.clone()) {
+    let call = match MethodCall::new(server, &request) {
         Ok(call) => call,
         Err(status) => return status.into_http(),
     };
     let request = check_messages(request, &LAYOUTS, call.server.owner(call.identity.as_ref()));
-    let service = service_fn(move |message| call.clone().run_and_record(message));
+    let service = service_fn(|message| async {
+        let started = Instant::now();
+        let result = call.run(message).await;
+        let code = result.as_ref().map_or_else(|status| status.code() as u16, |_| 0);
+        call.server.state.grpc.record(call.method.name, code, started.elapsed());
+        result.map(tonic::Response::new)
+    });
     let mut grpc = Grpc::new(EncodedCodec).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let mut response = grpc.unary(service, request).await.map(Body::new);
-    coverage.add_headers(response.headers_mut());
+    call.coverage.add_headers(response.headers_mut());
     response
 }
 
 /// A call of an identified caller that may use the method.
-#[derive(Clone)]
 struct MethodCall {
     server: Arc<RestServer>,
     method: &'static GrpcMethod,
@@ -196,37 +200,17 @@ struct MethodCall {
 }
 
 impl MethodCall {
-    fn new(
-        server: Arc<RestServer>,
-        request: &Request,
-        coverage: Arc<LastCoverage>,
-    ) -> Result<MethodCall, Status> {
+    fn new(server: Arc<RestServer>, request: &Request) -> Result<MethodCall, Status> {
         let name = request.uri().path().trim_start_matches('/');
         let method = METHODS.iter().find(|method| method.name == name);
         let found = method.and_then(|method| Some((method, endpoint_named(method.endpoint)?)));
         let (method, endpoint) =
             found.ok_or_else(|| Failure::unsupported(format!("The method `{name}` is")))?;
         let identity = server.identify(method.name, endpoint.right, request)?;
-        Ok(MethodCall { server, method, endpoint, identity, coverage })
+        Ok(MethodCall { server, method, endpoint, identity, coverage: Arc::default() })
     }
 
-    async fn run_and_record(
-        self,
-        message: tonic::Request<Bytes>,
-    ) -> Result<tonic::Response<Vec<u8>>, Status> {
-        let started = Instant::now();
-        let state = self.server.state.clone();
-        let name = self.method.name;
-        let result = self.run(message).await;
-        state.grpc.record(
-            name,
-            result.as_ref().map_or_else(|status| status.code() as u16, |_| 0),
-            started.elapsed(),
-        );
-        result
-    }
-
-    async fn run(self, message: tonic::Request<Bytes>) -> Result<tonic::Response<Vec<u8>>, Status> {
+    async fn run(&self, message: tonic::Request<Bytes>) -> Result<Vec<u8>, Status> {
         let MethodCall { server, method, endpoint, identity, coverage } = self;
         let started = Instant::now();
         let client_timeout = call_timeout::of(message.metadata());
@@ -240,28 +224,23 @@ impl MethodCall {
         at_least("timeout", parameters.timeout.unwrap_or(1), 1)?;
         let timeout = client_timeout.into_iter().chain(parameters.timeout.map(Duration::from_secs)).min();
         let call = RestCall {
-            backend: server.backend(identity, timeout, coverage),
+            backend: server.backend(identity.clone(), timeout, coverage.clone()),
             path,
             parameters,
             query: String::new(),
             state: server.state.clone(),
             headers: metadata.into_headers(),
             body: Mutex::new(CallBody::Message(body, size)),
-            reader: server.reader,
-            usage: server.usage.clone(),
             right: endpoint.right,
             hits_encoder: Some(hits::ENCODER),
         };
         let result = match endpoint.call(call, timeout).await? {
-            Answer::Encoded(points) => {
-                return Ok(tonic::Response::new(hits::with_time(points, started.elapsed())));
-            }
+            Answer::Encoded(points) => return Ok(hits::with_time(points, started.elapsed())),
             answer => answer.into_result().await?,
         };
         let convert = method.write.ok_or_else(|| Failure::internal("the result is not encoded"))?;
-        let message =
-            RequestAccount::compute(result.len(), || convert(&result, started.elapsed().as_secs_f64()));
-        Ok(tonic::Response::new(message.await?))
+        let encode = || convert(&result, started.elapsed().as_secs_f64());
+        Ok(RequestAccount::compute(result.len(), encode).await?)
     }
 }
 

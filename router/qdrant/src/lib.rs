@@ -20,12 +20,12 @@
 //! write                                   carries out checked writes
 //! pages, documents                        pages of records, dense vectors from texts
 //! call                                    path, parameters and body of a request
+//! state                                   the state that requests share
 //! usage                                   rates and sizes that the strict mode limits
 //! selection, target                       requested parts of points, the collection of a request
 //! strict_mode                             limits of a collection on requests
 //! filter                                  filters
 //! body, answer, backend                   reading and writing JSON, calls of Flotilla's services
-//! state                                   the state that requests share
 //! snapshot_store                          the storage of snapshots
 //! body_value, messages                    bodies of gRPC calls, the generated messages
 //! vectors, payload, ids                   values in JSON
@@ -98,11 +98,9 @@ use flotilla_proto::access::Authenticator;
 use flotilla_router::PublicApi;
 use flotilla_router::server::HttpApi;
 
-use crate::body::BodyReader;
 use crate::endpoints::RestServer;
 pub use crate::snapshot_store::{FileContent, SnapshotStore, StoredSnapshot};
 use crate::state::SharedState;
-use crate::usage::UsageTracker;
 
 /// The messages of the gRPC API, generated from `proto/qdrant/*.proto`.
 #[allow(missing_docs, clippy::all)]
@@ -136,19 +134,13 @@ impl Default for Options {
 /// [`Options::http_api`](flotilla_router::server::Options::http_api).
 #[derive(Clone, Debug)]
 pub struct QdrantApi {
-    usage: Arc<UsageTracker>,
-    options: Options,
     state: Arc<SharedState>,
 }
 
 impl QdrantApi {
     /// Creates the API.
     pub fn new(options: Options) -> QdrantApi {
-        QdrantApi {
-            usage: Arc::default(),
-            state: Arc::new(SharedState::new(options.snapshots.clone())),
-            options,
-        }
+        QdrantApi { state: Arc::new(SharedState::new(options.body_bytes_max, options.snapshots)) }
     }
 }
 
@@ -158,14 +150,7 @@ impl HttpApi for QdrantApi {
     }
 
     fn routes(&self, api: PublicApi, authenticator: Option<Arc<dyn Authenticator>>) -> axum::Router {
-        let reader = BodyReader { bytes_max: self.options.body_bytes_max };
-        let server = Arc::new(RestServer {
-            api,
-            authenticator,
-            reader,
-            usage: self.usage.clone(),
-            state: self.state.clone(),
-        });
+        let server = Arc::new(RestServer { api, authenticator, state: self.state.clone() });
         endpoints::routes(server.clone()).merge(grpc::routes(server))
     }
 }

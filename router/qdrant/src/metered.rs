@@ -6,7 +6,7 @@
 use std::fmt;
 
 use flotilla_model::parse_memory;
-use flotilla_model::parse_memory::take_memory;
+use flotilla_model::parse_memory::{MemoryRefusal, take_memory};
 use flotilla_port::budget::RequestAccount;
 use flotilla_port::decoded_size::{list_capacity, map_entry_bytes, text_bytes};
 use flotilla_proto::api_error::invalid;
@@ -26,11 +26,15 @@ pub(crate) fn limit_memory<T>(
     limit: usize,
     parse: impl FnOnce() -> serde_json::Result<T>,
 ) -> Result<T, Failure> {
-    let reserve = |bytes| Ok(RequestAccount::reserve_for_request(bytes).map_err(Status::from)?);
-    let parsed = parse_memory::limit_memory(limit, reserve, parse);
-    Ok(parsed.map_err(|refusal| {
-        refusal.downcast().map_or_else(Status::from_error, |violation| invalid(*violation))
-    })??)
+    Ok(parse_memory::limit_memory(limit, reserve, parse).map_err(refused)??)
+}
+
+fn reserve(bytes: usize) -> Result<(), MemoryRefusal> {
+    Ok(RequestAccount::reserve_for_request(bytes).map_err(Status::from)?)
+}
+
+fn refused(refusal: MemoryRefusal) -> Failure {
+    refusal.downcast().map_or_else(Status::from_error, |violation| invalid(*violation)).into()
 }
 
 /// A large optional member, which takes memory only if it is present. The deserializer does not see the size

@@ -45,11 +45,6 @@ pub(crate) struct PointList {
     pages: RecordPages,
     selection: Selection,
     options: ListOptions,
-    order: ValueOrder,
-    /// The JSON text so far contains a point.
-    has_points: bool,
-    is_started: bool,
-    is_complete: bool,
 }
 
 /// The range and the form of a list of points.
@@ -79,15 +74,7 @@ pub(crate) enum NextOffset {
 
 impl PointList {
     pub(crate) fn new(pages: RecordPages, selection: Selection, options: ListOptions) -> PointList {
-        PointList {
-            pages,
-            selection,
-            options,
-            order: ValueOrder::default(),
-            has_points: false,
-            is_started: false,
-            is_complete: false,
-        }
+        PointList { pages, selection, options }
     }
 
     /// Returns the response.
@@ -97,10 +84,46 @@ impl PointList {
 
     /// Writes the JSON text.
     pub(crate) async fn write(mut self, writer: &mut ResultWriter) -> Result<(), Failure> {
-        while let Some(part) = self.next_part().await? {
-            writer.write(part).await?;
+        let ListOptions { mut offset, mut limit, score, next_offset, is_bare } = self.options;
+        let needs_next_id = next_offset == NextOffset::Id;
+        let mut order = ValueOrder::default();
+        let mut json = Vec::from(if is_bare { "[" } else { "{\"points\":[" });
+        let mut separator = None;
+        let next = loop {
+            let wanted = offset.saturating_add(limit).saturating_add(usize::from(needs_next_id));
+            let mut records = if wanted == 0 { Vec::new() } else { self.pages.next(wanted).await? };
+            let mut values = Vec::new();
+            if let Some(field) = self.selection.order.as_ref().filter(|_| next_offset == NextOffset::Null) {
+                (values, records) =
+                    order.merge(field, records, self.pages.is_finished, wanted)?.into_iter().unzip();
+            }
+            let skipped = offset.min(records.len());
+            let (shown, further) = records[skipped..].split_at(limit.min(records.len() - skipped));
+            let mut values = values.into_iter().skip(skipped);
+            for record in shown {
+                json.extend(separator.replace(b','));
+                let mut point = self.selection.point(record)?;
+                point.score = score;
+                point.order_value = values.next().map_or(point.order_value, OrderValue::of);
+                serde_json::to_writer(&mut json, &point).map_err(Failure::internal)?;
+            }
+            offset -= skipped;
+            limit -= shown.len();
+            if !further.is_empty() || limit == 0 && !needs_next_id || self.pages.is_finished {
+                break further.first().map(|record| decode_key("record", record)).transpose();
+            }
+            // A slow client must not keep the page in memory.
+            drop(records);
+            writer.write(std::mem::take(&mut json).into()).await?;
+        };
+        json.push(b']');
+        if next_offset != NextOffset::Absent {
+            json.extend_from_slice(b",\"next_page_offset\":");
+            let next = next.map_err(Failure::internal)?;
+            serde_json::to_writer(&mut json, &next.as_ref().map(ShownId)).map_err(Failure::internal)?;
         }
-        Ok(())
+        json.extend((!is_bare).then_some(b'}'));
+        writer.write(json.into()).await
     }
 
     /// Returns the points for a gRPC response.
@@ -120,56 +143,5 @@ impl PointList {
             check_result_size(encoded.len())?;
         }
         Ok(encoded)
-    }
-
-    /// Returns the next part of the JSON text.
-    async fn next_part(&mut self) -> Result<Option<Bytes>, Failure> {
-        if self.is_complete {
-            return Ok(None);
-        }
-        let ListOptions { offset, limit, score, next_offset, is_bare } = self.options;
-        let needs_next_id = next_offset == NextOffset::Id;
-        let wanted = offset.saturating_add(limit).saturating_add(usize::from(needs_next_id));
-        let mut records = if wanted == 0 { Vec::new() } else { self.pages.next(wanted).await? };
-        let mut values = Vec::new();
-        if let Some(field) = self.selection.order.as_ref().filter(|_| next_offset == NextOffset::Null) {
-            (values, records) =
-                self.order.merge(field, records, self.pages.is_finished, wanted)?.into_iter().unzip();
-        }
-        let mut json = Vec::new();
-        if !self.is_started {
-            self.is_started = true;
-            let start: &[u8] = if is_bare { b"[" } else { b"{\"points\":[" };
-            json.extend_from_slice(start);
-        }
-        let skipped = offset.min(records.len());
-        let (shown, further) = records[skipped..].split_at(limit.min(records.len() - skipped));
-        let mut values = values.into_iter().skip(skipped);
-        for record in shown {
-            if std::mem::replace(&mut self.has_points, true) {
-                json.push(b',');
-            }
-            let mut point = self.selection.point(record)?;
-            point.score = score;
-            point.order_value = values.next().map_or(point.order_value, OrderValue::of);
-            serde_json::to_writer(&mut json, &point).map_err(Failure::internal)?;
-        }
-        self.options.offset -= skipped;
-        self.options.limit -= shown.len();
-        let is_full = self.options.limit == 0 && !needs_next_id;
-        if !further.is_empty() || is_full || self.pages.is_finished {
-            self.is_complete = true;
-            json.push(b']');
-            if next_offset != NextOffset::Absent {
-                json.extend_from_slice(b",\"next_page_offset\":");
-                let next = further.first().map(|record| decode_key("record", record)).transpose();
-                let next = next.map_err(Failure::internal)?;
-                serde_json::to_writer(&mut json, &next.as_ref().map(ShownId)).map_err(Failure::internal)?;
-            }
-            if !is_bare {
-                json.push(b'}');
-            }
-        }
-        Ok(Some(json.into()))
     }
 }

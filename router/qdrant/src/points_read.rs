@@ -35,7 +35,7 @@ pub(crate) async fn retrieve(mut call: RestCall) -> Result<Answer, Failure> {
     let (with_payload, fields) = selection.payload_request()?;
     let mut ids = request.ids.0;
     collection.strict_mode.check_read(&collection, None, Some(ids.len()))?;
-    call.usage.charge_read(&collection, ids.len())?;
+    call.state.usage.charge_read(&collection, ids.len())?;
     let mut requested = BTreeSet::new();
     ids.retain(|id| requested.insert(id.clone()));
     // Several notations of a UUID can lead to the same record.

@@ -124,9 +124,9 @@ async fn admit(call: &RestCall, collection: &TargetCollection, writes: &[PointWr
             },
         };
     }
-    call.usage.charge_write(collection, cost)?;
+    call.state.usage.charge_write(collection, cost)?;
     if collection.strict_mode.is_enabled && writes.iter().any(adds_data) {
-        Box::pin(call.usage.check_growth(&call.backend, collection)).await?;
+        Box::pin(call.state.usage.check_growth(&call.backend, collection)).await?;
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ mod input;
 mod matrix;
 mod plan;
 mod reader;
-mod request;
+pub(crate) mod request;
 mod stage;
 mod text;
 mod translate;
@@ -44,93 +44,48 @@ const GROUPS_AT_ONCE: usize = 4;
 
 /// The form of the result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ResultForm {
+pub(crate) enum ResultForm {
     /// `{"points": [...]}`.
     Object,
     /// `[...]`, for older searches.
     List,
 }
 
-pub(crate) async fn query(mut call: RestCall) -> Result<Answer, Failure> {
-    let collection = call.collection().await?;
-    let request: QueryRequest = call.json().await?;
-    answer(&call, &collection, request, ResultForm::Object).await
+/// The body of a query, or of one of the older searches.
+pub(crate) trait QueryBody: DeserializeOwned + Into<QueryRequest> {
+    const FORM: ResultForm = ResultForm::List;
 }
 
-pub(crate) async fn query_batch(mut call: RestCall) -> Result<Answer, Failure> {
-    let collection = call.collection().await?;
-    let request: BatchRequest<QueryRequest> = call.json().await?;
-    run_batch(call, collection, request.searches.0, ResultForm::Object).await
+impl QueryBody for SearchRequest {}
+impl QueryBody for RecommendRequest {}
+impl QueryBody for DiscoverRequest {}
+impl QueryBody for QueryRequest {
+    const FORM: ResultForm = ResultForm::Object;
 }
 
-pub(crate) async fn query_groups(mut call: RestCall) -> Result<Answer, Failure> {
+pub(crate) async fn single<T: QueryBody>(mut call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
-    let request: QueryRequest = call.json().await?;
+    let request = call.json::<T>().await?.into();
+    answer(&call, &collection, request, T::FORM).await
+}
+
+pub(crate) async fn batch<T: QueryBody>(mut call: RestCall) -> Result<Answer, Failure> {
+    let collection = call.collection().await?;
+    let request: BatchRequest<T> = call.json().await?;
+    let queries = request.searches.0.into_iter().map(T::into).collect();
+    run_batch(call, collection, queries, T::FORM).await
+}
+
+pub(crate) async fn groups<T: QueryBody>(mut call: RestCall) -> Result<Answer, Failure> {
+    let collection = call.collection().await?;
+    let request = call.json::<T>().await?.into();
     groups::answer(&call, &collection, request).await
-}
-
-pub(crate) async fn search(call: RestCall) -> Result<Answer, Failure> {
-    older_query::<SearchRequest>(call).await
-}
-
-pub(crate) async fn search_batch(call: RestCall) -> Result<Answer, Failure> {
-    older_batch::<SearchRequest>(call).await
-}
-
-pub(crate) async fn search_groups(call: RestCall) -> Result<Answer, Failure> {
-    older_groups::<SearchRequest>(call).await
-}
-
-pub(crate) async fn recommend(call: RestCall) -> Result<Answer, Failure> {
-    older_query::<RecommendRequest>(call).await
-}
-
-pub(crate) async fn recommend_batch(call: RestCall) -> Result<Answer, Failure> {
-    older_batch::<RecommendRequest>(call).await
-}
-
-pub(crate) async fn recommend_groups(call: RestCall) -> Result<Answer, Failure> {
-    older_groups::<RecommendRequest>(call).await
-}
-
-pub(crate) async fn discover(call: RestCall) -> Result<Answer, Failure> {
-    older_query::<DiscoverRequest>(call).await
-}
-
-pub(crate) async fn discover_batch(call: RestCall) -> Result<Answer, Failure> {
-    older_batch::<DiscoverRequest>(call).await
 }
 
 /// Reads and plans a query. Does not run it.
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) fn check_body(json: &[u8], collection: &TargetCollection) -> Result<(), Failure> {
     serde_json::from_slice::<QueryRequest>(json)?.plan(collection).map(drop)
-}
-
-/// Answers an older request. Its result is a list.
-async fn older_query<T: DeserializeOwned + Into<QueryRequest>>(
-    mut call: RestCall,
-) -> Result<Answer, Failure> {
-    let collection = call.collection().await?;
-    let request: QueryRequest = call.json::<T>().await?.into();
-    answer(&call, &collection, request, ResultForm::List).await
-}
-
-async fn older_batch<T: DeserializeOwned + Into<QueryRequest>>(
-    mut call: RestCall,
-) -> Result<Answer, Failure> {
-    let collection = call.collection().await?;
-    let request: BatchRequest<T> = call.json().await?;
-    let queries = request.searches.0.into_iter().map(T::into).collect();
-    run_batch(call, collection, queries, ResultForm::List).await
-}
-
-async fn older_groups<T: DeserializeOwned + Into<QueryRequest>>(
-    mut call: RestCall,
-) -> Result<Answer, Failure> {
-    let collection = call.collection().await?;
-    let request: QueryRequest = call.json::<T>().await?.into();
-    groups::answer(&call, &collection, request).await
 }
 
 /// The result of a query.

@@ -9,7 +9,9 @@ use prost_types::Timestamp;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
+use crate::body::BodyReader;
 use crate::snapshot_store::SnapshotStore;
+use crate::usage::UsageTracker;
 
 /// Number of creations and recoveries of snapshots that run or wait.
 pub(crate) const SNAPSHOT_TASKS_MAX: usize = 64;
@@ -19,6 +21,8 @@ pub(crate) struct SharedState {
     /// Random, as in Qdrant.
     pub(crate) id: u64,
     pub(crate) started: SystemTime,
+    pub(crate) reader: BodyReader,
+    pub(crate) usage: UsageTracker,
     pub(crate) snapshots: Option<Arc<dyn SnapshotStore>>,
     pub(crate) snapshot_tasks: Arc<Semaphore>,
     pub(crate) rest: ResponseStatistics,
@@ -26,11 +30,13 @@ pub(crate) struct SharedState {
 }
 
 impl SharedState {
-    pub(crate) fn new(snapshots: Option<Arc<dyn SnapshotStore>>) -> SharedState {
+    pub(crate) fn new(body_bytes_max: usize, snapshots: Option<Arc<dyn SnapshotStore>>) -> SharedState {
         let started = SystemTime::now();
         SharedState {
             id: RandomState::new().hash_one(started),
             started,
+            reader: BodyReader { bytes_max: body_bytes_max },
+            usage: UsageTracker::default(),
             snapshots,
             snapshot_tasks: Arc::new(Semaphore::new(SNAPSHOT_TASKS_MAX)),
             rest: ResponseStatistics::default(),

@@ -9,7 +9,7 @@ use flotilla_model::parse_memory::take_memory;
 use flotilla_model::record::Vector;
 use flotilla_port::decoded_size::map_entry_bytes;
 use flotilla_proto::v1;
-use serde::de::value::MapAccessDeserializer;
+use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess, Unexpected, Visitor};
 use serde::ser::SerializeMap as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -185,12 +185,8 @@ impl<'de> Deserialize<'de> for FirstElement {
                 Ok(FirstElement::Number(number as f32))
             }
 
-            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<FirstElement, A::Error> {
-                let mut values = Vec::new();
-                while let Some(value) = list.next_element()? {
-                    values.push(value);
-                }
-                Ok(FirstElement::List(values))
+            fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<FirstElement, A::Error> {
+                Vec::deserialize(SeqAccessDeserializer::new(list)).map(FirstElement::List)
             }
         }
         deserializer.deserialize_any(ElementVisitor)

@@ -5,7 +5,9 @@ use crate::body_value::BodyValue;
 use crate::messages::*;
 
 impl_objects! {
-    Filter => { should = non_empty(should), must = non_empty(must), must_not = non_empty(must_not), min_should }
+    Filter => {
+        should = non_empty(should), must = non_empty(must), must_not = non_empty(must_not), min_should
+    }
     MinShould => { conditions, min_count }
     // With both ranges, the member occurs twice, and the endpoint rejects the condition.
     FieldCondition => {
@@ -41,7 +43,8 @@ impl_oneofs! {
         Keyword as "value", Integer as "value", Boolean as "value",
         Keywords as "any", Integers as "any",
         ExceptKeywords as "except", ExceptIntegers as "except",
-        Text as "text", TextAny as "text_any", Phrase as "phrase", Prefix as "prefix", Substring as "substring"
+        Text as "text", TextAny as "text_any", Phrase as "phrase",
+        Prefix as "prefix", Substring as "substring"
     }
 }
 

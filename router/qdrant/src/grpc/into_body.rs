@@ -29,7 +29,9 @@ macro_rules! impl_objects {
     (@name $field:ident $name:literal) => { $name };
     (@value $this:ident.$field:ident) => { $this.$field };
     (@value $this:ident.$field:ident in $names:ident) => { enum_body($this.$field, $names) };
-    (@value $this:ident.$field:ident = $function:ident($($input:ident),+)) => { $function($($this.$input),+) };
+    (@value $this:ident.$field:ident = $function:ident($($input:ident),+)) => {
+        $function($($this.$input),+)
+    };
     (@impl $message:ty {
         $($field:ident $(as $name:literal)? $(in $names:ident)? $(= $function:ident $inputs:tt)?),*
     }) => {

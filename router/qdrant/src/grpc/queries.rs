@@ -78,7 +78,8 @@ impl_oneofs! {
         Constant, Variable, Condition,
         GeoDistance as "geo_distance", Datetime as "datetime", DatetimeKey as "datetime_key",
         Mult, Sum, Max, Min, Div as "div", Pow as "pow",
-        Neg as "neg", Abs as "abs", Sqrt as "sqrt", Exp as "exp", Log10 as "log10", Ln as "ln", Acosh as "acosh",
+        Neg as "neg", Abs as "abs", Sqrt as "sqrt",
+        Exp as "exp", Log10 as "log10", Ln as "ln", Acosh as "acosh",
         ExpDecay as "exp_decay", GaussDecay as "gauss_decay", LinDecay as "lin_decay"
     }
     start_from::Value => { Float, Integer, Timestamp, Datetime }

@@ -113,7 +113,10 @@ impl_oneofs! {
 impl_conversions! {
     KeywordPrefixParams => |_| true;
     DisabledStemmer => |_| "none";
-    Threads => |threads| if let Self::Value(count) = threads { count.into_body() } else { "auto".into_body() };
+    Threads => |threads| match threads {
+        Self::Value(count) => count.into_body(),
+        Self::Setting(_) => "auto".into_body(),
+    };
 }
 
 impl_parsed_values! {

@@ -61,7 +61,8 @@ impl_wrappers! { PointsUpdateOperation.operation else BodyValue::EMPTY_OBJECT, }
 impl_oneofs! {
     Operation => {
         Upsert as "upsert", DeletePoints as "delete", DeleteDeprecated as "delete",
-        SetPayload as "set_payload", OverwritePayload as "overwrite_payload", DeletePayload as "delete_payload",
+        SetPayload as "set_payload", OverwritePayload as "overwrite_payload",
+        DeletePayload as "delete_payload",
         ClearPayload as "clear_payload", ClearPayloadDeprecated as "clear_payload",
         UpdateVectors as "update_vectors", DeleteVectors as "delete_vectors"
     }

@@ -59,7 +59,7 @@ pub(super) async fn admit(
     if collection.strict_mode.read_rate_limit.is_some() {
         cost += Box::pin(further_rows(RecordReader { backend: &call.backend, collection }, queries)).await?;
     }
-    call.usage.charge_read(collection, cost)
+    call.state.usage.charge_read(collection, cost)
 }
 
 /// Counts the rows after the first in the multivectors of the points that are queries.

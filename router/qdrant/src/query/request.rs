@@ -19,7 +19,7 @@ use crate::text_or_object::TextOrObject;
 
 /// A query, or a prefetch of one.
 #[derive(Debug, Default, Deserialize)]
-pub(super) struct QueryRequest {
+pub(crate) struct QueryRequest {
     pub(super) query: Option<QueryInput>,
     pub(super) prefetch: Option<OneOrMany<QueryRequest>>,
     pub(super) using: Option<String>,
@@ -160,7 +160,7 @@ pub(super) struct QuantizationParams {
 
 /// An older search.
 #[derive(Debug, Deserialize)]
-pub(super) struct SearchRequest {
+pub(crate) struct SearchRequest {
     vector: SearchedVector,
     filter: Option<FilterJson>,
     #[serde(default, rename = "filters", alias = "query_filter")]
@@ -184,7 +184,7 @@ pub(super) struct SearchRequest {
 
 /// An older recommendation.
 #[derive(Debug, Deserialize)]
-pub(super) struct RecommendRequest {
+pub(crate) struct RecommendRequest {
     #[serde(flatten)]
     examples: RecommendInput,
     #[serde(flatten)]
@@ -193,7 +193,7 @@ pub(super) struct RecommendRequest {
 
 /// An older discovery or context search.
 #[derive(Debug, Deserialize)]
-pub(super) struct DiscoverRequest {
+pub(crate) struct DiscoverRequest {
     #[serde(flatten)]
     examples: DiscoverInput,
     #[serde(flatten)]
