@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 use caseless::Caseless as _;
 use serde::{Deserialize, Serialize};
+use smart_default::SmartDefault;
 use unicode_normalization::char::canonical_combining_class;
 use unicode_normalization::{IsNormalized, UnicodeNormalization as _, is_nfkc_quick};
 
@@ -31,11 +32,14 @@ use crate::qdrant_rules::QdrantRules;
 pub(crate) const TATWEEL: char = '\u{640}';
 
 /// How a text field converts texts to terms.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, derive_more::From, SmartDefault)]
 pub enum Analyzer {
     /// The rules of Flotilla's own text types.
+    #[default]
+    #[from]
     Native(NativeRules),
     /// The rules of a text index that was created through the Qdrant API.
+    #[from(QdrantRules)]
     Qdrant(Arc<QdrantRules>),
 }
 
@@ -54,24 +58,6 @@ pub struct NativeRules {
     /// with `splits_identifiers`.
     #[serde(skip)]
     pub is_legacy: bool,
-}
-
-impl Default for Analyzer {
-    fn default() -> Analyzer {
-        NativeRules::default().into()
-    }
-}
-
-impl From<NativeRules> for Analyzer {
-    fn from(rules: NativeRules) -> Analyzer {
-        Analyzer::Native(rules)
-    }
-}
-
-impl From<QdrantRules> for Analyzer {
-    fn from(rules: QdrantRules) -> Analyzer {
-        Analyzer::Qdrant(Arc::new(rules))
-    }
 }
 
 impl From<Language> for Analyzer {

@@ -91,6 +91,9 @@ pub(crate) fn check_shape(fields: &Payload, depth: usize) -> Result<usize, Viola
 fn check_value(value: &Value, depth: usize) -> Result<usize, Violation> {
     Ok(match value {
         Value::Null | Value::Bool(_) => 2,
+        Value::Float(f) if !f.is_finite() => {
+            return Err(Violation::new("", format!("the value is {f}, not a finite number")));
+        }
         Value::Int(_) | Value::Unsigned(_) | Value::Float(_) => 9,
         Value::Text(text) => text.len() + 2,
         Value::List(items) => {
@@ -102,11 +105,5 @@ fn check_value(value: &Value, depth: usize) -> Result<usize, Violation> {
             bytes
         }
         Value::Map(fields) => check_shape(fields, depth + 1)?,
-    })
-    .and_then(|bytes| match value {
-        Value::Float(f) if !f.is_finite() => {
-            Err(Violation::new("", format!("the value is {f}, not a finite number")))
-        }
-        _ => Ok(bytes),
     })
 }

@@ -1,35 +1,27 @@
 //! Id types. Distinct types prevent passing the id of a partition as the id of a node.
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::record::Key;
 
-macro_rules! id {
-    ($(#[$doc:meta])* $name:ident) => {
-        $(#[$doc])*
-        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-        pub struct $name(pub u64);
+/// Id of a node. Never reused.
+#[derive(
+    Clone, Copy, Debug, Default, Display, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+pub struct NodeId(pub u64);
 
-        impl std::fmt::Display for $name {
-            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                self.0.fmt(f)
-            }
-        }
-    };
-}
+/// Id of a partition and of its Raft group. Unique in the cluster and never reused. 0 is the meta group.
+#[derive(
+    Clone, Copy, Debug, Default, Display, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+pub struct PartitionId(pub u64);
 
-id!(
-    /// Id of a node. Never reused.
-    NodeId
-);
-id!(
-    /// Id of a partition and of its Raft group. Unique in the cluster and never reused. 0 is the meta group.
-    PartitionId
-);
-id!(
-    /// Version of the placement map. Increases by 1 with each change.
-    Epoch
-);
+/// Version of the placement map. Increases by 1 with each change.
+#[derive(
+    Clone, Copy, Debug, Default, Display, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+pub struct Epoch(pub u64);
 
 /// The meta group: the Raft group that owns the placement map.
 pub const META_GROUP: PartitionId = PartitionId(0);

@@ -4,8 +4,6 @@
 //! Changes of payloads and the Qdrant API use them. Unlike a dotted path, a JSON path enters a list only with
 //! brackets, and each step is exactly one name.
 
-use std::fmt;
-
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -34,7 +32,8 @@ impl PathStep {
 }
 
 /// A path into a payload. Starts with the name of a field.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{text}")]
 pub struct JsonPath {
     text: String,
     steps: Vec<PathStep>,
@@ -283,12 +282,6 @@ fn remove_at(value: &mut Value, steps: &[PathStep]) {
             selected_elements(list, element).for_each(|item| remove_at(item, rest));
         }
         (_, []) => {}
-    }
-}
-
-impl fmt::Display for JsonPath {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
     }
 }
 

@@ -58,25 +58,7 @@ impl Language {
 
     /// Returns the name in lower case, as in the field type `text:english`.
     pub fn name(self) -> &'static str {
-        match self {
-            Language::Arabic => "arabic",
-            Language::Danish => "danish",
-            Language::Dutch => "dutch",
-            Language::English => "english",
-            Language::Finnish => "finnish",
-            Language::French => "french",
-            Language::German => "german",
-            Language::Greek => "greek",
-            Language::Hungarian => "hungarian",
-            Language::Italian => "italian",
-            Language::Norwegian => "norwegian",
-            Language::Portuguese => "portuguese",
-            Language::Romanian => "romanian",
-            Language::Russian => "russian",
-            Language::Spanish => "spanish",
-            Language::Swedish => "swedish",
-            Language::Turkish => "turkish",
-        }
+        self.algorithm().name()
     }
 
     /// Returns the language with this [name](Language::name).

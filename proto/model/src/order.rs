@@ -37,7 +37,7 @@ const SIGN: u64 = 1 << 63;
 pub type PositionParts<'a> = (Option<Cow<'a, [u8]>>, &'a [u8]);
 
 /// A checked `order_by`.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Default)]
 pub struct OrderBy {
     /// The path as given in the request. Empty for the descending order of keys.
     pub field: String,
@@ -73,14 +73,7 @@ impl OrderBy {
 
     /// Sorts by the key.
     pub fn by_key(is_descending: bool) -> OrderBy {
-        OrderBy {
-            field: String::new(),
-            path: Vec::new(),
-            kind: None,
-            is_descending,
-            start: None,
-            then_by: Vec::new(),
-        }
+        OrderBy { is_descending, ..OrderBy::default() }
     }
 
     /// Returns the order of a scan; `None` for the ascending order of keys. An empty `field` sorts by key.
@@ -246,10 +239,7 @@ fn escaped(text: &[u8]) -> Vec<u8> {
 }
 
 fn fixed_size(class: u8, rank: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(1 + rank.len());
-    bytes.push(class);
-    bytes.extend_from_slice(rank);
-    bytes
+    [&[class], rank].concat()
 }
 
 #[cfg(test)]

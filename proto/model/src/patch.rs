@@ -30,18 +30,13 @@ pub struct PayloadEdit {
 }
 
 /// A path that steps through a value other than a map.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("path `{path}` steps through a value of type {found}, which is not a map")]
 pub struct BlockedPath {
     /// Dotted path, as given in the patch.
     pub path: String,
     /// The type of that value.
     pub found: &'static str,
-}
-
-impl std::fmt::Display for BlockedPath {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "path `{}` steps through a value of type {}, which is not a map", self.path, self.found)
-    }
 }
 
 impl PayloadEdit {

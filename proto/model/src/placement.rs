@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use smart_default::SmartDefault;
 
 use crate::copy_on_write::CopyOnWrite;
 use crate::ids::{CollectionId, Epoch, NodeId, PartitionId};
@@ -16,7 +17,7 @@ use crate::schema::{CollectionSpec, Strategy};
 use crate::tenant::Tenancy;
 
 /// A member of the cluster.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, SmartDefault)]
 pub struct Node {
     /// Number that the catalogue assigned to the node.
     pub id: NodeId,
@@ -25,6 +26,7 @@ pub struct Node {
     /// Address of the data API as `host:port`, or `inproc` for the node in the same process.
     pub address: String,
     /// Relative number of replicas that the node gets.
+    #[default(1.0)]
     pub weight: f64,
     /// Address for other nodes as `host:port`; empty for a single node.
     pub peer_address: String,
@@ -61,17 +63,7 @@ pub enum NodeState {
 impl Node {
     /// Creates an active shard node without a zone.
     pub fn new(id: NodeId, uuid: uuid::Uuid, address: impl Into<String>) -> Node {
-        Node {
-            id,
-            uuid,
-            address: address.into(),
-            weight: 1.0,
-            peer_address: String::new(),
-            zone: String::new(),
-            role: NodeKind::Shard,
-            state: NodeState::Active,
-            ordinal: None,
-        }
+        Node { id, uuid, address: address.into(), ..Node::default() }
     }
 
     /// Returns whether the node can get voting replicas.

@@ -7,7 +7,7 @@ use qdrant_rust_stemmers::{Algorithm, Stemmer};
 use serde::{Deserialize, Serialize};
 
 use crate::Violation;
-use crate::checks::check_path;
+use crate::checks::{check_max, check_path};
 use crate::limits::QDRANT_STOP_WORDS_BYTES_MAX;
 use crate::stop_lists::stop_list;
 
@@ -92,10 +92,7 @@ impl QdrantRules {
         }
         self.nested.iter().try_for_each(|list| check_path("nested", list))?;
         let bytes: usize = self.stop_words.iter().map(String::len).sum();
-        if bytes > QDRANT_STOP_WORDS_BYTES_MAX {
-            let description = format!("{bytes} bytes, the limit is {QDRANT_STOP_WORDS_BYTES_MAX}");
-            return Err(Violation::new("stopwords", description));
-        }
+        check_max("stopwords", "bytes", QDRANT_STOP_WORDS_BYTES_MAX, bytes)?;
         if !self.is_case_sensitive
             && let Some(word) = self.stop_words.iter().find(|word| **word != word.to_lowercase())
         {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use derive_more::{Display, From};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -16,9 +17,10 @@ use uuid::Uuid;
 ///
 /// **One rule for UUIDs.** All notations of a UUID are one key. A `Key` keeps the notation of the request,
 /// and the router converts it to that of the stored record: see [`KeyRule`](crate::ids::KeyRule).
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display, From)]
 pub enum Key {
     /// A 64-bit number.
+    #[from]
     Number(u64),
     /// 1 to [`crate::limits::KEY_BYTES_MAX`] bytes of UTF-8 that are not written like a number. Use
     /// [`Key::from`] to create it.
@@ -162,21 +164,6 @@ fn is_zeros(digits: &str) -> bool {
     !digits.is_empty() && digits.bytes().all(|digit| digit == b'0')
 }
 
-impl std::fmt::Display for Key {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Key::Number(n) => n.fmt(f),
-            Key::Text(t) => t.fmt(f),
-        }
-    }
-}
-
-impl From<u64> for Key {
-    fn from(n: u64) -> Key {
-        Key::Number(n)
-    }
-}
-
 impl From<&str> for Key {
     fn from(t: &str) -> Key {
         number_from(t).map_or_else(|| Key::Text(t.to_owned()), Key::Number)
@@ -190,17 +177,21 @@ impl From<String> for Key {
 }
 
 /// A JSON-like value that distinguishes integers from floats.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, From)]
 pub enum Value {
     /// An explicit null. Filters treat it like a missing value.
     Null,
     /// A boolean.
+    #[from]
     Bool(bool),
     /// A 64-bit signed integer.
+    #[from]
     Int(i64),
     /// A finite 64-bit float.
+    #[from]
     Float(f64),
     /// UTF-8 text.
+    #[from(String, &str)]
     Text(String),
     /// A list. Filters check each element.
     List(#[serde(deserialize_with = "crate::nesting::deeper")] Vec<Value>),
@@ -241,36 +232,6 @@ impl Value {
             Value::List(_) => "list",
             Value::Map(_) => "map",
         }
-    }
-}
-
-impl From<i64> for Value {
-    fn from(v: i64) -> Value {
-        Value::Int(v)
-    }
-}
-
-impl From<f64> for Value {
-    fn from(v: f64) -> Value {
-        Value::Float(v)
-    }
-}
-
-impl From<bool> for Value {
-    fn from(v: bool) -> Value {
-        Value::Bool(v)
-    }
-}
-
-impl From<&str> for Value {
-    fn from(v: &str) -> Value {
-        Value::Text(v.to_owned())
-    }
-}
-
-impl From<String> for Value {
-    fn from(v: String) -> Value {
-        Value::Text(v)
     }
 }
 
@@ -335,7 +296,7 @@ pub fn names_on_path(path: &str) -> impl Iterator<Item = &str> {
 }
 
 /// A vector of a record, as the client sent it.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, From)]
 pub enum Vector {
     /// One value per dimension.
     Dense(Vec<f32>),
@@ -370,24 +331,6 @@ impl Vector {
             Vector::Sparse(pairs) => 2 * pairs.len(),
             Vector::Multi(vectors) => vectors.iter().map(Vec::len).sum(),
         }
-    }
-}
-
-impl From<Vec<f32>> for Vector {
-    fn from(values: Vec<f32>) -> Vector {
-        Vector::Dense(values)
-    }
-}
-
-impl From<Vec<(u32, f32)>> for Vector {
-    fn from(pairs: Vec<(u32, f32)>) -> Vector {
-        Vector::Sparse(pairs)
-    }
-}
-
-impl From<Vec<Vec<f32>>> for Vector {
-    fn from(vectors: Vec<Vec<f32>>) -> Vector {
-        Vector::Multi(vectors)
     }
 }
 

@@ -122,18 +122,12 @@ impl GroupKey {
     /// Returns the group of `value` in a field declared as `kind` (`None`: undeclared), or `None` if the
     /// value forms no group.
     pub fn of(value: &Value, kind: Option<&FieldType>) -> Option<GroupKey> {
-        match kind {
-            Some(FieldType::Datetime) => return datetime_micros(value).map(GroupKey::Time),
-            Some(FieldType::Uuid) => return uuid_of(value).map(|id| GroupKey::Text(uuid_text(id))),
-            _ => {}
-        }
-        match value {
-            Value::Bool(boolean) => Some(GroupKey::Bool(*boolean)),
-            Value::Int(int) => Some(GroupKey::Int(i128::from(*int))),
-            Value::Unsigned(int) => Some(GroupKey::Int(i128::from(*int))),
-            Value::Float(float) => to_integer_exact(*float).map(GroupKey::Int),
-            Value::Text(text) if text.len() <= GROUP_BYTES_MAX => Some(GroupKey::Text(text.clone())),
-            Value::Text(_) | Value::Null | Value::List(_) | Value::Map(_) => None,
+        match Scalar::of(value, kind)? {
+            Scalar::Bool(boolean) => Some(GroupKey::Bool(boolean)),
+            Scalar::Int(int) => Some(GroupKey::Int(int)),
+            Scalar::Float(float) => to_integer_exact(float).map(GroupKey::Int),
+            Scalar::Text(text) => (text.len() <= GROUP_BYTES_MAX).then_some(GroupKey::Text(text)),
+            Scalar::Time(micros) => Some(GroupKey::Time(micros)),
         }
     }
 

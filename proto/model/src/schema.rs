@@ -21,6 +21,7 @@ pub use datetime::{datetime_micros, datetime_period, datetime_text_micros, impla
 pub use embedding::{Embedding, joined_text, text_hash};
 pub use field::{FieldType, uuid_of, uuid_text};
 use serde::{Deserialize, Serialize};
+use smart_default::SmartDefault;
 pub use target_recall::TargetRecall;
 pub use text_settings::{StopWordChoice, TextField, TextSettings, WordList};
 pub use vector::{Datatype, VectorForm, VectorSpec, squared_length};
@@ -127,31 +128,28 @@ impl Default for Hnsw {
 }
 
 /// The index of a vector.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, SmartDefault)]
 pub enum IndexKind {
     /// A graph with full vectors.
     Hnsw(Hnsw),
     /// No index: searches scan all vectors.
     Flat,
     /// A graph with quantized vectors.
+    #[default]
     Quantized(Hnsw, Quantization),
     /// Locality-sensitive hashing.
     Lsh(Lsh),
 }
 
 /// Parameters of two-level locality-sensitive hashing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, SmartDefault)]
 pub struct Lsh {
     /// Number of hash functions that select a bucket.
+    #[default(16)]
     pub coarse: u32,
     /// Number of hash functions that rank the rows of a bucket.
+    #[default(64)]
     pub fine: u32,
-}
-
-impl Default for Lsh {
-    fn default() -> Lsh {
-        Lsh { coarse: 16, fine: 64 }
-    }
 }
 
 /// How a graph index compresses vectors. Searches re-rank the best candidates with the full vectors.
@@ -194,13 +192,6 @@ impl IndexKind {
             IndexKind::Quantized(_, quantization) => Some(*quantization),
             IndexKind::Hnsw(_) | IndexKind::Flat | IndexKind::Lsh(_) => None,
         }
-    }
-}
-
-impl Default for IndexKind {
-    /// Returns a quantized graph with the preset `balanced`.
-    fn default() -> IndexKind {
-        IndexKind::Quantized(Hnsw::default(), Quantization::default())
     }
 }
 
@@ -314,10 +305,7 @@ impl Strategy {
     /// Returns whether the hash of the key determines the slot, so that partitions with equal slots have
     /// equal sizes.
     pub fn is_hashed(&self) -> bool {
-        match self {
-            Strategy::ConsistentHash | Strategy::ShardKey { .. } => true,
-            Strategy::Range { .. } => false,
-        }
+        !matches!(self, Strategy::Range { .. })
     }
 
     fn check(&self, partitions: u32) -> Result<(), Violation> {
@@ -466,12 +454,7 @@ impl CollectionSpec {
     pub fn check_vectors(&self, location: &str, vectors: &BTreeMap<String, Vector>) -> Result<(), Violation> {
         for (name, values) in vectors {
             let field = format!("{location}.vectors[{name}]");
-            let Some(spec) = self.vectors.get(name) else {
-                return Err(Violation::new(
-                    field,
-                    format!("collection `{}` has no vector of this name", self.name),
-                ));
-            };
+            let Some(spec) = self.vectors.get(name) else { return Err(self.missing_vector(field)) };
             spec.check_stored_vector(&field, values)?;
         }
         Ok(())

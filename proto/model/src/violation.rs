@@ -1,15 +1,14 @@
 //! The error of all checks of a request.
 
 /// An invalid field of a request. The description contains the limit and the value.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{field}: {description}")]
 pub struct Violation {
     /// Path of the field in the request.
     pub field: String,
     /// Why the field is invalid.
     pub description: String,
 }
-
-impl std::error::Error for Violation {}
 
 impl Violation {
     /// Creates a violation, which is displayed as `field: description`.
@@ -37,11 +36,5 @@ impl Violation {
         got: impl std::fmt::Display,
     ) -> Violation {
         Violation::new(field, format!("must be {min} to {max}, got {got}"))
-    }
-}
-
-impl std::fmt::Display for Violation {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}: {}", self.field, self.description)
     }
 }

@@ -1,22 +1,20 @@
 //! Groups without records: between the first and the last group of a histogram, and ranges.
 
+use smart_default::SmartDefault;
+
 use super::{Aggregation, AggregationKind, Group, GroupName, Groups, PartialAggregation};
 use crate::Violation;
 use crate::limits::EMPTY_GROUPS_MAX;
 
 /// The number of empty groups that can still be added to a response.
-pub struct EmptyGroupBudget(usize);
-
-impl Default for EmptyGroupBudget {
-    fn default() -> EmptyGroupBudget {
-        EmptyGroupBudget(EMPTY_GROUPS_MAX)
-    }
-}
+#[derive(SmartDefault)]
+pub struct EmptyGroupBudget(#[default(EMPTY_GROUPS_MAX)] usize);
 
 impl Aggregation {
-    fn empty_group(&self, name: GroupName) -> Group {
+    fn empty_group(&self, name: GroupName, budget: &mut EmptyGroupBudget) -> Result<Group, Violation> {
+        budget.0 = budget.0.checked_sub(1).ok_or_else(|| self.too_many_empty_groups())?;
         let nested = self.nested.iter().map(|named| PartialAggregation::new(&named.aggregation)).collect();
-        Group { name, count: 0, nested }
+        Ok(Group { name, count: 0, nested })
     }
 
     /// Inserts the empty ranges and, if the request asks for them, the empty groups of a histogram between
@@ -35,10 +33,7 @@ impl Aggregation {
             for name in (0..ranges.len()).map(|index| GroupName::Index(index as i64)) {
                 list.push(match found.next_if(|group| group.name == name) {
                     Some(group) => group,
-                    None => {
-                        budget.0 = budget.0.checked_sub(1).ok_or_else(|| self.too_many_empty_groups())?;
-                        self.empty_group(name)
-                    }
+                    None => self.empty_group(name, budget)?,
                 });
             }
             return Ok(Groups { list, ..groups });
@@ -50,9 +45,8 @@ impl Aggregation {
         for group in groups.list {
             let mut next = list.last().and_then(|last| self.next_group(&last.name));
             while let Some(name) = next.filter(|name| *name < group.name) {
-                budget.0 = budget.0.checked_sub(1).ok_or_else(|| self.too_many_empty_groups())?;
                 next = self.next_group(&name);
-                list.push(self.empty_group(name));
+                list.push(self.empty_group(name, budget)?);
             }
             list.push(group);
         }

@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use serde::{Deserialize, Serialize};
+use smart_default::SmartDefault;
 
 use super::Metric;
 use super::datum::{Datum, time_value};
@@ -13,33 +14,21 @@ use crate::schema::FieldType;
 
 /// Count, sum, minimum and maximum. Integers (also datetimes, in microseconds) and floats are separate until
 /// the result is computed.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, SmartDefault)]
 pub struct Moments {
     other_count: u64,
     int_count: u64,
     int_sum: i128,
+    #[default(i128::from(u64::MAX))]
     int_min: i128,
+    #[default(i128::from(i64::MIN))]
     int_max: i128,
     float_count: u64,
     float_sum: Sum,
+    #[default(f64::INFINITY)]
     float_min: f64,
+    #[default(f64::NEG_INFINITY)]
     float_max: f64,
-}
-
-impl Default for Moments {
-    fn default() -> Moments {
-        Moments {
-            other_count: 0,
-            int_count: 0,
-            int_sum: 0,
-            int_min: i128::from(u64::MAX),
-            int_max: i128::from(i64::MIN),
-            float_count: 0,
-            float_sum: Sum::default(),
-            float_min: f64::INFINITY,
-            float_max: f64::NEG_INFINITY,
-        }
-    }
 }
 
 impl Moments {

@@ -1,6 +1,6 @@
 //! Partial results of aggregations, which the router merges.
 
-use std::cmp::{Ordering, Reverse};
+use std::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
 
@@ -162,6 +162,13 @@ fn all_match(results: &[PartialAggregation], aggregations: &[NamedAggregation], 
         && results.iter().zip(aggregations).all(|(result, named)| result.matches(&named.aggregation, depth))
 }
 
+fn merge_all(mine: &mut [PartialAggregation], theirs: Vec<PartialAggregation>) -> Result<(), ResultMismatch> {
+    if mine.len() != theirs.len() {
+        return Err(ResultMismatch);
+    }
+    mine.iter_mut().zip(theirs).try_for_each(|(mine, theirs)| mine.merge(theirs))
+}
+
 impl Group {
     fn has_valid_name(&self, kind: &AggregationKind) -> bool {
         match (kind, &self.name) {
@@ -180,10 +187,7 @@ impl Group {
 
     fn add(&mut self, other: Group) -> Result<(), ResultMismatch> {
         self.count = self.count.saturating_add(other.count);
-        if self.nested.len() != other.nested.len() {
-            return Err(ResultMismatch);
-        }
-        self.nested.iter_mut().zip(other.nested).try_for_each(|(mine, theirs)| mine.merge(theirs))
+        merge_all(&mut self.nested, other.nested)
     }
 }
 
@@ -211,26 +215,15 @@ impl Groups {
         }
         let mine = std::mem::take(&mut self.list);
         let mut list = Vec::with_capacity(mine.len().max(other.list.len()));
-        let mut mine = mine.into_iter().peekable();
         let mut theirs = other.list.into_iter().peekable();
-        loop {
-            let order = match (mine.peek(), theirs.peek()) {
-                (Some(a), Some(b)) => a.name.cmp(&b.name),
-                (Some(_), None) => Ordering::Less,
-                (None, Some(_)) => Ordering::Greater,
-                (None, None) => break,
-            };
-            match order {
-                Ordering::Less => list.extend(mine.next()),
-                Ordering::Greater => list.extend(theirs.next()),
-                Ordering::Equal => {
-                    if let (Some(mut group), Some(other)) = (mine.next(), theirs.next()) {
-                        group.add(other)?;
-                        list.push(group);
-                    }
-                }
+        for mut group in mine {
+            list.extend(std::iter::from_fn(|| theirs.next_if(|other| other.name < group.name)));
+            if let Some(other) = theirs.next_if(|other| other.name <= group.name) {
+                group.add(other)?;
             }
+            list.push(group);
         }
+        list.extend(theirs);
         self.list = list;
         Ok(())
     }
@@ -301,10 +294,7 @@ impl PartialResult {
     /// The other result belongs to a different request.
     pub fn merge(&mut self, other: PartialResult) -> Result<(), ResultMismatch> {
         self.records = self.records.saturating_add(other.records);
-        if self.aggregations.len() != other.aggregations.len() {
-            return Err(ResultMismatch);
-        }
-        self.aggregations.iter_mut().zip(other.aggregations).try_for_each(|(mine, theirs)| mine.merge(theirs))
+        merge_all(&mut self.aggregations, other.aggregations)
     }
 
     /// Returns the approximate memory size in bytes.

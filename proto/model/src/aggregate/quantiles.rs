@@ -7,6 +7,7 @@
 //! their order nor on their distribution over partitions.
 
 use serde::{Deserialize, Serialize};
+use smart_default::SmartDefault;
 
 /// Maximum number of values that are stored exactly.
 pub const EXACT_MAX: usize = 1_024;
@@ -26,14 +27,16 @@ pub struct Quantiles {
 }
 
 /// The number of values per bucket.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, SmartDefault)]
 struct Buckets {
     /// Number of merges so far.
     level: u32,
     zeros: u64,
     positive: BucketCounts,
     negative: BucketCounts,
+    #[default(f64::INFINITY)]
     least: f64,
+    #[default(f64::NEG_INFINITY)]
     greatest: f64,
 }
 
@@ -90,12 +93,8 @@ impl BucketCounts {
     }
 
     fn iter(&self) -> impl DoubleEndedIterator<Item = (i64, u64)> {
-        (self.first..)
-            .take(self.counts.len())
-            .zip(self.counts.iter().copied())
-            .collect::<Vec<_>>()
-            .into_iter()
-            .filter(|(_, count)| *count > 0)
+        let counts = self.counts.iter().enumerate().filter(|(_, count)| **count > 0);
+        counts.map(|(index, count)| (self.first + index as i64, *count))
     }
 }
 
@@ -115,17 +114,6 @@ fn interpolate(low: f64, high: f64, fraction: f64) -> f64 {
 }
 
 impl Buckets {
-    fn new() -> Buckets {
-        Buckets {
-            level: 0,
-            zeros: 0,
-            positive: BucketCounts::default(),
-            negative: BucketCounts::default(),
-            least: f64::INFINITY,
-            greatest: f64::NEG_INFINITY,
-        }
-    }
-
     fn bucket_of(&self, size: f64) -> i64 {
         // Compute the bucket of level 0 and merge it, so that the result does not depend on when the value
         // was added.
@@ -233,7 +221,7 @@ impl Quantiles {
     /// Switches from exact values to buckets.
     fn switch_to_buckets(&mut self) -> &mut Buckets {
         let exact = std::mem::take(&mut self.exact);
-        let buckets = self.buckets.get_or_insert_with(|| Box::new(Buckets::new()));
+        let buckets = self.buckets.get_or_insert_default();
         exact.into_iter().for_each(|value| buckets.add(value));
         buckets
     }

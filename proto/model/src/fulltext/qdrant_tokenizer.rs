@@ -32,12 +32,6 @@ pub struct QdrantTokenizer {
     term: String,
 }
 
-impl std::fmt::Debug for QdrantTokenizer {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("QdrantTokenizer").field("rules", &self.rules).finish_non_exhaustive()
-    }
-}
-
 impl QdrantTokenizer {
     /// The rules must have passed [`QdrantRules::check`].
     pub fn new(rules: Arc<QdrantRules>) -> QdrantTokenizer {

@@ -12,7 +12,6 @@ mod syntax;
 mod to_filter;
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::sync::Arc;
 
 use self::clauses::ClauseBuilder;
@@ -81,55 +80,34 @@ impl Fuzziness {
 }
 
 /// A part of the input that a query does not use as written.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("the text query {_variant}")]
 pub enum TextWarning {
     /// The input has more than [`TEXT_QUERY_BYTES_MAX`] bytes.
+    #[display(
+        "has more than {TEXT_QUERY_BYTES_MAX} bytes: the search ignored all later words and exclusions"
+    )]
     LongInput,
     /// The input has more than [`TEXT_WORDS_MAX`] words.
+    #[display(
+        "has more than {TEXT_WORDS_MAX} different words: the search used only the first ones. In Chinese, \
+         Japanese, Korean and similar scripts, each pair of characters is a word"
+    )]
     ManyWords,
     /// A word has more than [`TEXT_WORD_BYTES_MAX`] bytes.
+    #[display("has a word of more than {TEXT_WORD_BYTES_MAX} bytes: the search used only the other words")]
     LongWord,
     /// The synonyms have more than [`TEXT_SYNONYM_WORDS_MAX`] words.
+    #[display(
+        "has synonyms of more than {TEXT_SYNONYM_WORDS_MAX} words: the search used only the first ones"
+    )]
     ManySynonyms,
     /// The input names a declared field that the query does not search.
+    #[display("does not search the field `{_0}`, so `{_0}:` is ordinary text")]
     OtherField(String),
     /// The input contains no words, or only excluded ones.
+    #[display("contains no word to search for, so it finds no records")]
     NoWords,
-}
-
-impl fmt::Display for TextWarning {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the text query ")?;
-        match self {
-            TextWarning::LongInput => {
-                write!(
-                    f,
-                    "has more than {TEXT_QUERY_BYTES_MAX} bytes: the search ignored all later words and exclusions"
-                )
-            }
-            TextWarning::ManyWords => write!(
-                f,
-                "has more than {TEXT_WORDS_MAX} different words: the search used only the first ones. In Chinese, \
-                 Japanese, Korean and similar scripts, each pair of characters is a word"
-            ),
-            TextWarning::LongWord => {
-                write!(
-                    f,
-                    "has a word of more than {TEXT_WORD_BYTES_MAX} bytes: the search used only the other words"
-                )
-            }
-            TextWarning::ManySynonyms => {
-                write!(
-                    f,
-                    "has synonyms of more than {TEXT_SYNONYM_WORDS_MAX} words: the search used only the first ones"
-                )
-            }
-            TextWarning::OtherField(name) => {
-                write!(f, "does not search the field `{name}`, so `{name}:` is ordinary text")
-            }
-            TextWarning::NoWords => f.write_str("contains no word to search for, so it finds no records"),
-        }
-    }
 }
 
 /// An analyzed full-text query.

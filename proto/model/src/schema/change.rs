@@ -162,7 +162,7 @@ impl CollectionSpec {
         Ok(spec)
     }
 
-    fn missing_vector(&self, location: String) -> Violation {
+    pub(super) fn missing_vector(&self, location: String) -> Violation {
         Violation::new(location, format!("collection `{}` has no vector of this name", self.name))
     }
 

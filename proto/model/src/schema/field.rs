@@ -6,7 +6,6 @@
 //!   in any case. Compared by 16 bytes ([`uuid_of`]) or by the canonical text ([`uuid_text`]).
 //! - `geo`: `{"lat": .., "lon": ..}` or `[lon, lat]`. See [`crate::geo`].
 
-use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -19,8 +18,9 @@ use crate::qdrant_rules::QdrantRules;
 use crate::record::{FLOAT_INTEGERS_END, Value};
 
 /// The type of a declared field. The field contains one value of this type, a list of them, or null.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[serde(from = "StoredType", into = "StoredType")]
+#[display(rename_all = "lowercase")]
 pub enum FieldType {
     /// Text that is compared as a whole.
     Keyword,
@@ -100,21 +100,6 @@ impl From<StoredType> for FieldType {
             StoredType::NativeText(rules) => FieldType::text(rules),
             StoredType::QdrantText(rules) => FieldType::Text(Analyzer::Qdrant(rules)),
         }
-    }
-}
-
-impl fmt::Display for FieldType {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(match self {
-            FieldType::Keyword => "keyword",
-            FieldType::Integer => "integer",
-            FieldType::Float => "float",
-            FieldType::Bool => "bool",
-            FieldType::Datetime => "datetime",
-            FieldType::Uuid => "uuid",
-            FieldType::Geo => "geo",
-            FieldType::Text(analyzer) => return analyzer.fmt(formatter),
-        })
     }
 }
 

@@ -1,6 +1,5 @@
 //! The target recall of a vector: the share of the nearest records that searches without options must return.
 
-use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -14,7 +13,7 @@ const SMALL_COLLECTION_TARGET: f32 = 0.98;
 const LARGE_COLLECTION_TARGET: f32 = 0.95;
 
 /// A share of the nearest records, above 0 and at most 1.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, derive_more::Display)]
 #[serde(try_from = "f32", into = "f32")]
 pub struct TargetRecall(f32);
 
@@ -53,12 +52,6 @@ impl FromStr for TargetRecall {
     fn from_str(text: &str) -> Result<TargetRecall, String> {
         let share: f32 = text.parse().map_err(|_| format!("`{text}` is not a number"))?;
         TargetRecall::try_from(share)
-    }
-}
-
-impl fmt::Display for TargetRecall {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(formatter)
     }
 }
 

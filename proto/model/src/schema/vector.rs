@@ -1,6 +1,7 @@
 //! The description of a named vector, and the checks of vectors against it.
 
 use serde::{Deserialize, Serialize};
+use smart_default::SmartDefault;
 
 use super::{Distance, IndexKind, check_max};
 use crate::Violation;
@@ -59,9 +60,10 @@ impl Datatype {
 const F16_MAX: f32 = 65_504.0;
 
 /// The kind of a vector.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, SmartDefault)]
 pub enum VectorForm {
     /// One value per dimension.
+    #[default]
     Dense(Datatype),
     /// Pairs of a 32-bit index and a value, at most [`SPARSE_PAIRS_MAX`]. Compared by dot product.
     Sparse,
@@ -69,13 +71,6 @@ pub enum VectorForm {
     /// sum, over the vectors of the query, of the similarity to the most similar vector of the record
     /// (MaxSim).
     Multi(Datatype),
-}
-
-impl Default for VectorForm {
-    /// Returns a dense vector of 32-bit floats.
-    fn default() -> VectorForm {
-        VectorForm::Dense(Datatype::F32)
-    }
 }
 
 impl VectorForm {
@@ -176,8 +171,8 @@ impl VectorSpec {
                 let description = "sparse vectors support only distance dot";
                 return Err(Violation::new(spec_path(name, "distance"), description));
             }
-        } else if self.dims == 0 || self.dims > DIMS_MAX {
-            return Err(Violation::range(spec_path(name, "dims"), 1, DIMS_MAX, self.dims));
+        } else {
+            check_range(name, "dims", (1, DIMS_MAX), self.dims)?;
         }
         if self.form == VectorForm::Sparse && self.index != IndexKind::Flat {
             let description = "a sparse vector has no graph: omit the index";
@@ -192,25 +187,13 @@ impl VectorSpec {
                 let description = "lsh needs dense vectors of datatype f32";
                 return Err(Violation::new(spec_path(name, "index"), description));
             }
-            for (part, max, value) in
-                [("coarse", LSH_COARSE_MAX, lsh.coarse), ("fine", LSH_FINE_MAX, lsh.fine)]
-            {
-                if value == 0 || value > max {
-                    return Err(Violation::range(spec_path(name, &format!("lsh.{part}")), 1, max, value));
-                }
-            }
+            check_range(name, "lsh.coarse", (1, LSH_COARSE_MAX), lsh.coarse)?;
+            check_range(name, "lsh.fine", (1, LSH_FINE_MAX), lsh.fine)?;
         }
         if let Some(hnsw) = self.index.hnsw() {
-            if hnsw.m < M_RANGE.0 || hnsw.m > M_RANGE.1 {
-                return Err(Violation::range(spec_path(name, "hnsw.m"), M_RANGE.0, M_RANGE.1, hnsw.m));
-            }
-            for (part, ef) in
-                [("hnsw.ef_construction", hnsw.ef_construction), ("hnsw.ef_search", hnsw.ef_search)]
-            {
-                if ef == 0 || ef > EF_MAX {
-                    return Err(Violation::range(spec_path(name, part), 1, EF_MAX, ef));
-                }
-            }
+            check_range(name, "hnsw.m", M_RANGE, hnsw.m)?;
+            check_range(name, "hnsw.ef_construction", (1, EF_MAX), hnsw.ef_construction)?;
+            check_range(name, "hnsw.ef_search", (1, EF_MAX), hnsw.ef_search)?;
         }
         Ok(())
     }
@@ -328,6 +311,14 @@ fn is_zero(values: &[f32]) -> bool {
 
 fn spec_path(name: &str, part: &str) -> String {
     format!("spec.vectors[{name}].{part}")
+}
+
+fn check_range(name: &str, part: &str, (min, max): (u32, u32), got: u32) -> Result<(), Violation> {
+    if (min..=max).contains(&got) {
+        Ok(())
+    } else {
+        Err(Violation::range(spec_path(name, part), min, max, got))
+    }
 }
 
 /// Returns the sum of the squares, which cannot overflow. It has four partial sums, so that an addition does

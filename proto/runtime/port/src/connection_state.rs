@@ -128,14 +128,8 @@ fn signed(bytes: usize) -> i64 {
 
 /// An I/O stream that updates the state of its connection.
 pub(crate) struct TrackedIo<IO> {
-    io: IO,
-    connection: Arc<ConnectionState>,
-}
-
-impl<IO> TrackedIo<IO> {
-    pub(crate) fn new(io: IO, connection: Arc<ConnectionState>) -> TrackedIo<IO> {
-        TrackedIo { io, connection }
-    }
+    pub(crate) io: IO,
+    pub(crate) connection: Arc<ConnectionState>,
 }
 
 impl<IO: AsyncRead + Unpin> AsyncRead for TrackedIo<IO> {

@@ -362,7 +362,11 @@ impl PortServer {
                     next = incoming.next() => {
                         let Some((from, next)) = next else { break };
                         let Some(permit) = self.port.reserve(from) else { continue };
-                        connections.add(permit, open(next), routes.clone(), closed.clone());
+                        let state = Arc::new(ConnectionState::new(self.port.shared.waiting.clone()));
+                        connections.connections.push(Arc::downgrade(&state));
+                        let io = open(next);
+                        let task = serve_connection(permit, state, io, routes.clone(), closed.clone());
+                        connections.tasks.spawn(task);
                     }
                     () = connections.wait_or_check(&self.port) => {}
                 }
@@ -383,21 +387,6 @@ struct Connections {
 }
 
 impl Connections {
-    fn add<IO, F>(
-        &mut self,
-        permit: ConnectionPermit,
-        open: F,
-        routes: axum::Router,
-        closed: watch::Receiver<bool>,
-    ) where
-        IO: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
-        F: Future<Output = io::Result<Accepted<IO>>> + Send + 'static,
-    {
-        let state = Arc::new(ConnectionState::new(permit.port.shared.waiting.clone()));
-        self.connections.push(Arc::downgrade(&state));
-        self.tasks.spawn(serve_connection(permit, state, open, routes, closed));
-    }
-
     /// Waits until the next check or until a connection ends. At a check, closes connections that exceeded a
     /// timeout.
     async fn wait_or_check(&mut self, port: &PortState) {
@@ -520,7 +509,7 @@ async fn serve_connection<IO, F>(
         })
     });
     let mut connection =
-        pin!(http.serve_connection(TokioIo::new(TrackedIo::new(io, state.clone())), service));
+        pin!(http.serve_connection(TokioIo::new(TrackedIo { io, connection: state.clone() }), service));
     let mut deadline = pin!(sleep_if_some(has_single_response.then_some(OVERFLOW_TIMEOUT)));
     let mut must_close = pin!(async {
         tokio::select! {

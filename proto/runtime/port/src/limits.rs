@@ -3,38 +3,31 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
+use smart_default::SmartDefault;
+
 use crate::BrowserPolicy;
 
 /// Limits that can change while ports serve.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, SmartDefault)]
 pub struct PortLimits {
     /// Maximum number of connections per port. Default 10,000.
+    #[default(10_000)]
     pub connections_max: usize,
     /// Timeout for the handshake, the first bytes, an HTTP/1 head, and a stalled write. Default 30 s.
+    #[default(Duration::from_secs(30))]
     pub connection_timeout: Duration,
     /// Interval between pings on an idle HTTP/2 connection. Default 60 s.
+    #[default(Duration::from_secs(60))]
     pub keep_alive: Duration,
     /// How long a request stream may be idle, and how long a client may not read its responses. Default 10
     /// min.
+    #[default(Duration::from_secs(600))]
     pub stream_idle: Duration,
     /// Age at which a client must open a new connection, which can reach another router. Running calls
     /// finish. Default: no limit.
     pub connection_age_max: Option<Duration>,
     /// Default: no foreign pages, and no further host names.
     pub browsers: BrowserPolicy,
-}
-
-impl Default for PortLimits {
-    fn default() -> PortLimits {
-        PortLimits {
-            connections_max: 10_000,
-            connection_timeout: Duration::from_secs(30),
-            keep_alive: Duration::from_secs(60),
-            stream_idle: Duration::from_secs(600),
-            connection_age_max: None,
-            browsers: BrowserPolicy::default(),
-        }
-    }
 }
 
 impl PortLimits {

@@ -96,9 +96,8 @@ impl Drop for AuditLog {
 }
 
 fn write(mut log: LogFile, lines: &Receiver<String>, must_reopen: &AtomicBool, metrics: &SecurityMetrics) {
-    while let Ok(first) = lines.recv() {
-        let mut next = Some(first);
-        while let Some(line) = next {
+    for first in lines {
+        for line in std::iter::once(first).chain(lines.try_iter()) {
             if must_reopen.swap(false, Ordering::SeqCst)
                 && let Err(error) = log.reopen()
             {
@@ -108,7 +107,6 @@ fn write(mut log: LogFile, lines: &Receiver<String>, must_reopen: &AtomicBool, m
                 tracing::error!(%error, "writing a line of the audit log failed");
                 metrics.audit_lost();
             }
-            next = lines.try_recv().ok();
         }
         if let Err(error) = log.file.flush() {
             tracing::error!(%error, "writing the audit log failed");

@@ -73,13 +73,9 @@ impl JwtOptions {
 struct Claims {
     sub: String,
     role: String,
-    #[serde(default)]
     collections: Option<Vec<String>>,
-    #[serde(default)]
     tenant: Option<String>,
-    #[serde(default)]
     class: Option<String>,
-    #[serde(default)]
     jti: Option<String>,
     /// Only for display. The library validates it, and accepts fractions.
     #[serde(default)]

@@ -165,7 +165,7 @@ impl TlsServer {
     async fn handshake(&self, socket: TcpStream) -> io::Result<Stream> {
         let acceptor = TlsAcceptor::from(self.config.get());
         let accepted = tokio::time::timeout(HANDSHAKE_MAX, acceptor.accept(socket)).await;
-        accepted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map(Stream::accepted).inspect_err(
+        accepted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map(Stream::tls).inspect_err(
             |error| {
                 self.metrics.handshake_failed();
                 tracing::debug!(%error, "a TLS handshake failed");
@@ -235,7 +235,7 @@ impl TlsClient {
         socket.set_nodelay(true)?;
         let connected = TlsConnector::from(self.config.get()).connect(name, socket).await;
         let connected = connected.map_err(|error| explain_handshake_error(error, &uri))?;
-        let stream = Stream::connected(connected);
+        let stream = Stream::tls(connected);
         let role = stream.identity().and_then(|identity| identity.role);
         match self.expects {
             Some(expected) if role != Some(expected) => {

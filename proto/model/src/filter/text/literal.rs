@@ -38,69 +38,40 @@ pub(super) fn number_key(start: usize, token: &str) -> Result<Key, ParseError> {
 
 /// Unescapes the text between two quotes. `start` is the byte offset after the opening quote.
 pub(super) fn text(start: usize, content: &str) -> Result<String, ParseError> {
-    let mut text = String::with_capacity(content.len());
-    unescape(start, content, |position, char, escape| match escape {
-        Escape::Pattern => {
-            Err(ParseError::at(position, format!("\\{char} is an escape only in patterns, after `~`")))
-        }
-        Escape::None | Escape::Text => {
-            text.push(char);
-            Ok(())
-        }
-    })?;
-    Ok(text)
+    unescape(start, content, false)
 }
 
 /// Unescapes the pattern between two quotes. An escaped special character keeps one backslash, whichever
 /// escape the text used.
 pub(super) fn pattern(start: usize, content: &str) -> Result<String, ParseError> {
-    let mut pattern = String::with_capacity(content.len());
-    unescape(start, content, |_, char, escape| {
-        if escape != Escape::None && is_special(char) {
-            pattern.push('\\');
-        }
-        pattern.push(char);
-        Ok(())
-    })?;
-    Ok(pattern)
+    unescape(start, content, true)
 }
 
-/// How a character is written.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Escape {
-    /// Without an escape.
-    None,
-    /// With an escape that is valid in every text.
-    Text,
-    /// With an escape that is valid only in patterns: `\*` or `\?`.
-    Pattern,
-}
-
-/// Calls `each` with every character and its byte offset.
-fn unescape(
-    start: usize,
-    content: &str,
-    mut each: impl FnMut(usize, char, Escape) -> Result<(), ParseError>,
-) -> Result<(), ParseError> {
+/// Replaces the escapes. In a pattern, an escaped character with a special meaning keeps its backslash.
+fn unescape(start: usize, content: &str, is_pattern: bool) -> Result<String, ParseError> {
+    let mut text = String::with_capacity(content.len());
     let mut chars = content.char_indices();
     while let Some((offset, char)) = chars.next() {
-        let position = start + offset;
         if char != '\\' {
-            each(position, char, Escape::None)?;
+            text.push(char);
             continue;
         }
-        match chars.next().map(|(_, escaped)| escaped) {
-            Some('n') => each(position, '\n', Escape::Text)?,
-            Some('r') => each(position, '\r', Escape::Text)?,
-            Some('t') => each(position, '\t', Escape::Text)?,
-            Some(char @ ('"' | '\'' | '\\')) => each(position, char, Escape::Text)?,
-            Some(char @ ('*' | '?')) => each(position, char, Escape::Pattern)?,
+        let position = start + offset;
+        let escaped = match chars.next().map(|(_, escaped)| escaped) {
+            Some('n') => '\n',
+            Some('r') => '\r',
+            Some('t') => '\t',
+            Some(char @ ('*' | '?')) if !is_pattern => {
+                let message = format!("\\{char} is an escape only in patterns, after `~`");
+                return Err(ParseError::at(position, message));
+            }
+            Some(char @ ('"' | '\'' | '\\' | '*' | '?')) => char,
             Some('u') => {
                 let (char, len) = code_point(chars.as_str())
                     .ok_or_else(|| ParseError::at(position, "write a character code as \\u{1f600}"))?;
                 // The digits and braces are one byte each.
                 chars.nth(len - 1);
-                each(position, char, Escape::Text)?;
+                char
             }
             other => {
                 let name = other.map_or(String::new(), String::from);
@@ -108,9 +79,13 @@ fn unescape(
                     format!("unknown escape \\{name}; valid are \\n \\r \\t \\\" \\' \\\\ and \\u{{…}}");
                 return Err(ParseError::at(position, message));
             }
+        };
+        if is_pattern && is_special(escaped) {
+            text.push('\\');
         }
+        text.push(escaped);
     }
-    Ok(())
+    Ok(text)
 }
 
 /// Parses `{1f600}` at the start of `rest`. Returns the character and the length in bytes.

@@ -5,17 +5,16 @@
 //! each. The recursion depth equals the nesting of brackets and `not`s, which is limited, too.
 
 mod functions;
-mod pattern;
 
 use std::mem;
 
 use super::lexer::{FilterToken, Keyword, Lexer, Symbol, TokenKind, shorten};
 use super::printer::path_text;
 use super::{ParseError, line_and_column, literal};
-use crate::filter::{Bounds, Filter};
+use crate::filter::{Bounds, Filter, Glob};
 use crate::fulltext::{Analyzer, MatchMode, query_runs, query_words};
 use crate::geo::Region;
-use crate::limits::{FILTER_DEPTH_MAX, FILTER_NODES_MAX, FILTER_VALUES_MAX, NESTING_MAX};
+use crate::limits::{FILTER_DEPTH_MAX, FILTER_NODES_MAX, FILTER_VALUES_MAX, GLOB_BYTES_MAX, NESTING_MAX};
 use crate::record::{Key, Value};
 use crate::schema::{check_key, check_max};
 
@@ -165,59 +164,54 @@ impl<'a> Parser<'a> {
         let start = self.token.at;
         let field = self.parse_path()?;
         let operator = self.advance()?;
-        match operator.kind {
+        let (is_negated, filter) = match operator.kind {
             TokenKind::Symbol(symbol @ (Symbol::Equal | Symbol::Unequal)) => {
                 let value = self.parse_value(&field)?;
-                self.add_field_condition(start, symbol == Symbol::Unequal, Filter::Equal(field, value))
+                (symbol == Symbol::Unequal, Filter::Equal(field, value))
             }
-            TokenKind::Symbol(
-                symbol @ (Symbol::Like
-                | Symbol::Unlike
-                | Symbol::LikeIgnoringCase
-                | Symbol::UnlikeIgnoringCase),
-            ) => self.parse_pattern(start, symbol, field),
+            TokenKind::Symbol(Symbol::Like) => (false, self.parse_pattern(field, false)?),
+            TokenKind::Symbol(Symbol::Unlike) => (true, self.parse_pattern(field, false)?),
+            TokenKind::Symbol(Symbol::LikeIgnoringCase) => (false, self.parse_pattern(field, true)?),
+            TokenKind::Symbol(Symbol::UnlikeIgnoringCase) => (true, self.parse_pattern(field, true)?),
             TokenKind::Symbol(symbol) if is_comparison(symbol) => {
                 let bound = (symbol, self.parse_ordered_value(&field)?);
-                self.add_field_condition(start, false, Filter::Range(field, bounds([bound])))
+                (false, Filter::Range(field, bounds([bound])))
             }
-            TokenKind::Keyword(Keyword::In) => self.parse_in(start, false, field),
-            TokenKind::Keyword(Keyword::Between) => self.parse_between(start, false, field),
+            TokenKind::Keyword(Keyword::In) => (false, self.parse_in(field)?),
+            TokenKind::Keyword(Keyword::Between) => (false, self.parse_between(field)?),
+            TokenKind::Path(ref name) if starts_fulltext(name) => (false, self.parse_fulltext(field, name)?),
             TokenKind::Keyword(Keyword::Not) => match self.advance()?.kind {
-                TokenKind::Keyword(Keyword::In) => self.parse_in(start, true, field),
-                TokenKind::Keyword(Keyword::Between) => self.parse_between(start, true, field),
-                TokenKind::Path(name) if starts_fulltext(&name) => {
-                    self.parse_fulltext(start, true, field, &name)
-                }
+                TokenKind::Keyword(Keyword::In) => (true, self.parse_in(field)?),
+                TokenKind::Keyword(Keyword::Between) => (true, self.parse_between(field)?),
+                TokenKind::Path(name) if starts_fulltext(&name) => (true, self.parse_fulltext(field, &name)?),
                 _ => {
                     let message =
                         "after a field, `not` must be followed by `in`, `between`, `match` or `phrase`";
-                    Err(ParseError::at(operator.at, message))
+                    return Err(ParseError::at(operator.at, message));
                 }
             },
             TokenKind::Keyword(Keyword::Is) => {
                 let is_not_null = self.accept(&TokenKind::Keyword(Keyword::Not))?;
-                if !self.accept(&TokenKind::Keyword(Keyword::Null))? {
-                    return Err(self.expected("`null` or `not null` (use `=` for equality)"));
-                }
-                self.add_field_condition(start, !is_not_null, Filter::Exists(field))
-            }
-            TokenKind::Path(ref name) if starts_fulltext(name) => {
-                self.parse_fulltext(start, false, field, name)
+                let expected = "`null` or `not null` (use `=` for equality)";
+                self.expect_token(&TokenKind::Keyword(Keyword::Null), expected)?;
+                (!is_not_null, Filter::Exists(field))
             }
             TokenKind::Symbol(Symbol::Open) => match field.to_ascii_lowercase().as_str() {
-                "within" => self.parse_region(start, WITHIN),
-                "within_box" => self.parse_region(start, WITHIN_BOX),
+                "within" => (false, self.parse_region(start, WITHIN)?),
+                "within_box" => (false, self.parse_region(start, WITHIN_BOX)?),
                 name => {
-                    self.parse_function(start, name)?.ok_or_else(|| unexpected_after_field(&field, &operator))
+                    let function = self.parse_function(start, name)?;
+                    return function.ok_or_else(|| unexpected_after_field(&field, &operator));
                 }
             },
-            _ => Err(unexpected_after_field(&field, &operator)),
-        }
+            _ => return Err(unexpected_after_field(&field, &operator)),
+        };
+        self.add_field_condition(start, is_negated, filter)
     }
 
     /// Parses the arguments of `within(f, 52.5, 13.4, 1000)` or `within_box(f, 53, 13, 52, 14)`. `names` are
     /// the names of the numbers.
-    fn parse_region(&mut self, start: usize, names: &[&str]) -> Result<ParsedFilter, ParseError> {
+    fn parse_region(&mut self, start: usize, names: &[&str]) -> Result<Filter, ParseError> {
         let field = self.parse_path()?;
         let mut offsets = Vec::with_capacity(names.len());
         let mut numbers = Vec::with_capacity(names.len());
@@ -243,7 +237,7 @@ impl<'a> Parser<'a> {
             let offset = names.iter().position(|name| *name == bad.name).and_then(|index| offsets.get(index));
             ParseError::at(offset.copied().unwrap_or(start), bad.why)
         })?;
-        self.add_field_condition(start, false, filter)
+        Ok(filter)
     }
 
     fn parse_float(&mut self, name: &str) -> Result<f64, ParseError> {
@@ -321,36 +315,37 @@ impl<'a> Parser<'a> {
         self.add_field_condition(start, false, Filter::Range(field, bounds([lower, upper])))
     }
 
-    fn parse_in(
-        &mut self,
-        start: usize,
-        is_negated: bool,
-        field: String,
-    ) -> Result<ParsedFilter, ParseError> {
-        let values = self.parse_list("values", |parser| parser.parse_value(&field))?;
-        self.add_field_condition(start, is_negated, Filter::In(field, values))
+    /// Parses the pattern after `~`, `~*` or their negations.
+    fn parse_pattern(&mut self, field: String, ignores_case: bool) -> Result<Filter, ParseError> {
+        let TokenKind::Text(content) = self.token.kind else {
+            return Err(self.expected("a pattern in quotes, for example \"web*\""));
+        };
+        let offset = self.advance()?.at;
+        let pattern = literal::pattern(offset + 1, content)?;
+        let glob = Glob::new(&pattern).map_err(|error| ParseError::at(offset, error.to_string()))?;
+        if !ignores_case && let Some(prefix) = glob.as_prefix() {
+            return Ok(Filter::Prefix(field, prefix));
+        }
+        check_max("", "bytes", GLOB_BYTES_MAX, pattern.len()).map_err(|violation| {
+            ParseError::at(offset, format!("the pattern has {}", violation.description))
+        })?;
+        Ok(if ignores_case { Filter::GlobIgnoringCase(field, pattern) } else { Filter::Glob(field, pattern) })
     }
 
-    fn parse_between(
-        &mut self,
-        start: usize,
-        is_negated: bool,
-        field: String,
-    ) -> Result<ParsedFilter, ParseError> {
+    fn parse_in(&mut self, field: String) -> Result<Filter, ParseError> {
+        let values = self.parse_list("values", |parser| parser.parse_value(&field))?;
+        Ok(Filter::In(field, values))
+    }
+
+    fn parse_between(&mut self, field: String) -> Result<Filter, ParseError> {
         let from = (Symbol::GreaterEqual, self.parse_ordered_value(&field)?);
         self.expect_token(&TokenKind::Keyword(Keyword::And), "`and` between the bounds")?;
         let to = (Symbol::LessEqual, self.parse_ordered_value(&field)?);
-        self.add_field_condition(start, is_negated, Filter::Range(field, bounds([from, to])))
+        Ok(Filter::Range(field, bounds([from, to])))
     }
 
     /// Parses the rest of `match "a b"`, `match any "a b"` or `phrase "a b"`. `test` is the first word.
-    fn parse_fulltext(
-        &mut self,
-        start: usize,
-        is_negated: bool,
-        field: String,
-        test: &str,
-    ) -> Result<ParsedFilter, ParseError> {
+    fn parse_fulltext(&mut self, field: String, test: &str) -> Result<Filter, ParseError> {
         let is_phrase = test.eq_ignore_ascii_case("phrase");
         let quantifier = match &self.token.kind {
             TokenKind::Path(name) if !is_phrase => {
@@ -361,11 +356,8 @@ impl<'a> Parser<'a> {
         if quantifier.is_some() {
             self.advance()?;
         }
-        let TokenKind::Text(content) = self.token.kind else {
-            return Err(self.expected("words in quotes, for example \"disk full\""));
-        };
-        let query_offset = self.advance()?.at;
-        let query = literal::text(query_offset + 1, content)?;
+        let query_offset = self.token.at;
+        let query = self.parse_quoted("words in quotes, for example \"disk full\"")?;
         // Report an invalid query at its own position.
         let analyzer = &Analyzer::LEGACY;
         let any = quantifier == Some("any");
@@ -378,9 +370,7 @@ impl<'a> Parser<'a> {
         checked.map_err(|violation| {
             ParseError::at(query_offset, format!("invalid query: {}", violation.description))
         })?;
-        let filter =
-            if is_phrase { Filter::Phrase(field, query) } else { Filter::Match { field, query, any } };
-        self.add_field_condition(start, is_negated, filter)
+        Ok(if is_phrase { Filter::Phrase(field, query) } else { Filter::Match { field, query, any } })
     }
 
     /// Parses `( item, item )`, which may be empty.

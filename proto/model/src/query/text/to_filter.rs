@@ -117,11 +117,5 @@ fn joined(mut filters: Vec<Filter>, combine: fn(Vec<Filter>) -> Filter) -> Filte
 }
 
 fn condition_count(filter: &Filter) -> usize {
-    match filter {
-        Filter::All(parts) | Filter::Any(parts) | Filter::AtLeast(_, parts) => {
-            1 + parts.iter().map(condition_count).sum::<usize>()
-        }
-        Filter::Not(part) => 1 + condition_count(part),
-        _ => 1,
-    }
+    1 + filter.parts().iter().map(condition_count).sum::<usize>()
 }

@@ -10,14 +10,19 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 const EXACT_FLOAT_MAX: f64 = (1_u64 << 53) as f64;
 
 /// The start of a JSON value.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, derive_more::Display)]
 pub(super) enum Token<'a> {
+    #[display("null")]
     Null,
     Bool(bool),
     Integer(i128),
+    #[display("{_0:?}")]
     Float(f64),
+    #[display("\"{_0:.64}\"")]
     Text(&'a str),
+    #[display("a list")]
     List,
+    #[display("an object")]
     Object,
 }
 
@@ -43,20 +48,6 @@ impl Token<'_> {
 
     pub fn to_f32(self) -> Option<f32> {
         self.to_f64().map(|number| number as f32).filter(|number| number.is_finite())
-    }
-}
-
-impl fmt::Display for Token<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Token::Null => f.write_str("null"),
-            Token::Bool(flag) => flag.fmt(f),
-            Token::Integer(number) => number.fmt(f),
-            Token::Float(number) => write!(f, "{number:?}"),
-            Token::Text(text) => write!(f, "\"{text:.64}\""),
-            Token::List => f.write_str("a list"),
-            Token::Object => f.write_str("an object"),
-        }
     }
 }
 

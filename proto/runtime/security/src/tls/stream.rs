@@ -7,21 +7,20 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio_rustls::{TlsStream, client, server};
+use tokio_rustls::TlsStream;
 use tonic::transport::server::Connected;
 
 use super::{Connection, Identity};
 
-#[derive(Debug)]
-enum Transport {
-    Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
-}
+trait Transport: AsyncRead + AsyncWrite + std::fmt::Debug + Send + Sync {}
+
+impl Transport for TcpStream {}
+impl Transport for TlsStream<TcpStream> {}
 
 /// A connection with or without TLS.
 #[derive(Debug)]
 pub struct Stream {
-    transport: Transport,
+    transport: Pin<Box<dyn Transport>>,
     connection: Connection,
 }
 
@@ -29,23 +28,16 @@ impl Stream {
     /// Creates a connection without TLS.
     pub fn plain(socket: TcpStream) -> Stream {
         let connection = Connection { remote: socket.peer_addr().ok(), identity: None };
-        Stream { transport: Transport::Plain(socket), connection }
+        Stream { transport: Box::pin(socket), connection }
     }
 
-    pub(super) fn accepted(stream: server::TlsStream<TcpStream>) -> Stream {
-        Stream::tls(TlsStream::Server(stream))
-    }
-
-    pub(super) fn connected(stream: client::TlsStream<TcpStream>) -> Stream {
-        Stream::tls(TlsStream::Client(stream))
-    }
-
-    fn tls(stream: TlsStream<TcpStream>) -> Stream {
+    pub(super) fn tls(stream: impl Into<TlsStream<TcpStream>>) -> Stream {
+        let stream = stream.into();
         let (socket, session) = stream.get_ref();
         let first = session.peer_certificates().and_then(|all| all.first());
         let identity = first.and_then(Identity::read).map(Arc::new);
         let connection = Connection { remote: socket.peer_addr().ok(), identity };
-        Stream { transport: Transport::Tls(Box::new(stream)), connection }
+        Stream { transport: Box::pin(stream), connection }
     }
 
     /// Returns the subject of the other side's certificate, if any.
@@ -65,57 +57,35 @@ impl Connected for Stream {
 impl AsyncRead for Stream {
     fn poll_read(
         mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
+        cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        match &mut self.transport {
-            Transport::Plain(stream) => Pin::new(stream).poll_read(context, buf),
-            Transport::Tls(stream) => Pin::new(stream.as_mut()).poll_read(context, buf),
-        }
+        self.transport.as_mut().poll_read(cx, buf)
     }
 }
 
 impl AsyncWrite for Stream {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        match &mut self.transport {
-            Transport::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
-            Transport::Tls(stream) => Pin::new(stream.as_mut()).poll_write(context, bytes),
-        }
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.transport.as_mut().poll_write(cx, bytes)
     }
 
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
+        cx: &mut Context<'_>,
         buffers: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        match &mut self.transport {
-            Transport::Plain(stream) => Pin::new(stream).poll_write_vectored(context, buffers),
-            Transport::Tls(stream) => Pin::new(stream.as_mut()).poll_write_vectored(context, buffers),
-        }
+        self.transport.as_mut().poll_write_vectored(cx, buffers)
     }
 
     fn is_write_vectored(&self) -> bool {
-        match &self.transport {
-            Transport::Plain(stream) => stream.is_write_vectored(),
-            Transport::Tls(stream) => stream.is_write_vectored(),
-        }
+        self.transport.is_write_vectored()
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.transport {
-            Transport::Plain(stream) => Pin::new(stream).poll_flush(context),
-            Transport::Tls(stream) => Pin::new(stream.as_mut()).poll_flush(context),
-        }
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.transport.as_mut().poll_flush(cx)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.transport {
-            Transport::Plain(stream) => Pin::new(stream).poll_shutdown(context),
-            Transport::Tls(stream) => Pin::new(stream.as_mut()).poll_shutdown(context),
-        }
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.transport.as_mut().poll_shutdown(cx)
     }
 }

@@ -84,7 +84,7 @@ impl Parser<'_> {
         self.add_condition(start, levels + 1, filter).map(Some)
     }
 
-    fn parse_quoted(&mut self, expected: &str) -> Result<String, ParseError> {
+    pub(super) fn parse_quoted(&mut self, expected: &str) -> Result<String, ParseError> {
         let TokenKind::Text(content) = self.token.kind else { return Err(self.expected(expected)) };
         literal::text(self.advance()?.at + 1, content)
     }
