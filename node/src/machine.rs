@@ -15,11 +15,12 @@ pub mod derived_vectors;
 mod digests;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
-mod long_words;
+pub mod log_format;
 pub mod moves;
 mod partition;
 pub(crate) mod persisted_state;
 pub mod replacements;
+mod request_id;
 #[cfg(test)]
 mod tests;
 
@@ -27,3 +28,4 @@ pub use digests::{DIGEST_VIEW_AGE_MAX, Digests};
 pub use flotilla_raft::machine::{Machine, RejectedRecord, Rejection, Reply};
 pub use partition::{PartitionMachine, WorkerSignals};
 pub use persisted_state::restored_state;
+pub use request_id::RequestId;

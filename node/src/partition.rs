@@ -352,11 +352,7 @@ impl Replica {
         match self.propose(None, Operation::Move(step)).await? {
             Reply::Written { log_index, .. } => Ok(Ok(log_index)),
             Reply::Rejected(Rejection::Step(rejection)) => Ok(Err(rejection)),
-            Reply::Rejected(rejection) => Err(self.rejection_to_error(rejection)),
-            other => Err(ApiError::Internal(format!(
-                "partition {} returned an unexpected reply: {other:?}",
-                self.id
-            ))),
+            other => Err(self.reply_to_error(other)),
         }
     }
 

@@ -48,13 +48,13 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use flotilla_model::ids::LogIndex;
 use flotilla_model::key_set::KeySet;
+use flotilla_raft::machine::{Rejection, Reply};
 use flotilla_storage::WriteCount;
 use serde::{Deserialize, Serialize};
 
 pub use self::rejections::RejectedRecords;
 use self::rejections::{RejectionLists, RequestRejections};
-use super::command::RequestId;
-use super::{Rejection, Reply};
+use super::request_id::RequestId;
 
 const CLIENTS_MAX: usize = 4_096;
 const REQUESTS_PER_CLIENT_MAX: usize = 256;
@@ -122,11 +122,6 @@ impl DedupWindow {
         let reply = StoredReply { count, log_index: index, content_hash: request.content_hash };
         let done = BTreeMap::from([(request.serial, reply)]);
         self.add(request.client, ClientResults { last_index: index, forgotten: 0, done });
-    }
-
-    /// Returns the rejected records of `request`, which the window contains; `None` if they were evicted.
-    pub fn rejections(&self, request: RequestId) -> Option<&RejectedRecords> {
-        self.lists.get(request)
     }
 
     /// Stores the rejected records of a request that [`DedupWindow::record`] has stored.
@@ -238,7 +233,7 @@ impl Dedup {
 
     /// Returns the rejected records of `request`, which this window contains; `None` if they were evicted.
     pub fn find_rejected_records(&self, window: WindowId, request: RequestId) -> Option<&RejectedRecords> {
-        self.window(window).rejections(request)
+        self.window(window).lists.get(request)
     }
 
     fn window_mut(&mut self, window: WindowId) -> &mut DedupWindow {
@@ -273,15 +268,8 @@ impl Dedup {
     /// Returns the replies to transfer with `area`, in parts. Each window provides at least one part, even if
     /// it is empty.
     pub(super) fn export_replies(&self, area: &KeySet) -> Vec<TransferredReplies> {
-        let mut own = area.clone();
-        let mut parts = Vec::new();
-        for piece in &self.pieces {
-            own = own.difference(&piece.area);
-            parts.push((piece.area.intersection(area), &piece.window));
-        }
-        parts.push((own, &self.own));
         let mut transferred = Vec::new();
-        for (area, window) in parts.into_iter().filter(|(area, _)| !area.is_empty()) {
+        for (area, window) in self.windows_of(area) {
             let mut clients: Vec<(u64, ClientResults)> =
                 window.clients.iter().map(|(id, client)| (*id, client.clone())).collect();
             clients.sort_unstable_by_key(|(id, _)| *id);
@@ -319,18 +307,17 @@ impl Dedup {
     /// Returns the rejected records of the requests in [`Dedup::export_replies`], for each window that
     /// contains any.
     pub(super) fn export_rejections(&self, area: &KeySet) -> Vec<TransferredRejections> {
-        let mut own = area.clone();
-        let mut parts = Vec::new();
-        for piece in &self.pieces {
-            own = own.difference(&piece.area);
-            parts.push(TransferredRejections {
-                area: piece.area.intersection(area),
-                rejections: piece.window.lists.export(),
-            });
-        }
-        parts.push(TransferredRejections { area: own, rejections: self.own.lists.export() });
-        parts.retain(|part| !part.area.is_empty() && !part.rejections.is_empty());
-        parts
+        let windows = self.windows_of(area);
+        let parts =
+            windows.map(|(area, window)| TransferredRejections { area, rejections: window.lists.export() });
+        parts.filter(|part| !part.rejections.is_empty()).collect()
+    }
+
+    /// Splits an area by the windows of its keys.
+    fn windows_of(&self, area: &KeySet) -> impl Iterator<Item = (KeySet, &DedupWindow)> {
+        let own = self.pieces.iter().fold(area.clone(), |own, piece| own.difference(&piece.area));
+        let pieces = self.pieces.iter().map(|piece| (piece.area.intersection(area), &piece.window));
+        pieces.chain([(own, &self.own)]).filter(|(area, _)| !area.is_empty())
     }
 
     /// Adds the rejected records of requests that the move `id` has already transferred.
@@ -340,7 +327,7 @@ impl Dedup {
             return;
         };
         for rejection in rejections {
-            piece.window.record_rejections(rejection.request(), index, rejection.into_refused());
+            piece.window.record_rejections(rejection.request(), index, rejection.rejected);
         }
     }
 

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use flotilla_storage::row::{StoredRow, decode_payload};
 
-use super::command::{Command, Operation};
+use super::command::Command;
 use super::persisted_state::{self, PersistedState};
 
 /// The first byte selects the format of the others: a log entry, a command, or the header of a snapshot
@@ -41,9 +41,9 @@ pub fn machine_state(bytes: &[u8]) {
 /// Returns a state with content in each part, for the corpus.
 #[cfg(test)]
 pub fn sample_state() -> Vec<u8> {
-    use super::command::RequestId;
     use super::dedup::Dedup;
     use super::moves::{SlotMoves, TouchedKeys};
+    use super::request_id::RequestId;
     let mut dedup = Dedup::default();
     dedup.own.record(RequestId::new(3, 4), 9, 2.into());
     let moves = SlotMoves { layout: 7, ..SlotMoves::default() };
@@ -55,9 +55,7 @@ pub fn sample_state() -> Vec<u8> {
 /// Compares the encoded bytes, because NaN does not equal itself.
 fn command(bytes: &[u8]) {
     let Ok(command) = Command::decode(bytes) else { return };
-    if let Operation::Upsert(rows) = &command.body {
-        rows.iter().for_each(row);
-    }
+    command.body.rows().iter().for_each(row);
     let encoded = command.encode().expect("a decoded command encodes");
     let decoded = Command::decode(&encoded).expect("an encoded command decodes");
     assert_eq!(decoded.encode().ok(), Some(encoded));
@@ -74,12 +72,14 @@ pub fn sample_entries() -> Vec<Vec<u8>> {
     use flotilla_model::ids::CollectionId;
     use flotilla_storage::fuzz::{rows, some_filter, spec};
 
-    use super::command::RequestId;
+    use super::request_id::RequestId;
+
+    use super::command::{DeleteTarget, Operation};
 
     let bodies = [
-        Operation::Upsert(rows(3)),
-        Operation::Delete(vec![7.into(), "key".into()]),
-        Operation::DeleteMatching { filter: some_filter(), fields: spec().fields, layout: 0 },
+        Operation::Upsert(rows(3).into()),
+        Operation::Delete(DeleteTarget::Keys(vec![7.into(), "key".into()])),
+        Operation::Delete(DeleteTarget::Matching { filter: some_filter(), fields: spec().fields, layout: 0 }),
         Operation::Digest { deep: true },
     ];
     let command = |body| Command::new(CollectionId::from_u128(7), Some(RequestId::new(3, 4)), body);

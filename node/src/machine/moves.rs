@@ -423,7 +423,7 @@ pub type TouchedKeys = BTreeMap<Vec<u8>, LogIndex>;
 
 /// The state that a state machine publishes to other components on this node. It updates `moves` and
 /// `replaces` at the end of a batch, and the other fields with each command.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct PublishedState {
     /// The moves as of the last published batch.
     pub moves: watch::Sender<Arc<SlotMoves>>,
@@ -433,17 +433,6 @@ pub struct PublishedState {
     pub touched: Mutex<TouchedKeys>,
     /// Results of client requests, for deduplication.
     pub(super) dedup: Mutex<Dedup>,
-}
-
-impl Default for PublishedState {
-    fn default() -> PublishedState {
-        PublishedState {
-            moves: watch::Sender::new(Arc::default()),
-            replaces: watch::Sender::new(Arc::default()),
-            touched: Mutex::default(),
-            dedup: Mutex::default(),
-        }
-    }
 }
 
 impl PublishedState {

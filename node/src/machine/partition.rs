@@ -8,12 +8,12 @@
 
 mod admit;
 mod apply;
+mod apply_error;
 mod conditional;
 mod expire;
 mod move_steps;
 mod patch;
 mod record_condition;
-mod record_limit;
 mod replace;
 
 use std::collections::BTreeMap;
@@ -27,18 +27,19 @@ use flotilla_model::ids::{CollectionId, LogIndex};
 use flotilla_model::payload_change::PatchOptions;
 use flotilla_model::record::Key;
 use flotilla_model::schema::{CollectionSpec, FieldType, VectorSlot};
+use flotilla_raft::machine::{Machine, Rejection, Reply};
 use flotilla_storage::store::{RestoredState, Store};
 use flotilla_storage::{Fault, OwnershipDiff, Quarantine, StoredRow, WriteCount};
 use tokio::sync::Notify;
 
-use self::apply::Author;
-use super::command::{Command, Operation, RequestId};
+use self::apply_error::{ApplyError, ApplyResult};
+use super::command::{Command, DeleteTarget, FieldTypes, Operation, PatchTarget};
 use super::dedup::Dedup;
 use super::digests::Digests;
 use super::moves::{PublishedState, SlotMoves};
 use super::persisted_state::{self, PersistedState};
 use super::replacements::PartitionReplacements;
-use super::{Machine, Rejection, Reply};
+use super::request_id::RequestId;
 
 /// Connects a state machine with the background work on its store.
 #[derive(Clone, Debug, Default)]
@@ -71,6 +72,13 @@ pub struct PartitionMachine {
     /// Log index of the last publish.
     applied: LogIndex,
     signals: WorkerSignals,
+}
+
+/// The position of a command in the log, and the request that it belongs to.
+#[derive(Clone, Copy)]
+struct LogEntry {
+    index: LogIndex,
+    request: Option<RequestId>,
 }
 
 fn decode(store: &Store, machine: &[u8]) -> Result<PersistedState, Fault> {
@@ -124,7 +132,7 @@ impl PartitionMachine {
     /// Returns the specification for a filter that the leader has checked with these fields. It depends only
     /// on the log, because replicas receive changes of the collection at different times. A valid filter has
     /// the same meaning if its fields are lenient.
-    fn spec_for_filter(&self, fields: BTreeMap<String, FieldType>) -> CollectionSpec {
+    fn spec_for_filter(&self, fields: FieldTypes) -> CollectionSpec {
         let vector_slots = self.store.vector_slots();
         let lenient_fields = fields.keys().cloned().collect();
         let present = vector_slots.iter().filter(|slot| !slot.is_dropped);
@@ -134,25 +142,18 @@ impl PartitionMachine {
         CollectionSpec { name, vectors, vector_slots, fields, lenient_fields, ..CollectionSpec::default() }
     }
 
-    fn apply_operation(&mut self, index: LogIndex, command: Command) -> Result<Reply, Fault> {
+    fn apply_operation(&mut self, index: LogIndex, command: Command) -> ApplyResult {
         if command.collection != self.collection {
-            return Ok(Reply::Rejected(Rejection::OtherIncarnation));
+            return Err(Rejection::OtherIncarnation.into());
         }
         if !command.vectors.is_empty() {
             self.store.declare_vectors(&command.vectors);
         }
-        // A leader with a stale placement may not know a derived vector whose text it changes. The router
-        // retries the patch.
-        if command.body.rules().is_some_and(|rules| rules.derived.slots < self.store.vector_slots().len()) {
-            return Ok(Reply::Rejected(Rejection::Moved));
-        }
-        let request = command.request;
+        let entry = LogEntry { index, request: command.request };
         match command.body {
-            Operation::Upsert(rows) => self.upsert(index, request, rows),
-            Operation::Delete(keys) => self.delete(index, request, keys),
-            Operation::DeleteMatching { filter, fields, layout } => {
-                self.delete_matching(index, request, &filter, fields, layout)
-            }
+            Operation::Upsert(upsert) => self.upsert(entry, upsert),
+            Operation::Patch(target, rules) => self.patch(entry, target, rules),
+            Operation::Delete(target) => self.delete(entry, target),
             Operation::Digest { deep } => {
                 // The digest must include the earlier commands of this batch.
                 self.store.publish(index);
@@ -160,96 +161,20 @@ impl PartitionMachine {
                 Ok(Reply::Written { affected: 0, inserted: 0, log_index: index })
             }
             Operation::Move(step) => self.apply_move_step(index, step),
-            Operation::UpsertIf(rows) => self.upsert_if(index, request, rows, None),
-            Operation::Patch { patches, rules } => {
-                self.patch(index, request, patches, rules, PatchOptions::default(), Author::User)
-            }
-            Operation::Change { patches, rules, options } => {
-                self.patch(index, request, patches, rules, options, Author::User)
-            }
-            Operation::Fill { patches, rules, options } => {
-                self.patch(index, request, patches, rules, options, Author::Server)
-            }
-            Operation::UpsertMatching { rows, filter, fields, records_max } => {
-                let condition = match self.record_condition(&filter, fields) {
-                    Ok(condition) => condition,
-                    Err(rejection) => return Ok(Reply::Rejected(rejection)),
-                };
-                if let Some(records_max) = records_max
-                    && self.exceeds_limit(request, records_max, record_limit::added_keys(&rows))?
-                {
-                    return Ok(Reply::Rejected(Rejection::PartitionFull));
-                }
-                self.upsert_if(index, request, rows, Some(&condition))
-            }
-            Operation::PatchMatching { filter, edit, rules, layout } => {
-                self.patch_matching(index, request, &filter, &edit, rules, layout)
-            }
-            Operation::PatchInSteps(patch, step) => self.patch_step(index, request, patch, step),
             Operation::Expire { until_ms, keys } => self.expire(index, until_ms, keys),
             Operation::Replace(step) => self.replace(index, step),
-            Operation::WithRecordLimit { records_max, rows } => {
-                self.write_with_limit(index, request, records_max, rows)
-            }
         }
     }
 
-    fn upsert(
-        &mut self,
-        index: LogIndex,
-        request: Option<RequestId>,
-        rows: Vec<StoredRow>,
-    ) -> Result<Reply, Fault> {
-        let admitted = match self.admit(request, rows, |row| row.key.clone()) {
-            Ok(admitted) => admitted,
-            Err(rejection) => return Ok(Reply::Rejected(rejection)),
-        };
-        self.apply_new_items(index, request, admitted, |machine, rows: Vec<StoredRow>| {
-            machine.write(index, rows)
-        })
-    }
-
-    fn delete(
-        &mut self,
-        index: LogIndex,
-        request: Option<RequestId>,
-        keys: Vec<Key>,
-    ) -> Result<Reply, Fault> {
-        let admitted = match self.admit(request, keys, Key::to_bytes) {
-            Ok(admitted) => admitted,
-            Err(rejection) => return Ok(Reply::Rejected(rejection)),
-        };
-        self.apply_new_items(index, request, admitted, |machine, keys: Vec<Key>| {
-            machine.delete_keys(index, &keys).map(WriteCount::from)
-        })
-    }
-
-    /// Publishes the commands before this one, because the filter applies to their result. Ignores rows that
-    /// the partition may not change. Rejects the command while the owner of some keys is undecided.
-    fn delete_matching(
-        &mut self,
-        index: LogIndex,
-        request: Option<RequestId>,
-        filter: &Filter,
-        fields: BTreeMap<String, FieldType>,
-        layout: u64,
-    ) -> Result<Reply, Fault> {
-        let mut admitted = match self.admit_all_keys(request) {
-            Ok(admitted) => admitted,
-            Err(rejection) => return Ok(Reply::Rejected(rejection)),
-        };
-        if !admitted.new_items.is_empty() {
-            if layout != self.presence.ownership_version || !self.presence.write_paused.is_empty() {
-                return Ok(Reply::Rejected(Rejection::Moved));
+    fn delete(&mut self, entry: LogEntry, target: DeleteTarget) -> ApplyResult {
+        let admitted = match target {
+            DeleteTarget::Keys(keys) => self.admit(entry.request, keys, Key::to_bytes)?,
+            DeleteTarget::Matching { filter, fields, layout } => {
+                self.admit_matching(entry, &filter, fields, layout)?
             }
-            let spec = self.spec_for_filter(fields);
-            match CompiledFilter::new(filter, &spec) {
-                Ok(filter) => self.select_matching(index, &filter, &mut admitted)?,
-                Err(error) => return Ok(Reply::Rejected(Rejection::Unreadable(error.to_string()))),
-            }
-        }
-        self.apply_new_items(index, request, admitted, |machine, keys: Vec<Key>| {
-            machine.delete_keys(index, &keys).map(WriteCount::from)
+        };
+        self.apply_new_items(entry, admitted, |machine, keys| {
+            machine.delete_keys(entry.index, &keys).map(WriteCount::from)
         })
     }
 
@@ -302,9 +227,15 @@ impl Machine for PartitionMachine {
                 task::run_in_place(|| self.apply_operation(index, command))
             }
             Ok(command) => self.apply_operation(index, command),
-            Err(rejection) => Ok(Reply::Rejected(rejection)),
+            Err(rejection) => Err(rejection.into()),
         };
-        result.inspect_err(|fault| self.signals.quarantine.enter_for_fault(fault))
+        result.or_else(|error| match error {
+            ApplyError::Rejected(rejection) => Ok(Reply::Rejected(rejection)),
+            ApplyError::Fault(fault) => {
+                self.signals.quarantine.enter_for_fault(&fault);
+                Err(fault)
+            }
+        })
     }
 
     fn publish(&mut self, index: LogIndex, mark: Vec<u8>) -> Result<(), Fault> {
@@ -330,7 +261,7 @@ impl Machine for PartitionMachine {
 
     fn link(&mut self, into: &std::path::Path) -> Result<Vec<u8>, Fault> {
         let (_, machine) = self.store.link_into(into)?;
-        if machine.is_empty() { Ok(Vec::new()) } else { Ok(decode(&self.store, &machine)?.mark) }
+        Ok(decode(&self.store, &machine)?.mark)
     }
 
     fn checkpoint(&mut self) -> Result<(), Fault> {

@@ -72,8 +72,8 @@ impl PersistedState {
 mod tests {
     use super::*;
     use crate::machine::RejectedRecord;
-    use crate::machine::command::RequestId;
     use crate::machine::dedup::{ReceivedPiece, RejectedRecords};
+    use crate::machine::request_id::RequestId;
 
     #[test]
     fn persisted_state_round_trips() {

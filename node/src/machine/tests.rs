@@ -20,7 +20,10 @@ use flotilla_storage::digest::recount;
 use flotilla_storage::store::{Options, Store};
 use flotilla_storage::{Digest, StoredRow};
 
-use super::command::{Command, LimitedRows, Operation};
+use super::command::{
+    Author, Command, DeleteTarget, FilterPatch, Operation, PatchRow, PatchTarget, PayloadRules, Upsert,
+    UpsertConditions, WriteCondition,
+};
 use super::*;
 
 const COLLECTION: CollectionId = CollectionId::from_u128(7);
@@ -70,10 +73,20 @@ impl TestMachine {
     }
 }
 
+fn upsert_if(rows: Vec<(WriteCondition, StoredRow)>) -> Operation {
+    let (by_row, rows) = rows.into_iter().unzip();
+    let conditions = Some(UpsertConditions { by_row, ..Default::default() });
+    Operation::Upsert(Upsert { rows, conditions, records_max: None })
+}
+
+fn patch_keys(patches: Vec<PatchRow>, rules: PayloadRules) -> Operation {
+    Operation::Patch(PatchTarget::Keys(patches, Default::default(), Author::User), rules)
+}
+
 fn upsert(keys: std::ops::Range<u64>) -> Operation {
     let spec = CollectionSpec::default();
     let row = |key| StoredRow::from_domain(&Record::new(key).field("n", key as i64), &spec).unwrap();
-    Operation::Upsert(keys.map(row).collect())
+    Operation::Upsert(keys.map(row).collect::<Vec<_>>().into())
 }
 
 #[test]
@@ -82,7 +95,7 @@ fn digest_is_independent_of_batch_boundaries() {
     let [mut one, mut other] = dirs.each_ref().map(|dir| open(dir.path()));
     for machine in [&mut one, &mut other] {
         machine.apply(1, upsert(0..50));
-        machine.apply(2, Operation::Delete(vec![Key::Number(3)]));
+        machine.apply(2, Operation::Delete(DeleteTarget::Keys(vec![Key::Number(3)])));
     }
     one.publish(2);
     one.seal();
@@ -127,7 +140,11 @@ fn digest_survives_reopen_and_replay() {
     let bodies = || {
         [
             upsert(40..60),
-            Operation::DeleteMatching { filter: filter.clone(), fields: BTreeMap::new(), layout: 0 },
+            Operation::Delete(DeleteTarget::Matching {
+                filter: filter.clone(),
+                fields: BTreeMap::new(),
+                layout: 0,
+            }),
         ]
     };
     for (index, body) in (2..).zip(bodies()) {
@@ -149,9 +166,7 @@ fn upsert_over_quota_is_rejected_on_all_replicas() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let mut machines = dirs.each_ref().map(|dir| open(dir.path()));
     let with_limit = |body: Operation| match body {
-        Operation::Upsert(rows) => {
-            Operation::WithRecordLimit { records_max: 10, rows: LimitedRows::Unconditional(rows) }
-        }
+        Operation::Upsert(upsert) => Operation::Upsert(Upsert { records_max: Some(10), ..upsert }),
         other => other,
     };
     let full = Reply::Rejected(Rejection::PartitionFull);
@@ -162,7 +177,7 @@ fn upsert_over_quota_is_rejected_on_all_replicas() {
         (with_limit(upsert(6..10)), Some((4, 2))),
         (with_limit(upsert(0..10)), Some((10, 0))),
         (with_limit(upsert(10..11)), None),
-        (Operation::Delete(vec![Key::Number(3)]), Some((1, 0))),
+        (Operation::Delete(DeleteTarget::Keys(vec![Key::Number(3)])), Some((1, 0))),
         (with_limit(upsert(10..12)), None),
         (with_limit(upsert(10..11)), Some((1, 1))),
     ];

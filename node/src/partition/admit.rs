@@ -1,4 +1,5 @@
-//! Validates writes before they are proposed, so that invalid input never reaches the log.
+//! Turns a user's write into a command. Every upsert, patch and delete passes [`admit`], so invalid input
+//! never reaches the log.
 
 use flotilla_model::Violation;
 use flotilla_model::filter::{CompiledFilter, Filter};
@@ -11,7 +12,9 @@ use flotilla_proto::api_error::ApiError;
 use flotilla_storage::row::stored_vectors;
 
 use super::{ComputedVectors, Ownership, WriteOperation};
-use crate::machine::command::{LimitedRows, Operation, PatchRow, PayloadRules};
+use crate::machine::command::{
+    Author, DeleteTarget, FilterPatch, Operation, PatchRow, PatchTarget, PayloadRules, Upsert,
+};
 use crate::machine::moves::{ImportCursor, MoveStep, SlotMoves};
 
 /// Returns the step to propose first: the end of an import, if the caller's map assigns the imported keys to
@@ -30,15 +33,15 @@ pub(super) fn admit(
     write: WriteOperation,
 ) -> Result<Operation, ApiError> {
     Ok(match write {
-        WriteOperation::Upsert(batch) => Operation::Upsert(batch.rows(spec, ownership)?),
-        WriteOperation::UpsertIf(conditions, batch) => {
-            Operation::UpsertIf(conditions.into_iter().zip(batch.rows(spec, ownership)?).collect())
-        }
-        WriteOperation::UpsertMatching(filter, conditions, batch) => {
-            // Compiles only to reject an invalid filter early. The operation stores the original filter.
-            CompiledFilter::new(&filter, spec)?;
-            let rows = conditions.into_iter().zip(batch.rows(spec, ownership)?).collect();
-            Operation::UpsertMatching { rows, filter, fields: spec.fields.clone(), records_max: None }
+        WriteOperation::Upsert(batch, mut conditions) => {
+            if let Some(conditions) = &mut conditions
+                && let Some(filter) = &conditions.filter
+            {
+                // Compiles only to reject an invalid filter early. The operation stores the original filter.
+                CompiledFilter::new(filter, spec)?;
+                conditions.fields = spec.fields.clone();
+            }
+            Operation::Upsert(Upsert { rows: batch.rows(spec, ownership)?, conditions, records_max: None })
         }
         WriteOperation::Patch(patches, options, ComputedVectors { text_hashes, is_fill }) => {
             check_max("patches", "patches", BATCH_MAX, patches.len())?;
@@ -51,29 +54,26 @@ pub(super) fn admit(
             });
             let mut rules = rules(spec);
             rules.derived.text_hashes = text_hashes.collect();
-            if is_fill {
-                Operation::Fill { patches, rules, options }
-            } else if options == PatchOptions::default() {
-                Operation::Patch { patches, rules }
-            } else {
-                Operation::Change { patches, rules, options }
-            }
+            let author = if is_fill { Author::Server } else { Author::User };
+            Operation::Patch(PatchTarget::Keys(patches, options, author), rules)
         }
         WriteOperation::PatchMatching(filter, edit) => {
             edit.check("matching")?;
             check_matching(spec, moves, ownership, &filter)?;
-            Operation::PatchMatching { filter, edit, rules: rules(spec), layout: moves.layout }
+            let patch = FilterPatch { filter, edit, layout: moves.layout };
+            Operation::Patch(PatchTarget::Matching(patch, None), rules(spec))
         }
         WriteOperation::Delete(keys) => {
             check_max("keys", "keys", BATCH_MAX, keys.len())?;
             keys.iter().try_for_each(|key| check_key("keys", key))?;
             let bytes: Vec<Vec<u8>> = keys.iter().map(Key::to_bytes).collect();
             ownership.check(bytes.iter().map(Vec::as_slice))?;
-            Operation::Delete(keys)
+            Operation::Delete(DeleteTarget::Keys(keys))
         }
         WriteOperation::DeleteFilter(filter) => {
             check_matching(spec, moves, ownership, &filter)?;
-            Operation::DeleteMatching { filter, fields: spec.fields.clone(), layout: moves.layout }
+            let fields = spec.fields.clone();
+            Operation::Delete(DeleteTarget::Matching { filter, fields, layout: moves.layout })
         }
     })
 }
@@ -84,34 +84,15 @@ pub(super) fn admit(
 /// The leader of the meta group sums up the storage of each tenant every few seconds. The map contains
 /// whether a tenant has reached its limit. [`quota`](super::quota) limits the bytes written between two sums.
 /// The state machine checks the number of records, because it depends on the order of the log.
-pub(super) fn apply_tenant_limits(body: Operation, ownership: &Ownership) -> Result<Operation, ApiError> {
+pub(super) fn apply_tenant_limits(mut body: Operation, ownership: &Ownership) -> Result<Operation, ApiError> {
     let Some(tenancy) = &ownership.tenancy else { return Ok(body) };
-    let is_write = matches!(
-        body,
-        Operation::Upsert(_)
-            | Operation::UpsertIf(_)
-            | Operation::UpsertMatching { .. }
-            | Operation::Patch { .. }
-            | Operation::Change { .. }
-            | Operation::Fill { .. }
-            | Operation::PatchMatching { .. }
-            | Operation::PatchInSteps(..)
-    );
-    if is_write && tenancy.is_full {
+    if tenancy.is_full && !matches!(body, Operation::Delete(_)) {
         return Err(ApiError::storage_exceeded(tenancy));
     }
-    Ok(match (body, ownership.records_max) {
-        (Operation::Upsert(rows), Some(records_max)) => {
-            Operation::WithRecordLimit { records_max, rows: LimitedRows::Unconditional(rows) }
-        }
-        (Operation::UpsertIf(rows), Some(records_max)) => {
-            Operation::WithRecordLimit { records_max, rows: LimitedRows::Conditional(rows) }
-        }
-        (Operation::UpsertMatching { rows, filter, fields, .. }, records_max) => {
-            Operation::UpsertMatching { rows, filter, fields, records_max }
-        }
-        (body, _) => body,
-    })
+    if let Operation::Upsert(upsert) = &mut body {
+        upsert.records_max = ownership.records_max;
+    }
+    Ok(body)
 }
 
 /// Returns the number of bytes that a command adds to the store, without those that only the store can
@@ -119,23 +100,11 @@ pub(super) fn apply_tenant_limits(body: Operation, ownership: &Ownership) -> Res
 /// storage includes them.
 pub(super) fn added_bytes(body: &Operation) -> u64 {
     match body {
-        Operation::Upsert(rows)
-        | Operation::WithRecordLimit { rows: LimitedRows::Unconditional(rows), .. } => {
-            rows.iter().map(|row| row.size() as u64).sum()
-        }
-        Operation::UpsertIf(rows)
-        | Operation::UpsertMatching { rows, .. }
-        | Operation::WithRecordLimit { rows: LimitedRows::Conditional(rows), .. } => {
-            rows.iter().map(|(_, row)| row.size() as u64).sum()
-        }
-        Operation::Patch { patches, .. } | Operation::Fill { patches, .. } => {
-            patches.iter().map(patch_size).sum()
-        }
-        Operation::Change { patches, options, .. } => {
+        Operation::Patch(PatchTarget::Keys(patches, options, _), _) => {
             let change_bytes = options.change.as_ref().and_then(|change| change.bytes().ok()).unwrap_or(0);
             patches.iter().map(|patch| patch_size(patch) + change_bytes as u64).sum()
         }
-        _ => 0,
+        _ => body.rows().iter().map(|row| row.size() as u64).sum(),
     }
 }
 

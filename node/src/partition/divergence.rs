@@ -240,11 +240,7 @@ impl Replica {
         let command = command.encode().map_err(|e| ApiError::Internal(e.to_string()))?;
         match self.group.propose(command).await? {
             Reply::Written { log_index, .. } => Ok(log_index),
-            Reply::Rejected(rejection) => Err(self.rejection_to_error(rejection)),
-            other => Err(ApiError::Internal(format!(
-                "partition {} returned an unexpected reply: {other:?}",
-                self.id
-            ))),
+            other => Err(self.reply_to_error(other)),
         }
     }
 

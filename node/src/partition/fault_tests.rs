@@ -154,7 +154,7 @@ async fn damaged_log_entry_affects_only_its_group() {
     for id in [1, 3, 1, 3] {
         let record = Record::new(id).field("text", format!("needle of {id}"));
         let replica = node.replica(id).await.unwrap();
-        replica.write(None, WriteOperation::Upsert(vec![record].into()), &all_keys()).await.unwrap();
+        replica.write(None, WriteOperation::Upsert(vec![record].into(), None), &all_keys()).await.unwrap();
     }
     node.close().await;
     let mut paths = Vec::new();

@@ -16,8 +16,8 @@ use flotilla_proto::api_error::ApiError;
 use flotilla_storage::SegmentView;
 
 use super::{Replica, admit};
-use crate::machine::command::{FilterPatch, Operation, PatchStep, PayloadRules, RequestId};
-use crate::machine::{Rejection, Reply};
+use crate::machine::command::{FilterPatch, Operation, PatchStep, PatchTarget, PayloadRules};
+use crate::machine::{Rejection, Reply, RequestId};
 
 impl Replica {
     /// Proposes a patch as one command, or in steps if it exceeds the limits of one command.
@@ -25,20 +25,15 @@ impl Replica {
         &self,
         request: Option<RequestId>,
         patch: FilterPatch,
+        rules: PayloadRules,
     ) -> Result<Reply, ApiError> {
-        let FilterPatch { filter, edit, rules, layout } = patch.clone();
-        match self.propose(request, Operation::PatchMatching { filter, edit, rules, layout }).await? {
-            Reply::Rejected(Rejection::LimitExceeded { .. }) => self.patch_in_steps(request, patch).await,
-            reply => Ok(reply),
+        let operation = |step| Operation::Patch(PatchTarget::Matching(patch.clone(), step), rules.clone());
+        match self.propose(request, operation(None)).await? {
+            // The patch is too large for one command, which has changed nothing.
+            Reply::Rejected(Rejection::LimitExceeded { .. }) => {}
+            reply => return Ok(reply),
         }
-    }
-
-    async fn patch_in_steps(
-        &self,
-        request: Option<RequestId>,
-        patch: FilterPatch,
-    ) -> Result<Reply, ApiError> {
-        let keys = self.keys_to_patch(&patch).await?;
+        let keys = self.keys_to_patch(&patch, &rules).await?;
         let mut remaining = keys.as_slice();
         let mut step_keys_max = BATCH_MAX;
         let mut affected_total = 0;
@@ -47,7 +42,7 @@ impl Replica {
         while !remaining.is_empty() {
             self.wait_for_next_step().await?;
             let (step_keys, rest) = remaining.split_at(step_keys_max.min(remaining.len()));
-            let step = Operation::PatchInSteps(patch.clone(), PatchStep::Change(step_keys.to_vec()));
+            let step = operation(Some(PatchStep::Change(step_keys.to_vec())));
             let step = admit::apply_tenant_limits(step, &self.ownership())?;
             match self.propose(request, step).await? {
                 Reply::PerRecord { affected, rejected, unlisted, .. } => {
@@ -64,7 +59,7 @@ impl Replica {
             }
         }
         let finish = PatchStep::Finish { affected: affected_total, rejected: rejected_total };
-        let mut reply = self.propose(request, Operation::PatchInSteps(patch, finish)).await?;
+        let mut reply = self.propose(request, operation(Some(finish))).await?;
         // The stored result contains only the number of the rejected records.
         if let Reply::PerRecord { rejected, unlisted, .. } = &mut reply {
             listed.truncate((CONFLICTS_MAX.saturating_sub(rejected.len()) as u64).min(*unlisted) as usize);
@@ -76,8 +71,8 @@ impl Replica {
 
     /// Returns the sorted keys of the matching records. The state includes all writes before the rejected
     /// command.
-    async fn keys_to_patch(&self, patch: &FilterPatch) -> Result<Vec<Key>, ApiError> {
-        let PayloadRules { fields, lenient_fields, strict, .. } = patch.rules.clone();
+    async fn keys_to_patch(&self, patch: &FilterPatch, rules: &PayloadRules) -> Result<Vec<Key>, ApiError> {
+        let PayloadRules { fields, lenient_fields, strict, .. } = rules.clone();
         let spec = CollectionSpec { fields, lenient_fields, strict, ..(*self.store.spec()).clone() };
         let filter = CompiledFilter::new(&patch.filter, &spec)?;
         let view = self.store.view();

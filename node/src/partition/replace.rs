@@ -13,7 +13,7 @@ use flotilla_proto::api_error::ApiError;
 use flotilla_storage::{Fault, StoredRow};
 
 use super::{Ownership, RecordBatch, Replica};
-use crate::machine::command::{Operation, VERSIONS_COMMAND_SET};
+use crate::machine::command::Operation;
 use crate::machine::replacements::{AppliedReplacement, ReplaceRejection, ReplacementStep};
 use crate::machine::{Rejection, Reply};
 
@@ -50,7 +50,7 @@ impl Replica {
         let rows = records.rows(&self.store.spec(), ownership)?;
         self.check_tenant_limits()?;
         self.wait_for_capacity().await?;
-        let rows = match self.check_command_set(VERSIONS_COMMAND_SET) {
+        let rows = match self.version_gate().check_row_versions() {
             Ok(()) => self.reduce_unchanged(rows).await?,
             Err(_) if self.fits_older_replicas(&rows) => rows,
             Err(error) => return Err(error),
@@ -67,7 +67,7 @@ impl Replica {
     /// and would reject the later parts of a large set.
     fn fits_older_replicas(&self, rows: &[StoredRow]) -> bool {
         let staged = self.published_state.replaces.borrow().clone();
-        let bytes = staged.buffered_bytes + size(rows);
+        let bytes = staged.buffered_bytes + rows.iter().map(|row| row.size() as u64).sum::<u64>();
         bytes < OLDER_REPLICA_BYTES_MAX
             && !self.store.is_worth_staging(staged.buffered_rows + rows.len(), bytes)
             && self.store.status().staged_bytes == 0
@@ -98,8 +98,9 @@ impl Replica {
         rows: Vec<StoredRow>,
     ) -> Result<Reply, ApiError> {
         self.check_serving()?;
-        let _reserved = self.reserve_quota(|| size(&rows)).await?;
-        self.propose(None, Operation::Replace(ReplacementStep::Stage { id, sequence, rows })).await
+        let body = Operation::Replace(ReplacementStep::Stage { id, sequence, rows });
+        let _reserved = self.reserve_quota(&body).await?;
+        self.propose(None, body).await
     }
 
     /// Returns the result of a replacement that the caller's map contains as committed, if it is still
@@ -142,11 +143,7 @@ impl Replica {
         match reply {
             Reply::Written { affected, log_index, .. } => Ok((affected, log_index)),
             Reply::Rejected(Rejection::Replace(rejection)) => Err(self.replacement_error(rejection)),
-            Reply::Rejected(rejection) => Err(self.rejection_to_error(rejection)),
-            other => Err(ApiError::Internal(format!(
-                "partition {} returned an unexpected reply: {other:?}",
-                self.id
-            ))),
+            other => Err(self.reply_to_error(other)),
         }
     }
 
@@ -168,8 +165,4 @@ impl Replica {
             },
         }
     }
-}
-
-fn size(rows: &[StoredRow]) -> u64 {
-    rows.iter().map(|row| row.size() as u64).sum()
 }

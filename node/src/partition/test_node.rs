@@ -147,7 +147,7 @@ impl ReplicaTestNode {
 pub async fn upsert(replica: &Replica, keys: std::ops::Range<u64>) -> Result<WriteResult, ApiError> {
     let record = |key: u64| Record::new(key).field("n", key as i64).vector("default", vec![key as f32, 1.0]);
     replica
-        .write(None, WriteOperation::Upsert(keys.map(record).collect::<Vec<_>>().into()), &all_keys())
+        .write(None, WriteOperation::Upsert(keys.map(record).collect::<Vec<_>>().into(), None), &all_keys())
         .await
 }
 

@@ -16,10 +16,9 @@ use tracing::Instrument as _;
 
 use super::quota::QuotaReservation;
 use super::{Ownership, RecordBatch, Replica, admit};
-use crate::machine::command::{
-    Command, FilterPatch, Operation, RequestId, VERSIONS_COMMAND_SET, WriteCondition,
-};
-use crate::machine::{RejectedRecord, Rejection, Reply};
+use crate::machine::command::{Command, Operation, PatchTarget, UpsertConditions};
+use crate::machine::log_format::VersionGate;
+use crate::machine::{RejectedRecord, Rejection, Reply, RequestId};
 
 /// Maximum time that a delete waits until the log has disk space again.
 const LOG_SPACE_WAIT_MAX: Duration = Duration::from_secs(3);
@@ -29,11 +28,7 @@ const LOG_SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub enum WriteOperation {
     /// Inserts or replaces records.
-    Upsert(RecordBatch),
-    /// Inserts or replaces each record only if its condition holds. Contains one condition for each record.
-    UpsertIf(Vec<WriteCondition>, RecordBatch),
-    /// Like `UpsertIf`, but replaces an existing record only if it matches the filter.
-    UpsertMatching(Filter, Vec<WriteCondition>, RecordBatch),
+    Upsert(RecordBatch, Option<UpsertConditions>),
     /// Changes records.
     Patch(Vec<Patch>, PatchOptions, ComputedVectors),
     /// Changes all records that match a filter.
@@ -68,14 +63,6 @@ pub struct WriteResult {
     pub unlisted: u64,
 }
 
-impl WriteOperation {
-    /// Whether the write can add rows. Deletes free space, so they are accepted even when memory or disk
-    /// space is short.
-    fn adds_rows(&self) -> bool {
-        !matches!(self, WriteOperation::Delete(_) | WriteOperation::DeleteFilter(_))
-    }
-}
-
 impl Replica {
     /// Checks the node's memory and disk limits, and waits while background work is too far behind.
     ///
@@ -105,25 +92,26 @@ impl Replica {
     ) -> Result<WriteResult, ApiError> {
         self.check_serving()?;
         self.group.redirect_if_disk_full()?;
+        // The caller's map can be ahead of the log. The steps that it implies must precede the write.
         if let Some(step) = admit::pending_import_end(&self.published_state.moves(), ownership) {
             let _result = self.propose_move_step(step).await?;
         }
         if self.published_state.replaces.borrow().generation < ownership.replaces.generation {
             self.apply_committed_replacements(ownership).await?;
         }
-        let adds_rows = write.adds_rows();
         let body = admit::admit(&self.store.spec(), &self.published_state.moves(), ownership, write)?;
         let body = admit::apply_tenant_limits(body, &self.ownership())?;
-        if adds_rows {
+        // Deletes free space, so they are accepted even when memory or disk space is short.
+        if !matches!(body, Operation::Delete(_)) {
             self.wait_for_capacity().await?;
         } else if self.group.check_disk_space().is_err() {
             Box::pin(self.wait_for_log_space()).await;
         }
         // Held until the reply. By then the store contains the bytes, or never will.
-        let _reservation = self.reserve_quota(|| admit::added_bytes(&body)).await?;
+        let _reservation = self.reserve_quota(&body).await?;
         let proposed = match body {
-            Operation::PatchMatching { filter, edit, rules, layout } => {
-                Box::pin(self.patch_by_filter(request, FilterPatch { filter, edit, rules, layout })).await
+            Operation::Patch(PatchTarget::Matching(patch, _), rules) => {
+                Box::pin(self.patch_by_filter(request, patch, rules)).await
             }
             body => self.propose(request, body).await,
         };
@@ -135,26 +123,18 @@ impl Replica {
                 Ok(WriteResult { affected, inserted, log_index, refused, unlisted })
             }
             Reply::Rejected(Rejection::Moved) => Err(ownership.stale()),
-            Reply::Rejected(Rejection::PartitionFull) => Err(self.record_limit_error()),
-            Reply::Rejected(rejection) => Err(self.rejection_to_error(rejection)),
-            other => Err(ApiError::Internal(format!(
-                "partition {} returned an unexpected reply: {other:?}",
-                self.id
-            ))),
+            other => Err(self.reply_to_error(other)),
         }
     }
 
-    /// Reserves the bytes in the tenant's quota, if the collection has a tenant and this node leads the
-    /// partition.
-    pub(super) async fn reserve_quota(
-        &self,
-        bytes: impl FnOnce() -> u64,
-    ) -> Result<Option<QuotaReservation>, ApiError> {
+    /// Reserves the bytes of the operation in the tenant's quota, if the collection has a tenant and this
+    /// node leads the partition.
+    pub(super) async fn reserve_quota(&self, body: &Operation) -> Result<Option<QuotaReservation>, ApiError> {
         let ownership = self.ownership();
         let Some(tenancy) = ownership.tenancy.as_ref().filter(|_| self.group.is_leader()) else {
             return Ok(None);
         };
-        match bytes() {
+        match admit::added_bytes(body) {
             0 => Ok(None),
             bytes => self.quotas.reserve(tenancy, bytes).await.map(Some),
         }
@@ -168,23 +148,11 @@ impl Replica {
     ) -> Result<Reply, ApiError> {
         let spec = self.store.spec();
         // A derived vector can have been added since the write was admitted.
-        // A replica with an older version checks the number of vectors only if one of them is derived.
-        if let Some(rules) = body.rules_mut()
-            && (!spec.embeddings.is_empty() || self.check_command_set(VERSIONS_COMMAND_SET).is_ok())
-        {
-            rules.derived.update(&spec);
-        }
-        self.check_command_set(body.command_set())?;
-        let affected = match &body {
-            Operation::Upsert(rows) => rows.len() as u64,
-            _ => 1,
-        };
+        self.version_gate().prepare(&mut body, &spec)?;
+        let affected = if let Operation::Upsert(upsert) = &body { upsert.rows.len() as u64 } else { 1 };
         // These operations ignore the id. It makes their command unique, which `flotilla_raft::History`
         // requires.
-        let is_internal = matches!(
-            body,
-            Operation::Digest { .. } | Operation::Move(_) | Operation::Expire { .. } | Operation::Replace(_)
-        );
+        let is_internal = !matches!(body, Operation::Upsert(_) | Operation::Patch(..) | Operation::Delete(_));
         let request = request.or_else(|| is_internal.then(|| RequestId::new(flotilla_env::random::u64(), 1)));
         let vectors = spec.vector_slots.clone();
         let command = Command { collection: self.collection, request, body, vectors };
@@ -201,29 +169,16 @@ impl Replica {
         self.group.propose(command).instrument(span).await
     }
 
-    /// Rejects a command while a replica runs a version that would skip it.
-    pub(super) fn check_command_set(&self, command_set: u32) -> Result<(), ApiError> {
-        if command_set == 0 {
-            return Ok(());
-        }
-        match self.peers.find_outdated(self.group.replica_nodes(), command_set) {
-            None => Ok(()),
-            Some(node) => Err(ApiError::FailedPrecondition(format!(
-                "node {node} runs an older version, which cannot apply this write to partition {}: upgrade the node",
-                self.id
-            ))),
-        }
+    pub(super) fn version_gate(&self) -> VersionGate<'_> {
+        VersionGate { peers: &self.peers, group: &self.group }
     }
 
-    /// Returns the error for records beyond the partition's share of the tenant's limit.
-    pub(super) fn record_limit_error(&self) -> ApiError {
-        match &self.ownership().tenancy {
-            Some(tenancy) => ApiError::vectors_exceeded(tenancy),
-            None => ApiError::Unavailable(format!("the tenant of partition {} has changed; retry", self.id)),
-        }
-    }
-
-    pub(super) fn rejection_to_error(&self, rejection: Rejection) -> ApiError {
+    /// Returns the error for a rejection, or for a reply that does not fit its command.
+    pub(super) fn reply_to_error(&self, reply: Reply) -> ApiError {
+        let Reply::Rejected(rejection) = reply else {
+            let reason = format!("partition {} returned an unexpected reply: {reply:?}", self.id);
+            return ApiError::Internal(reason);
+        };
         match rejection {
             Rejection::OtherIncarnation => ApiError::NotFound("collection", self.collection.to_string()),
             Rejection::TooOld { serial, forgotten } => ApiError::Aborted(format!(
@@ -244,7 +199,12 @@ impl Replica {
             Rejection::Unreadable(reason) => {
                 ApiError::Internal(format!("the command was rejected: {reason}"))
             }
-            Rejection::PartitionFull => self.record_limit_error(),
+            Rejection::PartitionFull => match &self.ownership().tenancy {
+                Some(tenancy) => ApiError::vectors_exceeded(tenancy),
+                None => {
+                    ApiError::Unavailable(format!("the tenant of partition {} has changed; retry", self.id))
+                }
+            },
             Rejection::Moved | Rejection::Step(_) | Rejection::Replace(_) => ApiError::Unavailable(format!(
                 "slots of partition {} are moving ({rejection:?}); retry",
                 self.id

@@ -117,7 +117,9 @@ impl Cluster {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn divergent_replica_is_detected_and_rebuilt() {
     let cluster = Cluster::new().await;
-    cluster.write(|| WriteOperation::Upsert((0..50_u64).map(Record::new).collect::<Vec<_>>().into())).await;
+    cluster
+        .write(|| WriteOperation::Upsert((0..50_u64).map(Record::new).collect::<Vec<_>>().into(), None))
+        .await;
     cluster.wait_equal().await;
     for (round, is_leader) in [(1, false), (2, true)] {
         let leader_id = cluster.leader().await.0.id();

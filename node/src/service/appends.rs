@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::raft_groups::{RaftGroups, check_target};
-use crate::machine::command::COMMAND_SET;
+use crate::machine::log_format::COMMAND_SET;
 
 /// Maximum number of unanswered appends per stream.
 const UNANSWERED_MAX: usize = 512;

@@ -13,7 +13,7 @@ use flotilla_proto::shard::replace_step::Step;
 use flotilla_proto::shard::{self};
 use flotilla_proto::v1;
 
-use crate::machine::command::RequestId;
+use crate::machine::RequestId;
 use crate::partition::{Ownership, RecordBatch, Replica};
 
 /// Performs a step of a replacement in this partition, which this node leads.

@@ -27,7 +27,7 @@ use super::fulltext::term_stats;
 use super::read_request::{SearchOutput, compiled, keys_from_wire, parts_from_wire, search_with_cache_key};
 use super::write::{write_from_wire, written_to_wire};
 use super::{replace, time_left, with_timeout};
-use crate::machine::command::RequestId;
+use crate::machine::RequestId;
 use crate::partition::freshness::{Consistency, ReadFreshness};
 use crate::partition::registry::Registry;
 use crate::partition::{AggregateQuery, Ownership, ReadTerms, Replica, ScanQuery, ScanStart};
@@ -241,8 +241,9 @@ impl shard_server::Shard for ShardService {
             if let Some(Command::Replace(step)) = command {
                 return replace::step(&replica, &ownership, epoch, request, step).await;
             }
-            let (write, positions) = write_from_wire(command, checked)?.into_write();
-            Ok(written_to_wire(replica.write(request, write, &ownership).await?, &positions))
+            let converted = write_from_wire(command, checked)?;
+            let result = replica.write(request, converted.write, &ownership).await?;
+            Ok(written_to_wire(result, &converted.positions))
         })
         .await?;
         timer.record();

@@ -16,13 +16,13 @@ use flotilla_proto::v1::{self, WriteMode};
 
 use super::read_request::keys_from_wire;
 use crate::machine::RejectedRecord;
-use crate::machine::command::WriteCondition;
+use crate::machine::command::{UpsertConditions, WriteCondition};
 use crate::partition::{ComputedVectors, RecordBatch, WriteOperation, WriteResult};
 
 /// A write, and the positions of its items in the original request.
 pub(super) struct ConvertedWrite {
-    write: WriteOperation,
-    positions: Vec<u32>,
+    pub write: WriteOperation,
+    pub positions: Vec<u32>,
 }
 
 /// Returns the condition that a record must satisfy in this write mode.
@@ -57,13 +57,13 @@ fn upsert_if(
     let mode = write_mode_from_wire(mode)?;
     let mut batch = RecordBatch::from_wire(&records, checked)?;
     set_expiry(&mut batch.records, ttl_ms)?;
-    let conditions = batch.records.iter().map(|record| condition(mode, record)).collect();
-    let write = match filter {
-        Some(filter) => WriteOperation::UpsertMatching(filter_from_wire(filter)?, conditions, batch),
-        None if mode == WriteMode::Upsert => WriteOperation::Upsert(batch),
-        None => WriteOperation::UpsertIf(conditions, batch),
-    };
-    Ok(ConvertedWrite { write, positions })
+    let filter = filter.map(filter_from_wire).transpose()?;
+    // A plain upsert also uses this message if it has a time to live.
+    let conditions = (filter.is_some() || mode != WriteMode::Upsert).then(|| {
+        let by_row = batch.records.iter().map(|record| condition(mode, record)).collect();
+        UpsertConditions { by_row, filter, ..UpsertConditions::default() }
+    });
+    Ok(ConvertedWrite { write: WriteOperation::Upsert(batch, conditions), positions })
 }
 
 fn patch(command: shard::Patches) -> Result<ConvertedWrite, Violation> {
@@ -105,7 +105,7 @@ pub(super) fn write_from_wire(
 ) -> Result<ConvertedWrite, Violation> {
     let write = match command {
         Some(Command::Upsert(shard::Records { records })) => {
-            WriteOperation::Upsert(RecordBatch::from_wire(&records, checked)?)
+            WriteOperation::Upsert(RecordBatch::from_wire(&records, checked)?, None)
         }
         Some(Command::Delete(list)) => WriteOperation::Delete(keys_from_wire(list.keys)?),
         Some(Command::DeleteFilter(filter)) => WriteOperation::DeleteFilter(filter_from_wire(filter)?),
@@ -139,12 +139,5 @@ pub(super) fn written_to_wire(result: WriteResult, positions: &[u32]) -> shard::
         conflicts: conflicts.collect(),
         conflicts_omitted: result.unlisted,
         ..Default::default()
-    }
-}
-
-impl ConvertedWrite {
-    /// Returns the write, and the positions of its items.
-    pub fn into_write(self) -> (WriteOperation, Vec<u32>) {
-        (self.write, self.positions)
     }
 }

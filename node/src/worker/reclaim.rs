@@ -26,7 +26,8 @@ use tokio::sync::Notify;
 
 use super::write_pause::WritePause;
 use super::{Track, Worker, WorkerState};
-use crate::machine::command::{Command, Operation, RequestId};
+use crate::machine::RequestId;
+use crate::machine::command::{Command, Operation};
 
 /// Interval between passes while steps remain, or while the disk is nearly full.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

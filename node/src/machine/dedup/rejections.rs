@@ -12,7 +12,7 @@ use flotilla_model::ids::LogIndex;
 use flotilla_raft::machine::RejectedRecord;
 use serde::{Deserialize, Serialize};
 
-use crate::machine::command::RequestId;
+use crate::machine::request_id::RequestId;
 
 const BYTES_MAX: usize = 2 << 20;
 /// Approximate size of a list entry in bytes, without its texts.
@@ -49,7 +49,7 @@ pub struct RequestRejections {
     serial: u64,
     index: LogIndex,
     /// `None` if the list was evicted.
-    rejected: Option<RejectedRecords>,
+    pub(super) rejected: Option<RejectedRecords>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -134,11 +134,6 @@ impl From<Vec<RequestRejections>> for RejectionLists {
 impl RequestRejections {
     pub(super) fn request(&self) -> RequestId {
         RequestId::new(self.client, self.serial)
-    }
-
-    /// Returns the rejected records; `None` if they were evicted.
-    pub(super) fn into_refused(self) -> Option<RejectedRecords> {
-        self.rejected
     }
 }
 

@@ -6,23 +6,37 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_model::filter::CompiledFilter;
+use flotilla_model::filter::Filter;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::key_set::KeySet;
 use flotilla_model::record::Key;
+use flotilla_raft::machine::{RejectedRecord, Rejection, Reply};
 use flotilla_storage::{Fault, SegmentView, WriteCount};
 
-use super::PartitionMachine;
-use crate::machine::command::RequestId;
+use super::apply_error::ApplyResult;
+use super::{LogEntry, PartitionMachine};
+use crate::machine::command::FieldTypes;
 use crate::machine::dedup::WindowId;
-use crate::machine::{RejectedRecord, Rejection, Reply};
+use crate::machine::request_id::RequestId;
 
 /// The new and the repeated parts of a command, by deduplication window.
 pub(super) struct AdmittedItems<T> {
     pub(super) new_items: Vec<(WindowId, Vec<T>)>,
     pub(super) repeated_items: Vec<(WindowId, Vec<T>)>,
     pub(super) repeated_count: WriteCount,
-    pub(super) repeated_at: LogIndex,
+    repeated_at: LogIndex,
+}
+
+impl<T> AdmittedItems<T> {
+    fn new() -> AdmittedItems<T> {
+        let repeated_count = WriteCount::default();
+        AdmittedItems { new_items: Vec::new(), repeated_items: Vec::new(), repeated_count, repeated_at: 0 }
+    }
+
+    /// Returns the log index of the reply. A retry that changes nothing returns that of its first attempt.
+    pub(super) fn reply_index(&self, entry: LogEntry) -> LogIndex {
+        if self.new_items.is_empty() { self.repeated_at } else { entry.index }
+    }
 }
 
 impl PartitionMachine {
@@ -53,17 +67,13 @@ impl PartitionMachine {
                 groups.entry(dedup.window_id(&key(&item))).or_default().push(item);
             }
         }
-        let new_items = Vec::with_capacity(groups.len());
-        let mut admitted = AdmittedItems {
-            new_items,
-            repeated_items: Vec::new(),
-            repeated_count: WriteCount::default(),
-            repeated_at: 0,
-        };
+
+        let mut admitted = AdmittedItems::new();
         for (window, items) in groups {
             match request.and_then(|request| dedup.find_reply(window, request)) {
                 Some(Reply::Rejected(rejection)) => return Err(rejection),
                 Some(Reply::Written { affected, inserted, log_index }) => {
+                    // A reply that came with a slot move also counts keys that stayed in the source.
                     let keys: BTreeSet<Vec<u8>> = items.iter().map(&key).collect();
                     let keys = keys.len() as u64;
                     admitted.repeated_count +=
@@ -84,17 +94,12 @@ impl PartitionMachine {
 
     /// Like [`PartitionMachine::admit`], for a request by filter, which applies to all keys. The previous
     /// owner of a piece reports the changes that it made itself.
-    pub(super) fn admit_all_keys(&self, request: Option<RequestId>) -> Result<AdmittedItems<Key>, Rejection> {
-        let mut admitted = AdmittedItems {
-            new_items: Vec::new(),
-            repeated_items: Vec::new(),
-            repeated_count: WriteCount::default(),
-            repeated_at: 0,
-        };
+    pub(super) fn admit_all_keys(&self, entry: LogEntry, layout: u64) -> ApplyResult<AdmittedItems<Key>> {
+        let mut admitted = AdmittedItems::new();
         let dedup = self.published_state.dedup.lock();
         for window in dedup.window_ids(self.moves.incoming.as_ref().map(|incoming| incoming.id)) {
-            match request.and_then(|request| dedup.find_reply(window, request)) {
-                Some(Reply::Rejected(rejection)) => return Err(rejection),
+            match entry.request.and_then(|request| dedup.find_reply(window, request)) {
+                Some(Reply::Rejected(rejection)) => return Err(rejection.into()),
                 Some(Reply::Written { affected, inserted, log_index }) => {
                     admitted.repeated_at = admitted.repeated_at.max(log_index);
                     if dedup.is_applied_here(window, log_index) {
@@ -105,22 +110,32 @@ impl PartitionMachine {
                 _ => admitted.new_items.push((window, Vec::new())),
             }
         }
+        // If slots have moved since the leader read `layout`, or are about to, both owners could miss
+        // records.
+        let has_moved = layout != self.presence.ownership_version || !self.presence.write_paused.is_empty();
+        if has_moved && !admitted.new_items.is_empty() {
+            return Err(Rejection::Moved.into());
+        }
         Ok(admitted)
     }
 
-    /// Adds the keys that match the filter to the windows in `admitted`. Skips windows that have already seen
+    /// Returns the writable keys that match the filter. Skips windows that have already seen
     /// the request.
-    pub(super) fn select_matching(
-        &mut self,
-        index: LogIndex,
-        filter: &CompiledFilter,
-        admitted: &mut AdmittedItems<Key>,
-    ) -> Result<(), Fault> {
-        // The view must include the earlier commands of this batch.
-        self.store.publish(index - 1);
-        let view = self.store.view();
+    pub(super) fn admit_matching(
+        &self,
+        entry: LogEntry,
+        filter: &Filter,
+        fields: FieldTypes,
+        layout: u64,
+    ) -> ApplyResult<AdmittedItems<Key>> {
+        let mut admitted = self.admit_all_keys(entry, layout)?;
+        if admitted.new_items.is_empty() {
+            return Ok(admitted);
+        }
+        let filter = self.record_condition(filter, fields)?.filter;
+        let view = self.view_before(entry.index);
         let segments: Vec<&dyn SegmentView> = view.segments().collect();
-        let mut keys = flotilla_query::matching_keys(&segments, filter)?;
+        let mut keys = flotilla_query::matching_keys(&segments, &filter)?;
         if !self.presence.write_closed.is_empty() {
             keys.retain(|key| !self.presence.write_closed.contains(&key.to_bytes()));
         }
@@ -131,7 +146,7 @@ impl PartitionMachine {
                 keys.push(key);
             }
         }
-        Ok(())
+        Ok(admitted)
     }
 }
 

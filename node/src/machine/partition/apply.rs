@@ -11,19 +11,14 @@
 
 use flotilla_model::ids::LogIndex;
 use flotilla_model::record::Key;
+use flotilla_raft::machine::Reply;
 use flotilla_storage::{Fault, StoredRow, WriteCount};
 
-use super::PartitionMachine;
 use super::admit::AdmittedItems;
-use crate::machine::Reply;
-use crate::machine::command::RequestId;
-
-/// The origin of a write.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Author {
-    User,
-    Server,
-}
+use super::apply_error::ApplyResult;
+use super::{LogEntry, PartitionMachine};
+use crate::machine::dedup::RejectedRecords;
+use crate::machine::request_id::RequestId;
 
 impl PartitionMachine {
     /// Returns the version of a record that a user writes at this log index.
@@ -34,19 +29,16 @@ impl PartitionMachine {
     /// Applies the new items of a command, one window at a time, and returns the reply for all items.
     pub(super) fn apply_new_items<T>(
         &mut self,
-        index: LogIndex,
-        request: Option<RequestId>,
+        entry: LogEntry,
         admitted: AdmittedItems<T>,
         mut apply: impl FnMut(&mut PartitionMachine, Vec<T>) -> Result<WriteCount, Fault>,
-    ) -> Result<Reply, Fault> {
-        let log_index = if admitted.new_items.is_empty() { admitted.repeated_at } else { index };
+    ) -> ApplyResult {
+        let log_index = admitted.reply_index(entry);
         let mut total = admitted.repeated_count;
         for (window, items) in admitted.new_items {
             let count = apply(self, items)?;
             total += count;
-            if let Some(request) = request {
-                self.published_state.dedup.lock().record(window, request, index, count);
-            }
+            self.store_result(window, entry, count, RejectedRecords::default());
         }
         let WriteCount { affected, inserted } = total;
         Ok(Reply::Written { affected, inserted, log_index })

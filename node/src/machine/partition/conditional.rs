@@ -1,5 +1,5 @@
-//! Writes that are decided record by record, based on the record that each key has at the command's position
-//! in the log.
+//! Upserts, and writes that are decided record by record, based on the record that each key has at the
+//! command's position in the log.
 //!
 //! The records of a command are decided in order, so that each one sees the effects of those before it. The
 //! decision depends only on the command and the stored rows. All replicas therefore decide equally.
@@ -20,24 +20,26 @@
 //! answer for exactly the records that it receives, even if some records of the first request have moved away
 //! since. The number of written and rejected records equals the number of records in the request.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::ids::LogIndex;
 use flotilla_model::payload_change::CONDITION_FAILED;
+use flotilla_raft::machine::{RejectedRecord, Rejection, Reply};
 use flotilla_storage::{Fault, StoredRow, WriteCount};
 
-use super::PartitionMachine;
 use super::admit::{AdmittedItems, RejectedItems};
+use super::apply_error::ApplyResult;
 use super::record_condition::RecordCondition;
-use crate::machine::command::{RequestId, WriteCondition};
+use super::{LogEntry, PartitionMachine};
+use crate::machine::command::{Upsert, WriteCondition};
 use crate::machine::dedup::{RejectedRecords, WindowId};
-use crate::machine::{RejectedRecord, Rejection, Reply};
+use crate::machine::request_id::RequestId;
 
 /// An item of a command: the requested change of one key.
 pub(super) struct CommandItem<T> {
     /// Position in the command.
     position: u32,
-    key: Vec<u8>,
+    pub key: Vec<u8>,
     /// Position among the command's items with the same key.
     nth: u32,
     /// The requested change.
@@ -49,10 +51,6 @@ impl<T> CommandItem<T> {
     pub fn refused(&self, present: Option<LogIndex>, reason: String) -> (u32, RejectedRecord) {
         let key = self.key.clone();
         (self.position, RejectedRecord { key, occurrence: self.nth, version: present.unwrap_or(0), reason })
-    }
-
-    pub fn key(&self) -> &[u8] {
-        &self.key
     }
 }
 
@@ -69,27 +67,66 @@ fn to_items<T>(changes: impl Iterator<Item = (Vec<u8>, T)>) -> Vec<CommandItem<T
 }
 
 impl PartitionMachine {
+    pub(super) fn upsert(&mut self, entry: LogEntry, upsert: Upsert) -> ApplyResult {
+        let Upsert { rows, conditions, records_max } = upsert;
+        let Some(conditions) = conditions else {
+            self.check_record_limit(entry, records_max, rows.iter())?;
+            let admitted = self.admit(entry.request, rows, |row| row.key.clone())?;
+            return self.apply_new_items(entry, admitted, |machine, rows| machine.write(entry.index, rows));
+        };
+        let filter = conditions.filter.map(|filter| self.record_condition(&filter, conditions.fields));
+        let filter = filter.transpose()?;
+        // A row that requires an existing record cannot add one.
+        let adding = conditions.by_row.iter().zip(&rows).filter(|(condition, _)| condition.holds(None));
+        self.check_record_limit(entry, records_max, adding.map(|(_, row)| row))?;
+        self.upsert_if(entry, conditions.by_row.into_iter().zip(rows), filter.as_ref())
+    }
+
+    /// Rejects rows that would add records beyond the limit. Rows of a repeated request add none. The check
+    /// uses the records at this position of the log, so two writes cannot both use the last free place.
+    fn check_record_limit<'a>(
+        &self,
+        entry: LogEntry,
+        records_max: Option<u64>,
+        rows: impl Iterator<Item = &'a StoredRow>,
+    ) -> ApplyResult<()> {
+        let Some(records_max) = records_max else { return Ok(()) };
+        let keys: Vec<&[u8]> = rows.map(|row| row.key.as_slice()).collect();
+        let live = self.store.live();
+        if live.saturating_add(keys.len() as u64) <= records_max {
+            return Ok(());
+        }
+        // If the command is rejected for another reason, that reason takes precedence.
+        let Ok(admitted) = self.admit(entry.request, keys, |key| key.to_vec()) else { return Ok(()) };
+        let new_keys: BTreeSet<&[u8]> = admitted.new_items.into_iter().flat_map(|(_, keys)| keys).collect();
+        let mut added = 0;
+        for key in new_keys {
+            added += u64::from(self.store.version_of(key)?.is_none());
+        }
+        if added > 0 && live + added > records_max { Err(Rejection::PartitionFull.into()) } else { Ok(()) }
+    }
+
     /// Writes each row if its condition holds. With `record_condition`, an existing record must also match
     /// it.
-    pub(super) fn upsert_if(
+    fn upsert_if(
         &mut self,
-        index: LogIndex,
-        request: Option<RequestId>,
-        rows: Vec<(WriteCondition, StoredRow)>,
+        entry: LogEntry,
+        rows: impl Iterator<Item = (WriteCondition, StoredRow)>,
         record_condition: Option<&RecordCondition>,
-    ) -> Result<Reply, Fault> {
+    ) -> ApplyResult {
+        let index = entry.index;
         let matching = record_condition.map(|condition| (condition, self.view_before(index)));
-        let changes = rows.into_iter().map(|(condition, row)| (row.key.clone(), (condition, row)));
-        self.decide_items(index, request, changes, |machine, items| {
+        let changes = rows.map(|(condition, row)| (row.key.clone(), (condition, row)));
+        self.decide_items(entry, changes, |machine, items| {
             let mut rows: Vec<StoredRow> = Vec::new();
             let mut rejected = Vec::new();
             // The position in `rows` of the last row of each key.
             let mut written: BTreeMap<Vec<u8>, usize> = BTreeMap::new();
             for item in items {
-                let earlier = written.get(item.key()).map(|position| &rows[*position]);
+                let earlier = written.get(&item.key).map(|position| &rows[*position]);
                 let present = match earlier {
-                    Some(_) => Some(machine.new_version(index, item.key())),
-                    None => machine.store.version_of(item.key())?,
+                    Some(_) => Some(machine.new_version(index, &item.key)),
+                    None => machine.store.version_of(&item.key)?,
                 };
                 let condition = item.change.0;
                 if !condition.holds(present) {
@@ -97,15 +134,15 @@ impl PartitionMachine {
                     continue;
                 }
                 if let Some((record_condition, view)) = &matching {
-                    let stored = view.copy_of(item.key())?;
+                    let stored = view.copy_of(&item.key)?;
                     let row = earlier.or(stored.as_ref());
                     let holds = row.map_or(Ok(true), |row| record_condition.holds(row));
-                    if !holds.map_err(|_| machine.undecodable_record(index, item.key()))? {
+                    if !holds.map_err(|_| machine.undecodable_record(index, &item.key))? {
                         rejected.push(item.refused(present, CONDITION_FAILED.to_owned()));
                         continue;
                     }
                 }
-                written.insert(item.key().to_vec(), rows.len());
+                written.insert(item.key.clone(), rows.len());
                 rows.push(item.change.1);
             }
             Ok((machine.write(index, rows)?.inserted, rejected))
@@ -116,25 +153,17 @@ impl PartitionMachine {
     /// number of inserted records and the rejected items.
     pub(super) fn decide_items<T>(
         &mut self,
-        index: LogIndex,
-        request: Option<RequestId>,
+        entry: LogEntry,
         changes: impl Iterator<Item = (Vec<u8>, T)>,
         mut decide: impl FnMut(&mut PartitionMachine, Vec<CommandItem<T>>) -> Result<(u64, RejectedItems), Fault>,
-    ) -> Result<Reply, Fault> {
+    ) -> ApplyResult {
         let items = to_items(changes);
         let item_count = items.len() as u64;
-        let admitted = match self.admit(request, items, |item: &CommandItem<T>| item.key.clone()) {
-            Ok(admitted) => admitted,
-            Err(rejection) => return Ok(Reply::Rejected(rejection)),
-        };
-        let AdmittedItems { new_items, repeated_items, repeated_at, repeated_count } = admitted;
-        let mut inserted = repeated_count.inserted;
-        let (mut affected, mut rejected) = match self.stored_result(request, &repeated_items) {
-            Ok(result) => result,
-            Err(rejection) => return Ok(Reply::Rejected(rejection)),
-        };
-        let log_index = if new_items.is_empty() { repeated_at } else { index };
-        for (window, items) in new_items {
+        let admitted = self.admit(entry.request, items, |item: &CommandItem<T>| item.key.clone())?;
+        let mut inserted = admitted.repeated_count.inserted;
+        let (mut affected, mut rejected) = self.stored_result(entry.request, &admitted.repeated_items)?;
+        let log_index = admitted.reply_index(entry);
+        for (window, items) in admitted.new_items {
             let count = items.len() as u64;
             let (newly_inserted, newly_rejected) = decide(self, items)?;
             let written = WriteCount {
@@ -144,7 +173,7 @@ impl PartitionMachine {
             affected += written.affected;
             inserted += written.inserted;
             let listed = newly_rejected.iter().map(|(_, record)| record.clone()).collect();
-            self.store_result(window, request, index, written, RejectedRecords { listed, unlisted: 0 });
+            self.store_result(window, entry, written, RejectedRecords { listed, unlisted: 0 });
             rejected.extend(newly_rejected);
         }
         rejected.sort_unstable_by_key(|(position, _)| *position);
@@ -157,15 +186,16 @@ impl PartitionMachine {
     pub(super) fn store_result(
         &mut self,
         window: WindowId,
-        request: Option<RequestId>,
-        index: LogIndex,
+        entry: LogEntry,
         written: WriteCount,
         rejected: RejectedRecords,
     ) {
-        let Some(request) = request else { return };
+        let Some(request) = entry.request else { return };
         let mut dedup = self.published_state.dedup.lock();
-        dedup.record(window, request, index, written);
-        dedup.refuse(window, request, index, rejected);
+        dedup.record(window, request, entry.index, written);
+        if !rejected.is_empty() {
+            dedup.refuse(window, request, entry.index, rejected);
+        }
     }
 
     /// Returns the stored results of repeated items: the number of written ones, and the rejected ones.
@@ -179,14 +209,10 @@ impl PartitionMachine {
         let Some(request) = request else { return Ok((0, rejected)) };
         let dedup = self.published_state.dedup.lock();
         for (window, items) in repeated_items {
-            let Some(stored) = dedup.find_rejected_records(*window, request) else {
-                return Err(Rejection::ResultForgotten { serial: request.serial });
-            };
-            let by_key: BTreeMap<(&[u8], u32), &RejectedRecord> = stored
-                .listed
-                .iter()
-                .map(|record| ((record.key.as_slice(), record.occurrence), record))
-                .collect();
+            let stored = dedup.find_rejected_records(*window, request);
+            let listed = &stored.ok_or(Rejection::ResultForgotten { serial: request.serial })?.listed;
+            let by_key: BTreeMap<(&[u8], u32), &RejectedRecord> =
+                listed.iter().map(|record| ((record.key.as_slice(), record.occurrence), record)).collect();
             for item in items {
                 match by_key.get(&(item.key.as_slice(), item.nth)) {
                     Some(record) => rejected.push((item.position, (*record).clone())),

@@ -7,19 +7,15 @@
 
 use flotilla_model::ids::LogIndex;
 use flotilla_model::record::Key;
+use flotilla_raft::machine::Reply;
 use flotilla_storage::Fault;
 
 use super::PartitionMachine;
-use crate::machine::Reply;
+use super::apply_error::ApplyResult;
 
 impl PartitionMachine {
     /// Deletes those of the records that expire at or before `until_ms`.
-    pub(super) fn expire(
-        &mut self,
-        index: LogIndex,
-        until_ms: u64,
-        keys: Vec<Vec<u8>>,
-    ) -> Result<Reply, Fault> {
+    pub(super) fn expire(&mut self, index: LogIndex, until_ms: u64, keys: Vec<Vec<u8>>) -> ApplyResult {
         let mut due = Vec::with_capacity(keys.len());
         for key in keys.iter().filter(|key| !self.presence.write_closed.contains(key)) {
             if self.store.expiry_of(key)?.is_some_and(|expires_at| expires_at <= until_ms) {

@@ -3,24 +3,23 @@
 
 use flotilla_model::ids::LogIndex;
 use flotilla_model::record::Key;
+use flotilla_raft::machine::{Rejection, Reply};
 use flotilla_storage::Fault;
 
 use super::PartitionMachine;
+use super::apply_error::ApplyResult;
 use crate::machine::moves::{ImportBatch, ImportCursor, IncomingMove, MoveStep, OutgoingMove, StepRejection};
-use crate::machine::{Rejection, Reply};
 
 impl PartitionMachine {
-    pub(super) fn apply_move_step(&mut self, index: LogIndex, step: MoveStep) -> Result<Reply, Fault> {
-        let result = self.dispatch(index, step)?;
+    pub(super) fn apply_move_step(&mut self, index: LogIndex, step: MoveStep) -> ApplyResult {
+        let result = self.dispatch(index, step);
+        // A rejected step can also change the state: it can discard an import that starts again.
         self.has_new_moves = true;
         self.update_presence();
-        Ok(match result {
-            Ok(affected) => Reply::Written { affected, inserted: 0, log_index: index },
-            Err(rejection) => Reply::Rejected(Rejection::Step(rejection)),
-        })
+        Ok(Reply::Written { affected: result?, inserted: 0, log_index: index })
     }
 
-    fn dispatch(&mut self, index: LogIndex, step: MoveStep) -> Result<Result<u64, StepRejection>, Fault> {
+    fn dispatch(&mut self, index: LogIndex, step: MoveStep) -> ApplyResult<u64> {
         let result = match step {
             // Staged records are assigned to partitions by the current slots, so slots must not move.
             MoveStep::Begin { .. } | MoveStep::BeginImport { .. } if self.replaces.has_staged() => {
@@ -63,7 +62,7 @@ impl PartitionMachine {
             MoveStep::EndImport { id, is_committed } => self.end_import(id, is_committed),
             MoveStep::Drop { id, keys, is_last } => return self.drop_rows(index, id, &keys, is_last),
         };
-        Ok(result.map(|()| 0))
+        Ok(result.map(|()| 0).map_err(Rejection::Step)?)
     }
 
     fn forget_touched(&mut self, all: bool) {
@@ -100,12 +99,8 @@ impl PartitionMachine {
         Ok(())
     }
 
-    fn import(&mut self, index: LogIndex, import: ImportBatch) -> Result<Result<u64, StepRejection>, Fault> {
-        let incoming = match self.moves.next_import(&import) {
-            Ok(Some(incoming)) => incoming,
-            Ok(None) => return Ok(Ok(0)),
-            Err(rejection) => return Ok(Err(rejection)),
-        };
+    fn import(&mut self, index: LogIndex, import: ImportBatch) -> ApplyResult<u64> {
+        let Some(incoming) = self.moves.next_import(&import).map_err(Rejection::Step)? else { return Ok(0) };
         let ImportBatch { id, sequence, rows, deleted_keys, replies, cursor, rejections, .. } = import;
         incoming.sequence = sequence;
         incoming.cursor = cursor;
@@ -116,18 +111,12 @@ impl PartitionMachine {
         let mut dedup = self.published_state.dedup.lock();
         replies.into_iter().for_each(|part| dedup.import_replies(id, index, part));
         rejections.into_iter().for_each(|part| dedup.import_rejections(id, index, part));
-        Ok(Ok(received))
+        Ok(received)
     }
 
-    fn drop_rows(
-        &mut self,
-        index: LogIndex,
-        id: u64,
-        keys: &[Vec<u8>],
-        is_last: bool,
-    ) -> Result<Result<u64, StepRejection>, Fault> {
+    fn drop_rows(&mut self, index: LogIndex, id: u64, keys: &[Vec<u8>], is_last: bool) -> ApplyResult<u64> {
         let Some(position) = self.moves.dropping.iter().position(|(move_id, _)| *move_id == id) else {
-            return Ok(Err(StepRejection::Ended));
+            return Err(Rejection::Step(StepRejection::Ended).into());
         };
         let area = &self.moves.dropping[position].1;
         let keys: Vec<Key> =
@@ -136,6 +125,6 @@ impl PartitionMachine {
         if is_last {
             self.moves.dropping.remove(position);
         }
-        Ok(Ok(dropped))
+        Ok(dropped)
     }
 }

@@ -19,16 +19,19 @@ use flotilla_model::patch::PayloadEdit;
 use flotilla_model::payload_change::{CONDITION_FAILED, PatchOptions, PayloadChange};
 use flotilla_model::record::Key;
 use flotilla_model::schema::CollectionSpec;
+use flotilla_raft::machine::{RejectedRecord, Rejection, Reply};
 use flotilla_storage::row::StoredVector;
 use flotilla_storage::{Fault, StoredRow, View, WriteCount};
 
-use super::PartitionMachine;
 use super::admit::{AdmittedItems, RejectedItems};
-use super::apply::Author;
-use crate::machine::command::{FilterPatch, PatchRow, PatchStep, PayloadRules, RequestId, WriteCondition};
+use super::apply_error::ApplyResult;
+use super::{LogEntry, PartitionMachine};
+use crate::machine::command::{
+    Author, FilterPatch, PatchRow, PatchStep, PatchTarget, PayloadRules, WriteCondition,
+};
 use crate::machine::dedup::{RejectedRecords, WindowId};
 use crate::machine::derived_vectors::DerivedVectors;
-use crate::machine::{RejectedRecord, Rejection, Reply};
+use crate::machine::request_id::RequestId;
 
 const REASON_BYTES_MAX: usize = 300;
 
@@ -57,13 +60,13 @@ fn apply_edit(
     let mut payload = row.decode()?;
     let old_texts = derived.texts(&payload);
     if let Some(Err(violation)) = change.map(|change| change.apply(&mut payload)) {
-        return Ok(Err(PatchError(violation.to_string())));
+        return Ok(Err(truncate_reason(violation)));
     }
     if let Err(error) = edit.apply(&mut payload) {
-        return Ok(Err(PatchError(error.to_string())));
+        return Ok(Err(truncate_reason(error)));
     }
     if let Err(violation) = spec.check_payload("record", &payload) {
-        return Ok(Err(PatchError(violation.to_string())));
+        return Ok(Err(truncate_reason(violation)));
     }
     row.replace_payload(&payload)?;
     let texts = derived.texts(&payload);
@@ -80,26 +83,14 @@ fn set_vectors<'a>(row: &mut StoredRow, vectors: impl Iterator<Item = &'a Stored
     }
 }
 
-fn truncate_reason(mut reason: String) -> String {
+fn truncate_reason(error: impl ToString) -> PatchError {
+    let mut reason = error.to_string();
     let end = (0..=REASON_BYTES_MAX.min(reason.len())).rev().find(|end| reason.is_char_boundary(*end));
     reason.truncate(end.unwrap_or(0));
-    reason
-}
-
-/// Returns the reason for a rejection if the record does not exist or does not have the required version.
-fn version_conflict(if_version: Option<LogIndex>, present: Option<LogIndex>) -> Option<String> {
-    let condition = if_version.map_or(WriteCondition::Present, WriteCondition::Version);
-    (!condition.holds(present)).then(|| condition.rejection_reason(present))
+    PatchError(reason)
 }
 
 impl PartitionMachine {
-    /// Returns the collection's specification with the rules of a command.
-    fn patch_schema(&self, rules: PayloadRules) -> PatchSchema {
-        let PayloadRules { fields, lenient_fields, strict, derived } = rules;
-        let spec = CollectionSpec { fields, lenient_fields, strict, ..(*self.store.spec()).clone() };
-        PatchSchema { spec, derived }
-    }
-
     /// Publishes all commands before `index`, and returns their view.
     pub(super) fn view_before(&self, index: LogIndex) -> View {
         self.store.publish(index - 1);
@@ -112,69 +103,85 @@ impl PartitionMachine {
     }
 
     /// Changes these records. Rejected records stay unchanged.
-    pub(super) fn patch(
+    pub(super) fn patch(&mut self, entry: LogEntry, target: PatchTarget, rules: PayloadRules) -> ApplyResult {
+        let PayloadRules { fields, lenient_fields, strict, derived } = rules;
+        // A leader with a stale placement may lack a derived vector whose text it changes. The router retries
+        // the patch.
+        if derived.slots < self.store.vector_slots().len() {
+            return Err(Rejection::Moved.into());
+        }
+        let spec = CollectionSpec { fields, lenient_fields, strict, ..(*self.store.spec()).clone() };
+        let schema = &PatchSchema { spec, derived };
+        match target {
+            PatchTarget::Keys(rows, options, author) => self.patch_keys(entry, rows, schema, options, author),
+            PatchTarget::Matching(patch, None) => self.patch_matching(entry, &patch, schema),
+            PatchTarget::Matching(patch, Some(PatchStep::Change(keys))) => {
+                self.patch_step(entry, keys, &patch, schema)
+            }
+            PatchTarget::Matching(patch, Some(PatchStep::Finish { affected, rejected })) => {
+                self.finish_steps(entry, patch.layout, affected, rejected)
+            }
+        }
+    }
+
+    fn patch_keys(
         &mut self,
-        index: LogIndex,
-        request: Option<RequestId>,
+        entry: LogEntry,
         patches: Vec<PatchRow>,
-        rules: PayloadRules,
+        schema: &PatchSchema,
         options: PatchOptions,
         author: Author,
-    ) -> Result<Reply, Fault> {
+    ) -> ApplyResult {
+        let index = entry.index;
+        let condition = options.condition.as_ref();
         let condition =
-            options.condition.as_ref().map(|filter| self.record_condition(filter, rules.fields.clone()));
-        let condition = match condition.transpose() {
-            Ok(condition) => condition,
-            Err(rejection) => return Ok(Reply::Rejected(rejection)),
-        };
-        let schema = self.patch_schema(rules);
+            condition.map(|filter| self.record_condition(filter, schema.spec.fields.clone())).transpose()?;
         let view = self.view_before(index);
         let changes =
             patches.into_iter().enumerate().map(|(position, patch)| (patch.key.clone(), (position, patch)));
-        self.decide_items(index, request, changes, |machine, items| {
+        self.decide_items(entry, changes, |machine, items| {
             let mut changed: BTreeMap<Vec<u8>, StoredRow> = BTreeMap::new();
             let mut rejected = RejectedItems::new();
             for item in items {
                 let (position, PatchRow { edit, vectors, unset_vectors, if_version, .. }) = &item.change;
-                let present = match changed.get(item.key()) {
+                let present = match changed.get(&item.key) {
                     Some(row) => Some(row.clone()),
-                    None => view.copy_of(item.key())?,
+                    None => view.copy_of(&item.key)?,
                 };
                 let version = present.as_ref().map(|row| row.version);
-                let (None, Some(mut row)) = (version_conflict(*if_version, version), present) else {
-                    rejected.push(
-                        item.refused(version, version_conflict(*if_version, version).unwrap_or_default()),
-                    );
+                let required = if_version.map_or(WriteCondition::Present, WriteCondition::Version);
+                let Some(mut row) = present.filter(|_| required.holds(version)) else {
+                    rejected.push(item.refused(version, required.rejection_reason(version)));
                     continue;
                 };
                 if let Some(condition) = &condition
-                    && !condition.holds(&row).map_err(|_| machine.undecodable_record(index, item.key()))?
+                    && !condition.holds(&row).map_err(|_| machine.undecodable_record(index, &item.key))?
                 {
                     rejected.push(item.refused(version, CONDITION_FAILED.to_owned()));
                     continue;
                 }
                 if author == Author::User {
-                    row.version = machine.new_version(index, item.key());
+                    row.version = machine.new_version(index, &item.key);
                 }
                 row.vectors.retain(|vector| !unset_vectors.contains(&vector.ordinal));
                 // An earlier patch of this command has already decoded and checked the same payload.
                 let needs_payload =
                     !edit.is_empty() || options.change.is_some() || !schema.derived.text_hashes.is_empty();
-                if !needs_payload && changed.contains_key(item.key()) {
+                if !needs_payload && changed.contains_key(&item.key) {
                     set_vectors(&mut row, vectors.iter());
-                    changed.insert(item.key().to_vec(), row);
+                    changed.insert(item.key.clone(), row);
                     continue;
                 }
-                let edited = apply_edit(row, options.change.as_ref(), edit, &schema);
-                match edited.map_err(|_| machine.undecodable_record(index, item.key()))? {
+                let edited = apply_edit(row, options.change.as_ref(), edit, schema);
+                match edited.map_err(|_| machine.undecodable_record(index, &item.key))? {
                     Ok(EditedRow { mut row, texts }) => {
                         let fitting = vectors
                             .iter()
                             .filter(|vector| schema.derived.applies(*position, vector.ordinal, &texts));
                         set_vectors(&mut row, fitting);
-                        changed.insert(item.key().to_vec(), row);
+                        changed.insert(item.key.clone(), row);
                     }
-                    Err(PatchError(reason)) => rejected.push(item.refused(version, truncate_reason(reason))),
+                    Err(PatchError(reason)) => rejected.push(item.refused(version, reason)),
                 }
             }
             let rows = changed.into_values().collect();
@@ -187,81 +194,76 @@ impl PartitionMachine {
     }
 
     /// Changes all records that match the filter. Rejected records stay unchanged.
-    pub(super) fn patch_matching(
-        &mut self,
-        index: LogIndex,
-        request: Option<RequestId>,
-        filter: &Filter,
-        edit: &PayloadEdit,
-        rules: PayloadRules,
-        layout: u64,
-    ) -> Result<Reply, Fault> {
-        let mut admitted = match self.admit_all_keys(request) {
-            Ok(admitted) => admitted,
-            Err(rejection) => return Ok(Reply::Rejected(rejection)),
-        };
-        let schema = self.patch_schema(rules);
-        if !admitted.new_items.is_empty()
-            && let Err(rejection) = self.select_bounded(index, filter, &schema.spec, layout, &mut admitted)?
-        {
-            return Ok(Reply::Rejected(rejection));
+    fn patch_matching(&mut self, entry: LogEntry, patch: &FilterPatch, schema: &PatchSchema) -> ApplyResult {
+        let admitted = self.admit_matching(entry, &patch.filter, schema.spec.fields.clone(), patch.layout)?;
+        let found: usize = admitted.new_items.iter().map(|(_, keys)| keys.len()).sum();
+        if found > PATCH_MATCHES_MAX {
+            let reason = format!(
+                "matches {found} records of a partition, the limit is {PATCH_MATCHES_MAX}: narrow the filter"
+            );
+            return Err(Rejection::LimitExceeded { field: "matching.filter".to_owned(), reason }.into());
         }
-        let repeated: Vec<WindowId> = admitted.repeated_items.iter().map(|(window, _)| *window).collect();
-        let stored = match self.stored_rejections(request, &repeated) {
-            Ok(stored) => stored,
-            Err(rejection) => return Ok(Reply::Rejected(rejection)),
-        };
-        let view = self.store.view();
+        let mut rejected = self.stored_rejections(entry, &admitted)?;
+        let log_index = admitted.reply_index(entry);
+        // Edits the rows of all windows before the first write, so that a rejection changes nothing.
         let mut changes = Vec::with_capacity(admitted.new_items.len());
         let mut bytes = 0;
-        for (window, keys) in admitted.new_items {
-            let change = self.edit_rows(index, &view, keys, edit, &schema, &mut bytes)?;
-            let Some((rows, rejected)) = change else { return Ok(Reply::Rejected(too_many_bytes())) };
-            changes.push((window, rows, rejected));
+        for (window, mut keys) in admitted.new_items {
+            // The order of the matches depends on the segments, which differ between replicas.
+            keys.sort_unstable();
+            changes.push((window, self.edit_rows(entry.index, keys, &patch.edit, schema, &mut bytes)?));
         }
-        let log_index = if changes.is_empty() { admitted.repeated_at } else { index };
         let mut affected = admitted.repeated_count.affected;
-        let mut rejected = stored;
-        for (window, rows, newly_rejected) in changes {
-            let written = self.write(index, rows)?;
+        for (window, (rows, newly_rejected)) in changes {
+            let written = self.write(entry.index, rows)?;
             affected += written.affected;
             rejected.push(newly_rejected.clone());
-            self.store_result(window, request, index, written, newly_rejected);
+            self.store_result(window, entry, written, newly_rejected);
         }
         Ok(combined_reply(affected, log_index, rejected))
     }
 
-    /// Applies a step of a large patch by filter. Ignores the keys of windows that have already seen the
-    /// request.
-    pub(super) fn patch_step(
+    /// Changes those of the records that still match the filter. Ignores the keys of windows that have
+    /// already seen the request.
+    fn patch_step(
         &mut self,
-        index: LogIndex,
-        request: Option<RequestId>,
-        patch: FilterPatch,
-        step: PatchStep,
-    ) -> Result<Reply, Fault> {
-        let admitted = match self.admit_all_keys(request) {
-            Ok(admitted) => admitted,
-            Err(rejection) => return Ok(Reply::Rejected(rejection)),
-        };
-        if !admitted.new_items.is_empty() && self.has_other_layout(patch.layout) {
-            return Ok(Reply::Rejected(Rejection::Moved));
-        }
-        match step {
-            PatchStep::Change(mut keys) => {
-                keys.retain(|key| self.is_open(&key.to_bytes(), &admitted));
-                self.patch_if_matching(index, keys, patch)
-            }
-            PatchStep::Finish { affected, rejected } => {
-                let rejected = RejectedRecords { listed: Vec::new(), unlisted: rejected };
-                Ok(self.finish_steps(index, request, admitted, affected, rejected))
+        entry: LogEntry,
+        keys: Vec<Key>,
+        patch: &FilterPatch,
+        schema: &PatchSchema,
+    ) -> ApplyResult {
+        let admitted = self.admit_all_keys(entry, patch.layout)?;
+        let condition = self.record_condition(&patch.filter, schema.spec.fields.clone())?;
+        let view = self.view_before(entry.index);
+        let mut matching = Vec::with_capacity(keys.len());
+        for key in keys {
+            let bytes = key.to_bytes();
+            if self.is_open(&bytes, &admitted)
+                && let Some(row) = view.copy_of(&bytes)?
+                && condition.holds(&row).map_err(|_| self.undecodable_record(entry.index, &bytes))?
+            {
+                matching.push(key);
             }
         }
+        let (rows, rejected) = self.edit_rows(entry.index, matching, &patch.edit, schema, &mut 0)?;
+        Ok(combined_reply(self.write(entry.index, rows)?.affected, entry.index, vec![rejected]))
     }
 
-    /// Whether slots have moved since the leader read `layout`, or are about to move.
-    fn has_other_layout(&self, layout: u64) -> bool {
-        layout != self.presence.ownership_version || !self.presence.write_paused.is_empty()
+    /// Stores the result of all steps in the first new window, and an empty result in the others. Returns the
+    /// reply to the request.
+    fn finish_steps(&mut self, entry: LogEntry, layout: u64, affected: u64, rejected: u64) -> ApplyResult {
+        let admitted = self.admit_all_keys(entry, layout)?;
+        let mut total = admitted.repeated_count.affected;
+        let mut lists = Vec::new();
+        let mut result = Some((affected, RejectedRecords { listed: Vec::new(), unlisted: rejected }));
+        for (window, _) in &admitted.new_items {
+            let (affected, rejected) = result.take().unwrap_or_default();
+            total += affected;
+            lists.push(rejected.clone());
+            self.store_result(*window, entry, WriteCount::from(affected), rejected);
+        }
+        lists.extend(self.stored_rejections(entry, &admitted)?);
+        Ok(combined_reply(total, admitted.reply_index(entry), lists))
     }
 
     /// Whether the key can be written here, and its window has not seen the request.
@@ -270,74 +272,17 @@ impl PartitionMachine {
         !self.presence.write_closed.contains(key) && admitted.new_items.iter().any(|(new, _)| *new == window)
     }
 
-    /// Changes those of the records that match the filter. Rejects the command if they are too large
-    /// together.
-    fn patch_if_matching(
-        &mut self,
-        index: LogIndex,
-        keys: Vec<Key>,
-        patch: FilterPatch,
-    ) -> Result<Reply, Fault> {
-        let condition = match self.record_condition(&patch.filter, patch.rules.fields.clone()) {
-            Ok(condition) => condition,
-            Err(rejection) => return Ok(Reply::Rejected(rejection)),
-        };
-        let view = self.view_before(index);
-        let mut matching = Vec::with_capacity(keys.len());
-        for key in keys {
-            let bytes = key.to_bytes();
-            if let Some(row) = view.copy_of(&bytes)?
-                && condition.holds(&row).map_err(|_| self.undecodable_record(index, &bytes))?
-            {
-                matching.push(key);
-            }
-        }
-        let schema = self.patch_schema(patch.rules);
-        let Some((rows, rejected)) = self.edit_rows(index, &view, matching, &patch.edit, &schema, &mut 0)?
-        else {
-            return Ok(Reply::Rejected(too_many_bytes()));
-        };
-        Ok(combined_reply(self.write(index, rows)?.affected, index, vec![rejected]))
-    }
-
-    /// Stores the result of all steps in the first new window, and an empty result in the others. Returns the
-    /// reply to the request.
-    fn finish_steps(
-        &mut self,
-        index: LogIndex,
-        request: Option<RequestId>,
-        admitted: AdmittedItems<Key>,
-        affected: u64,
-        rejected: RejectedRecords,
-    ) -> Reply {
-        let log_index = if admitted.new_items.is_empty() { admitted.repeated_at } else { index };
-        let mut total = admitted.repeated_count.affected;
-        let mut lists = Vec::new();
-        let mut result = Some((affected, rejected));
-        for (window, _) in admitted.new_items {
-            let (affected, rejected) = result.take().unwrap_or_default();
-            total += affected;
-            lists.push(rejected.clone());
-            self.store_result(window, request, index, WriteCount::from(affected), rejected);
-        }
-        let repeated: Vec<WindowId> = admitted.repeated_items.iter().map(|(window, _)| *window).collect();
-        match self.stored_rejections(request, &repeated) {
-            Ok(stored) => combined_reply(total, log_index, stored.into_iter().chain(lists).collect()),
-            Err(rejection) => Reply::Rejected(rejection),
-        }
-    }
-
-    /// Returns the changed rows and the rejected records; `None` if the rows exceed the size limit.
-    #[allow(clippy::type_complexity)]
+    /// Returns the changed rows and the rejected records. Rejects the command if the rows are too large. The
+    /// caller must have published the earlier commands.
     fn edit_rows(
         &self,
         index: LogIndex,
-        view: &View,
         keys: Vec<Key>,
         edit: &PayloadEdit,
         schema: &PatchSchema,
         bytes: &mut usize,
-    ) -> Result<Option<(Vec<StoredRow>, RejectedRecords)>, Fault> {
+    ) -> ApplyResult<(Vec<StoredRow>, RejectedRecords)> {
+        let view = self.store.view();
         let mut rows = Vec::with_capacity(keys.len());
         let mut rejected = RejectedRecords::default();
         for key in keys.iter().map(Key::to_bytes) {
@@ -347,60 +292,28 @@ impl PartitionMachine {
                 Ok(EditedRow { row, .. }) => {
                     *bytes = bytes.saturating_add(row.size());
                     if *bytes > PATCH_BYTES_MAX {
-                        return Ok(None);
+                        return Err(too_many_bytes().into());
                     }
                     rows.push(row);
                 }
                 Err(_) if rejected.listed.len() >= CONFLICTS_MAX => rejected.unlisted += 1,
                 Err(PatchError(reason)) => {
-                    rejected.listed.push(RejectedRecord {
-                        key,
-                        occurrence: 0,
-                        version,
-                        reason: truncate_reason(reason),
-                    });
+                    rejected.listed.push(RejectedRecord { key, occurrence: 0, version, reason });
                 }
             }
         }
-        Ok(Some((rows, rejected)))
-    }
-
-    /// Adds the keys that match the filter to their windows. Rejects the command if there are too many.
-    fn select_bounded(
-        &mut self,
-        index: LogIndex,
-        filter: &Filter,
-        spec: &CollectionSpec,
-        layout: u64,
-        admitted: &mut AdmittedItems<Key>,
-    ) -> Result<Result<(), Rejection>, Fault> {
-        if self.has_other_layout(layout) {
-            return Ok(Err(Rejection::Moved));
-        }
-        match CompiledFilter::new(filter, &self.spec_for_filter(spec.fields.clone())) {
-            Ok(filter) => self.select_matching(index, &filter, admitted)?,
-            Err(error) => return Ok(Err(Rejection::Unreadable(error.to_string()))),
-        }
-        let found: usize = admitted.new_items.iter().map(|(_, keys)| keys.len()).sum();
-        if found > PATCH_MATCHES_MAX {
-            let reason = format!(
-                "matches {found} records of a partition, the limit is {PATCH_MATCHES_MAX}: narrow the filter"
-            );
-            return Ok(Err(Rejection::LimitExceeded { field: "matching.filter".to_owned(), reason }));
-        }
-        admitted.new_items.iter_mut().for_each(|(_, keys)| keys.sort_unstable());
-        Ok(Ok(()))
+        Ok((rows, rejected))
     }
 
     /// Returns the rejected records that these windows store for a repeated request, for their own keys only.
     fn stored_rejections(
         &self,
-        request: Option<RequestId>,
-        repeated: &[WindowId],
+        entry: LogEntry,
+        admitted: &AdmittedItems<Key>,
     ) -> Result<Vec<RejectedRecords>, Rejection> {
-        let Some(request) = request else { return Ok(Vec::new()) };
+        let Some(request) = entry.request else { return Ok(Vec::new()) };
         let dedup = self.published_state.dedup.lock();
-        let rejections = repeated.iter().map(|window| {
+        let rejections = admitted.repeated_items.iter().map(|(window, _)| {
             let rejected = dedup.find_rejected_records(*window, request);
             let RejectedRecords { listed, unlisted } =
                 rejected.ok_or(Rejection::ResultForgotten { serial: request.serial })?;
@@ -409,12 +322,6 @@ impl PartitionMachine {
         });
         rejections.collect()
     }
-}
-
-fn too_many_bytes() -> Rejection {
-    let reason =
-        format!("changes more than {PATCH_BYTES_MAX} bytes of records in a partition: narrow the filter");
-    Rejection::LimitExceeded { field: "matching".to_owned(), reason }
 }
 
 /// Returns the combined reply of all windows, with rejected records sorted by key.
@@ -426,4 +333,10 @@ fn combined_reply(affected: u64, log_index: LogIndex, lists: Vec<RejectedRecords
     listed.truncate(CONFLICTS_MAX);
     let rejected = listed.into_iter().map(|record| (0, record)).collect();
     Reply::PerRecord { affected, inserted: 0, log_index, rejected, unlisted }
+}
+
+fn too_many_bytes() -> Rejection {
+    let reason =
+        format!("changes more than {PATCH_BYTES_MAX} bytes of records in a partition: narrow the filter");
+    Rejection::LimitExceeded { field: "matching".to_owned(), reason }
 }

@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use flotilla_model::filter::{CompiledFilter, Filter};
 use flotilla_model::record::Key;
 use flotilla_model::schema::{FieldType, VectorSlot};
+use flotilla_raft::machine::Rejection;
 use flotilla_storage::StoredRow;
 
 use super::PartitionMachine;
-use crate::machine::Rejection;
+use crate::machine::command::FieldTypes;
 
 /// A filter for single rows.
 pub(super) struct RecordCondition {
-    filter: CompiledFilter,
+    pub filter: CompiledFilter,
     /// The vectors of the collection, by ordinal.
     vector_slots: Vec<VectorSlot>,
 }
@@ -34,7 +35,7 @@ impl PartitionMachine {
     pub(super) fn record_condition(
         &self,
         filter: &Filter,
-        fields: BTreeMap<String, FieldType>,
+        fields: FieldTypes,
     ) -> Result<RecordCondition, Rejection> {
         let spec = self.spec_for_filter(fields);
         let filter =

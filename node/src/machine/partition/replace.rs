@@ -8,47 +8,41 @@ use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::placement::ReplacementId;
+use flotilla_raft::machine::{Rejection, Reply};
 use flotilla_storage::{Fault, StoredRow};
 
 use super::PartitionMachine;
+use super::apply_error::ApplyResult;
 use crate::machine::replacements::{
     AppliedReplacement, ReplaceRejection, ReplacementStep, StagedReplacement, UNCHANGED,
 };
-use crate::machine::{Rejection, Reply};
 
 impl PartitionMachine {
-    pub(super) fn replace(&mut self, index: LogIndex, step: ReplacementStep) -> Result<Reply, Fault> {
-        let result = match step {
-            ReplacementStep::Begin { .. } if !self.moves.is_settled() => Err(ReplaceRejection::Moving),
+    pub(super) fn replace(&mut self, index: LogIndex, step: ReplacementStep) -> ApplyResult {
+        self.has_new_replacements = true;
+        let affected = match step {
+            ReplacementStep::Begin { .. } if !self.moves.is_settled() => {
+                return Err(Rejection::Replace(ReplaceRejection::Moving).into());
+            }
             ReplacementStep::Begin { id, epoch, filter, fields } => {
-                let new = StagedReplacement {
-                    id,
-                    epoch,
-                    begun: index,
-                    filter,
-                    fields,
-                    sequence: 0,
-                    buffer: BTreeMap::new(),
-                };
-                self.replaces.begin(new).map(|()| self.replaces.generation)
+                let buffer = BTreeMap::new();
+                let new = StagedReplacement { id, epoch, begun: index, filter, fields, sequence: 0, buffer };
+                self.replaces.begin(new).map_err(Rejection::Replace)?;
+                self.replaces.generation
             }
             ReplacementStep::Stage { id, sequence, rows } => self.stage(index, id, sequence, rows)?,
             ReplacementStep::Settle { id, generation } => {
                 self.settle(index, id, generation)?;
-                Ok(self.replaces.generation)
+                self.replaces.generation
             }
             ReplacementStep::Forget { ids } => {
                 for staged in ids.into_iter().filter_map(|id| self.replaces.remove_staged(id)) {
                     self.store.discard_staged(index, staged.begun);
                 }
-                Ok(0)
+                0
             }
         };
-        self.has_new_replacements = true;
-        Ok(match result {
-            Ok(affected) => Reply::Written { affected, inserted: 0, log_index: index },
-            Err(rejection) => Reply::Rejected(Rejection::Replace(rejection)),
-        })
+        Ok(Reply::Written { affected, inserted: 0, log_index: index })
     }
 
     /// Stages a part. Returns the number of its records, or 0 for a repeated part.
@@ -58,14 +52,14 @@ impl PartitionMachine {
         id: ReplacementId,
         sequence: u64,
         mut rows: Vec<StoredRow>,
-    ) -> Result<Result<u64, ReplaceRejection>, Fault> {
-        let position = match self.replaces.find_part(id, sequence) {
-            Ok(Some(position)) => position,
-            other => return Ok(other.map(|_| 0)),
+    ) -> ApplyResult<u64> {
+        let Some(position) = self.replaces.find_part(id, sequence).map_err(Rejection::Replace)? else {
+            return Ok(0);
         };
+        // The leader found these rows equal to the stored ones. Another write can have changed those since.
         for row in rows.iter_mut().filter(|row| row.version != 0) {
             if self.store.version_of(&row.key)? != Some(row.version) {
-                return Ok(Err(ReplaceRejection::Changed));
+                return Err(Rejection::Replace(ReplaceRejection::Changed).into());
             }
             row.version = UNCHANGED;
         }
@@ -73,7 +67,7 @@ impl PartitionMachine {
         let count = rows.len() as u64;
         rows.into_iter().try_for_each(|row| self.stage_row(index, position, row))?;
         self.write_full_buffer(index)?;
-        Ok(Ok(count))
+        Ok(count)
     }
 
     fn stage_row(&mut self, index: LogIndex, position: usize, row: StoredRow) -> Result<(), Fault> {

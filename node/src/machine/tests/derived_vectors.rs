@@ -34,7 +34,7 @@ fn by_key(patch: Patch, embedded: Option<&str>) -> Operation {
         unset_vectors: vec![],
         if_version: None,
     };
-    Operation::Patch { patches: vec![row], rules }
+    patch_keys(vec![row], rules)
 }
 
 fn new_text() -> PayloadEdit {
@@ -45,7 +45,7 @@ fn new_text() -> PayloadEdit {
 fn patches_keep_only_vectors_of_the_present_text() {
     let with_vector = Patch::new(1).vector("v", vec![2.0]);
     let filter = Filter::Exists("t".into());
-    let in_steps = FilterPatch { filter: filter.clone(), edit: new_text(), rules: rules(), layout: 0 };
+    let in_steps = FilterPatch { filter: filter.clone(), edit: new_text(), layout: 0 };
     for (operation, expected) in [
         (by_key(Patch::new(1).set("other", "new").set("t", "old"), None), Some(1.0)),
         (by_key(Patch::new(1).set("t", "new"), None), None),
@@ -54,8 +54,20 @@ fn patches_keep_only_vectors_of_the_present_text() {
         (by_key(with_vector.clone().set("t", "new"), Some("new")), Some(2.0)),
         (by_key(with_vector.clone().set("t", "new"), Some("other")), None),
         (by_key(with_vector, Some("older")), Some(1.0)),
-        (Operation::PatchMatching { filter, edit: new_text(), rules: rules(), layout: 0 }, None),
-        (Operation::PatchInSteps(in_steps, PatchStep::Change(vec![1.into()])), None),
+        (
+            Operation::Patch(
+                PatchTarget::Matching(FilterPatch { filter, edit: new_text(), layout: 0 }, None),
+                rules(),
+            ),
+            None,
+        ),
+        (
+            Operation::Patch(
+                PatchTarget::Matching(in_steps, Some(PatchStep::Change(vec![1.into()]))),
+                rules(),
+            ),
+            None,
+        ),
     ] {
         let case = format!("{operation:?}");
         assert_eq!(operation.command_set(), 7);
@@ -63,7 +75,10 @@ fn patches_keep_only_vectors_of_the_present_text() {
         let mut replica = open(dir.path());
         replica.store.declare_vectors(&leader_spec().stored_vectors());
         let record = Record::new(1).field("t", "old").vector("v", vec![1.0]);
-        replica.apply(1, Operation::Upsert(vec![StoredRow::from_domain(&record, &leader_spec()).unwrap()]));
+        replica.apply(
+            1,
+            Operation::Upsert(vec![StoredRow::from_domain(&record, &leader_spec()).unwrap()].into()),
+        );
         assert!(matches!(replica.apply(2, operation), Reply::PerRecord { affected: 1, .. }), "{case}");
         replica.publish(2);
         let view = replica.store.view();
@@ -84,7 +99,8 @@ fn patch_of_a_leader_that_lacks_a_vector_is_rejected() {
     assert_eq!(replica.apply(1, patch()), Reply::Rejected(Rejection::Moved));
     // This leader knows no derived vector at all.
     let mut first = patch();
-    first.rules_mut().unwrap().derived.update(&CollectionSpec::default());
+    let Operation::Patch(_, rules) = &mut first else { panic!("{first:?}") };
+    rules.derived.update(&CollectionSpec::default());
     assert_eq!(first.command_set(), 0);
     assert_eq!(replica.apply(2, first), Reply::Rejected(Rejection::Moved));
 }

@@ -3,14 +3,15 @@
 use flotilla_model::patch::Patch;
 
 use super::*;
-use crate::machine::command::{FilterPatch, PatchRow, PatchStep, PayloadRules, RequestId, WriteCondition};
+use crate::machine::RequestId;
+use crate::machine::command::{FilterPatch, PatchRow, PatchStep, PayloadRules, WriteCondition};
 
 fn row(key: u64, n: i64) -> StoredRow {
     StoredRow::from_domain(&Record::new(key).field("n", n), &CollectionSpec::default()).unwrap()
 }
 
 fn inserts(keys: &[u64]) -> Operation {
-    Operation::UpsertIf(keys.iter().map(|key| (WriteCondition::Absent, row(*key, 1))).collect())
+    upsert_if(keys.iter().map(|key| (WriteCondition::Absent, row(*key, 1))).collect())
 }
 
 impl TestMachine {
@@ -36,7 +37,7 @@ fn decided_reply_survives_restart() {
     assert_eq!(decided_parts(&first), (2, 2, vec![0, 2]));
     let Reply::PerRecord { rejected, .. } = &first else { panic!() };
     assert_eq!((rejected[0].1.version, rejected[1].1.version), (1, 2));
-    replica.apply(3, Operation::Delete(vec![3.into(), 8.into()]));
+    replica.apply(3, Operation::Delete(DeleteTarget::Keys(vec![3.into(), 8.into()])));
     replica.publish(3);
     replica.seal();
     drop(replica);
@@ -54,7 +55,7 @@ fn evicted_rejections_are_reported_as_lost() {
     let mut replica = open(dir.path());
     let key = |n: u64| Key::Text(format!("{n:01000}"));
     let row = |n: u64| StoredRow::from_domain(&Record::new(key(n)), &CollectionSpec::default()).unwrap();
-    let batch = || Operation::UpsertIf((0..1_000).map(|n| (WriteCondition::Absent, row(n))).collect());
+    let batch = || upsert_if((0..1_000).map(|n| (WriteCondition::Absent, row(n))).collect());
     assert_eq!(decided_parts(&replica.request(1, 1, batch())).0, 1_000);
     for serial in 2..=5 {
         assert_eq!(decided_parts(&replica.request(serial, serial, batch())).2.len(), 1_000);
@@ -75,11 +76,14 @@ fn patch_by_filter_is_bounded_and_deduplicated() {
     let dir = tempfile::tempdir().unwrap();
     let mut replica = open(dir.path());
     let rules = || PayloadRules::default();
-    let all = |edit: &Patch| Operation::PatchMatching {
-        filter: Filter::Exists("n".into()),
-        edit: edit.edit.clone(),
-        rules: rules(),
-        layout: 0,
+    let all = |edit: &Patch| {
+        Operation::Patch(
+            PatchTarget::Matching(
+                FilterPatch { filter: Filter::Exists("n".into()), edit: edit.edit.clone(), layout: 0 },
+                None,
+            ),
+            rules(),
+        )
     };
     replica.apply(1, upsert(0..50));
     let deep = Patch::new(0).set("n.below", 1);
@@ -105,15 +109,14 @@ fn patch_by_filter_is_bounded_and_deduplicated() {
         unset_vectors: vec![],
         if_version: None,
     }];
-    let reply = replica.request(22, 4, Operation::Patch { patches, rules: rules() });
+    let reply = replica.request(22, 4, patch_keys(patches, rules()));
     assert_eq!(decided_parts(&reply), (0, 22, vec![0]), "an invalid key has no record");
 }
 
 fn patch_step(layout: u64, step: PatchStep) -> Operation {
     let edit = Patch::new(0).set("m", 1).edit;
-    let patch =
-        FilterPatch { filter: Filter::Exists("n".into()), edit, rules: PayloadRules::default(), layout };
-    Operation::PatchInSteps(patch, step)
+    let patch = FilterPatch { filter: Filter::Exists("n".into()), edit, layout };
+    Operation::Patch(PatchTarget::Matching(patch, Some(step)), PayloadRules::default())
 }
 
 #[test]
@@ -122,7 +125,7 @@ fn patch_steps_test_the_filter_and_stop_after_the_last_step() {
     let mut replica = open(dir.path());
     replica.apply(1, upsert(0..4));
     let without_field = StoredRow::from_domain(&Record::new(1), &CollectionSpec::default()).unwrap();
-    replica.apply(2, Operation::Upsert(vec![without_field]));
+    replica.apply(2, Operation::Upsert(vec![without_field].into()));
     let first = PatchStep::Change(vec![0.into(), 1.into(), 9.into()]);
     assert_eq!(decided_parts(&replica.request(3, 1, patch_step(0, first))), (1, 3, vec![]));
     let after_move = patch_step(1, PatchStep::Change(vec![2.into()]));

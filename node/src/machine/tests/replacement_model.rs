@@ -127,11 +127,11 @@ impl Model {
                     has_vector: false,
                 };
                 keys.iter().for_each(|key| self.change(*key, Some(content), true));
-                Operation::Upsert(keys.iter().map(|key| content.row(*key)).collect())
+                Operation::Upsert(keys.iter().map(|key| content.row(*key)).collect::<Vec<_>>().into())
             }
             2 => {
                 keys.iter().for_each(|key| self.change(*key, None, true));
-                Operation::Delete(keys.into_iter().map(Key::Number).collect())
+                Operation::Delete(DeleteTarget::Keys(keys.into_iter().map(Key::Number).collect()))
             }
             3..5 => self.fill(&keys),
             _ if position >= self.open.len() => {
@@ -174,11 +174,10 @@ impl Model {
             unset_vectors: Vec::new(),
             if_version: None,
         });
-        Operation::Fill {
-            patches: patches.collect(),
-            rules: PayloadRules::default(),
-            options: PatchOptions::default(),
-        }
+        Operation::Patch(
+            PatchTarget::Keys(patches.collect(), PatchOptions::default(), Author::Server),
+            PayloadRules::default(),
+        )
     }
 
     fn stage(&mut self, position: usize, keys: &[u64], random: &mut SmallRng) -> Operation {

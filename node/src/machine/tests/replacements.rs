@@ -62,16 +62,16 @@ fn written(replica: &mut TestMachine, index: LogIndex, body: Operation) -> u64 {
 fn replacement_is_atomic_and_keeps_newer_records() {
     let dir = tempfile::tempdir().unwrap();
     let mut replica = open(dir.path());
-    replica.apply(1, Operation::Upsert(rows(0..6, 7, 0)));
-    replica.apply(2, Operation::Upsert(rows(10..12, 8, 0)));
+    replica.apply(1, Operation::Upsert(rows(0..6, 7, 0).into()));
+    replica.apply(2, Operation::Upsert(rows(10..12, 8, 0).into()));
     replica.publish(2);
     replica.seal();
     assert_eq!(written(&mut replica, 3, begin(A, 7)), 0);
     assert_eq!(written(&mut replica, 4, stage(A, 1, rows(4..7, 7, 1))), 3);
     // Key 10 moves from the other set to this one. Keys 3 and 5 are written after `Begin`, so they stay
     // unchanged.
-    replica.apply(5, Operation::Upsert(rows(5..6, 7, 9)));
-    replica.apply(6, Operation::Upsert(rows(3..4, 7, 9)));
+    replica.apply(5, Operation::Upsert(rows(5..6, 7, 9).into()));
+    replica.apply(6, Operation::Upsert(rows(3..4, 7, 9).into()));
     assert_eq!(written(&mut replica, 7, stage(A, 2, rows(10..11, 7, 1))), 1);
     replica.publish(7);
     let before = stored_records(&replica);
@@ -103,7 +103,7 @@ fn replacement_is_atomic_and_keeps_newer_records() {
 fn later_replacement_wins() {
     let dir = tempfile::tempdir().unwrap();
     let mut replica = open(dir.path());
-    replica.apply(1, Operation::Upsert(rows(0..3, 7, 0)));
+    replica.apply(1, Operation::Upsert(rows(0..3, 7, 0).into()));
     replica.apply(2, begin(A, 7));
     replica.apply(3, begin(B, 7));
     assert_eq!(replica.apply(4, stage(A, 2, rows(1..4, 7, 1))), rejected(ReplaceRejection::OutOfOrder));
@@ -125,7 +125,7 @@ fn later_replacement_wins() {
 fn staged_records_survive_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut replica = open(dir.path());
-    replica.apply(1, Operation::Upsert(rows(0..3, 7, 0)));
+    replica.apply(1, Operation::Upsert(rows(0..3, 7, 0).into()));
     replica.apply(2, begin(A, 7));
     replica.apply(3, stage(A, 1, rows(2..5, 7, 1)));
     replica.apply(4, begin(B, 7));

@@ -13,7 +13,8 @@ use flotilla_model::schema::FieldType;
 use flotilla_storage::test_data::TestRandom;
 
 use super::*;
-use crate::machine::command::{PatchRow, PayloadRules, RequestId, WriteCondition};
+use crate::machine::RequestId;
+use crate::machine::command::{PatchRow, PayloadRules, WriteCondition};
 
 /// The model: version, payload and expiry time of each key.
 #[derive(Clone, Debug, Default)]
@@ -172,14 +173,14 @@ fn row((key, n, expires_at): &NewRecord) -> StoredRow {
 
 fn body(command: &ModelCommand) -> Operation {
     match command {
-        ModelCommand::Upsert(rows) => Operation::Upsert(rows.iter().map(row).collect()),
+        ModelCommand::Upsert(rows) => Operation::Upsert(rows.iter().map(row).collect::<Vec<_>>().into()),
         ModelCommand::If(rows) => {
-            Operation::UpsertIf(rows.iter().map(|(condition, new)| (*condition, row(new))).collect())
+            upsert_if(rows.iter().map(|(condition, new)| (*condition, row(new))).collect())
         }
-        ModelCommand::Delete(keys) => Operation::Delete(keys.clone()),
+        ModelCommand::Delete(keys) => Operation::Delete(DeleteTarget::Keys(keys.clone())),
         ModelCommand::DeleteEqual(n) => {
             let filter = Filter::Equal("n".into(), (*n).into());
-            Operation::DeleteMatching { filter, fields: BTreeMap::new(), layout: 0 }
+            Operation::Delete(DeleteTarget::Matching { filter, fields: BTreeMap::new(), layout: 0 })
         }
         ModelCommand::Patch(patches) => {
             let row = |patch: &Patch| PatchRow {
@@ -189,11 +190,14 @@ fn body(command: &ModelCommand) -> Operation {
                 unset_vectors: Vec::new(),
                 if_version: patch.if_version,
             };
-            Operation::Patch { patches: patches.iter().map(row).collect(), rules: rules() }
+            patch_keys(patches.iter().map(row).collect(), rules())
         }
         ModelCommand::PatchEqual(n, edit) => {
             let filter = Filter::Equal("n".into(), (*n).into());
-            Operation::PatchMatching { filter, edit: edit.clone(), rules: rules(), layout: 0 }
+            Operation::Patch(
+                PatchTarget::Matching(FilterPatch { filter, edit: edit.clone(), layout: 0 }, None),
+                rules(),
+            )
         }
         ModelCommand::Expire(until_ms, keys) => {
             Operation::Expire { until_ms: *until_ms, keys: keys.iter().map(Key::to_bytes).collect() }
@@ -382,9 +386,9 @@ fn random_writes_match_model_on_all_replicas() {
             // The worker's commands do not belong to a client request and are not repeated.
             let is_client_request = !matches!(model_command, ModelCommand::Expire(..));
             let request = is_client_request.then_some(request);
-            let command = Command::new(COLLECTION, request, body(&model_command));
-            let bytes = command.encode().unwrap();
-            assert_eq!(Command::decode(&bytes), Ok(command));
+            let command = || Command::new(COLLECTION, request, body(&model_command));
+            let bytes = command().encode().unwrap();
+            assert_eq!(Command::decode(&bytes), Ok(command()));
             let replies = replicas.each_mut().map(|replica| replica.apply(index, &bytes));
             assert_eq!(replies[0], replies[1], "seed {seed}, {index}: {model_command:?}");
             assert_eq!(model_reply(&replies[0]), expected, "seed {seed}, {index}: {model_command:?}");

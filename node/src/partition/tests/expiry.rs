@@ -20,7 +20,7 @@ async fn expired_records_are_deleted() {
     };
     for first in [0, 60, 120] {
         let records: Vec<Record> = (first..first + 60).map(record).collect();
-        replica.write(None, WriteOperation::Upsert(records.into()), &all_keys()).await.unwrap();
+        replica.write(None, WriteOperation::Upsert(records.into(), None), &all_keys()).await.unwrap();
     }
     let deleted = eventually("expired records are deleted", TEST_TIMEOUT, async || {
         let (count, _) = replica.count(None, linearizable_terms()).await.ok()?;

@@ -7,7 +7,7 @@ use flotilla_model::limits::{CONFLICTS_MAX, PATCH_MATCHES_MAX};
 use flotilla_model::patch::Patch;
 use flotilla_model::record::{Record, Value};
 
-use crate::machine::command::RequestId;
+use crate::machine::RequestId;
 use crate::partition::test_node::{ReplicaTestNode, TEST_TIMEOUT, all_keys};
 use crate::partition::{Replica, WriteOperation, WriteResult};
 use crate::worker;
@@ -35,7 +35,7 @@ async fn patch_changes_more_records_than_one_command() {
             let state = if key % 10 == 0 { 1.into() } else { Value::Map(Default::default()) };
             Record::new(key).field("n", key as i64).field("state", state)
         });
-        let upsert = WriteOperation::Upsert(records.collect::<Vec<_>>().into());
+        let upsert = WriteOperation::Upsert(records.collect::<Vec<_>>().into(), None);
         replica.write(None, upsert, &all_keys()).await.unwrap();
     }
     let change = Patch::new(0).set("state.done", true);
@@ -57,7 +57,7 @@ async fn steps_shrink_for_large_records() {
     let node = open(dir.path()).await;
     let replica = node.replica(1).await.unwrap();
     let records: Vec<Record> = (0..100).map(|key| Record::new(key).field("n", 1)).collect();
-    replica.write(None, WriteOperation::Upsert(records.into()), &all_keys()).await.unwrap();
+    replica.write(None, WriteOperation::Upsert(records.into(), None), &all_keys()).await.unwrap();
     let change = Patch::new(0).set("text", "x".repeat(700_000));
     assert_eq!(patch(&replica, 1, "n = 1", change).await.affected, 100);
     drop(replica);

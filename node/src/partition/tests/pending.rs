@@ -16,7 +16,7 @@ async fn only_records_with_text_and_without_the_vector_are_pending() {
     let records =
         (0..120_u64).map(|key| Record::new(key).field("text", if key % 2 == 0 { "word" } else { " " }));
     replica
-        .write(None, WriteOperation::Upsert(records.collect::<Vec<_>>().into()), &all_keys())
+        .write(None, WriteOperation::Upsert(records.collect::<Vec<_>>().into(), None), &all_keys())
         .await
         .unwrap();
     upsert(&replica, 0..20).await.unwrap();

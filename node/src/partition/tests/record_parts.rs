@@ -27,7 +27,7 @@ fn record(key: u64) -> Record {
 
 async fn write(replica: &Replica, keys: std::ops::Range<u64>) {
     let records = keys.map(record).collect::<Vec<_>>();
-    replica.write(None, WriteOperation::Upsert(records.into()), &all_keys()).await.unwrap();
+    replica.write(None, WriteOperation::Upsert(records.into(), None), &all_keys()).await.unwrap();
 }
 
 /// Writes the records 0 to [`RECORDS`] - 1. Most of them are then in sealed segments, the others in the

@@ -25,9 +25,9 @@ use rand::{Rng as _, SeedableRng as _};
 
 use super::super::Ownership;
 use super::super::ownership::OwnershipState;
-use crate::machine::command::{Command, Operation, RequestId};
+use crate::machine::command::{Command, Operation};
 use crate::machine::moves::{ImportBatch, ImportCursor, MoveStep, PublishedState};
-use crate::machine::{Machine as _, PartitionMachine, Rejection, Reply, WorkerSignals};
+use crate::machine::{Machine as _, PartitionMachine, Rejection, Reply, RequestId, WorkerSignals};
 use crate::worker::slot_moves::{MoveContext, MoveSource, MoveTarget, StepResult};
 
 pub const COLLECTION: CollectionId = CollectionId::from_u128(77);

@@ -10,8 +10,8 @@ use flotilla_model::record::{Key, Record, Value};
 use super::super::super::WriteOperation;
 use super::super::super::admit::{admit, pending_import_end};
 use super::{KEYS, SimulatedCluster, expires_at_ms, key, record};
-use crate::machine::command::{Operation, RequestId, WriteCondition};
-use crate::machine::{RejectedRecord, Rejection, Reply};
+use crate::machine::command::{Operation, UpsertConditions, WriteCondition};
+use crate::machine::{RejectedRecord, Rejection, Reply, RequestId};
 use crate::worker::expiry;
 
 /// A write that a client sends until every partition has acknowledged it.
@@ -145,10 +145,10 @@ impl SimulatedCluster {
             if records.is_empty() {
                 return true;
             }
-            match pending.expect {
-                None => WriteOperation::Upsert(records.into()),
-                Some(expect) => WriteOperation::UpsertIf(vec![expect; records.len()], records.into()),
-            }
+            let conditions = pending
+                .expect
+                .map(|expect| UpsertConditions { by_row: vec![expect; records.len()], ..Default::default() });
+            WriteOperation::Upsert(records.into(), conditions)
         };
         let Ok(ownership) = partition.owned(caller, &newest) else { return false };
         if let Some(step) = pending_import_end(&partition.published_state().moves(), &ownership) {

@@ -1,0 +1,175 @@
+//! Pins the bytes of each layout. Logs of older versions contain them, and older replicas decode them.
+
+use flotilla_model::ids::CollectionId;
+
+use super::*;
+use crate::machine::RequestId;
+
+/// One row with the key `[9]`, no vectors and an empty payload.
+const ROWS: &[u8] = &[1, 1, 9, 0, 1, 0];
+/// The same with the condition `Version(5)`.
+const ROWS_IF: &[u8] = &[1, 2, 5, 1, 9, 0, 1, 0];
+const PATCHES: &[u8] = &[1, 1, 9, 0, 1, 1, b'u', 0, 1, 3, 1, 5];
+const EDIT: &[u8] = &[0, 1, 1, b'u'];
+const RULES: &[u8] = &[0, 1, 1, b'l', 1];
+const FILTER: &[u8] = &[2, 1, 0];
+
+fn filter() -> Filter {
+    Filter::Not(Box::new(Filter::Any(Vec::new())))
+}
+
+fn edit() -> PayloadEdit {
+    PayloadEdit { unset: vec!["u".into()], ..Default::default() }
+}
+
+fn rules() -> PayloadRules {
+    PayloadRules { lenient_fields: ["l".into()].into(), strict: true, ..Default::default() }
+}
+
+fn conditions(filter: Option<Filter>) -> Option<UpsertConditions> {
+    Some(UpsertConditions { by_row: vec![WriteCondition::Version(5)], filter, fields: FieldTypes::new() })
+}
+
+fn upsert(conditions: Option<UpsertConditions>, records_max: Option<u64>) -> Operation {
+    Operation::Upsert(Upsert { rows: vec![StoredRow::of_key(vec![9], 0)], conditions, records_max })
+}
+
+fn patch_keys(condition: Option<Filter>, author: Author) -> Operation {
+    let row =
+        PatchRow { key: vec![9], edit: edit(), vectors: vec![], unset_vectors: vec![3], if_version: Some(5) };
+    Operation::Patch(PatchTarget::Keys(vec![row], PatchOptions { condition, change: None }, author), rules())
+}
+
+fn patch_matching(step: Option<PatchStep>, rules: PayloadRules) -> Operation {
+    Operation::Patch(
+        PatchTarget::Matching(FilterPatch { filter: filter(), edit: edit(), layout: 8 }, step),
+        rules,
+    )
+}
+
+fn delete_matching(filter: Filter) -> Operation {
+    Operation::Delete(DeleteTarget::Matching { filter, fields: FieldTypes::new(), layout: 8 })
+}
+
+fn command(body: Operation) -> Command {
+    Command::new(CollectionId::from_u128(7), Some(RequestId { client: 3, serial: 4, content_hash: 5 }), body)
+}
+
+/// Returns the entry of a [`command`] whose operation consists of these parts.
+fn entry(version: u8, parts: &[&[u8]]) -> Vec<u8> {
+    [&[version, 16][..], &7_u128.to_be_bytes(), &[1, 3, 4, 5], &parts.concat(), &[0]].concat()
+}
+
+#[track_caller]
+fn check(operation: Operation, command_set: u32, entry: Vec<u8>) {
+    assert_eq!(operation.command_set(), command_set);
+    let command = command(operation);
+    assert_eq!(Command::decode(&entry).unwrap(), command);
+    assert_eq!(command.encode().unwrap(), entry);
+}
+
+#[test]
+fn upserts_keep_their_layouts() {
+    check(upsert(None, None), 0, entry(4, &[&[0], ROWS]));
+    check(upsert(conditions(None), None), 0, entry(4, &[&[5], ROWS_IF]));
+    check(upsert(None, Some(99)), 0, entry(4, &[&[10, 99, 0], ROWS]));
+    check(upsert(conditions(None), Some(99)), 0, entry(4, &[&[10, 99, 1], ROWS_IF]));
+    check(upsert(conditions(Some(filter())), None), 1, entry(4, &[&[12], ROWS_IF, FILTER, &[0, 0]]));
+    check(upsert(conditions(Some(filter())), Some(99)), 1, entry(4, &[&[12], ROWS_IF, FILTER, &[0, 1, 99]]));
+}
+
+#[test]
+fn patches_keep_their_layouts() {
+    check(patch_keys(None, Author::User), 0, entry(4, &[&[6], PATCHES, RULES]));
+    check(
+        patch_keys(Some(filter()), Author::User),
+        1,
+        entry(4, &[&[11], PATCHES, RULES, &[1], FILTER, &[0]]),
+    );
+    check(patch_keys(None, Author::Server), 8, entry(6, &[&[14], PATCHES, RULES, &[0, 0]]));
+    check(patch_matching(None, rules()), 0, entry(4, &[&[7], FILTER, EDIT, RULES, &[8]]));
+    let change = patch_matching(Some(PatchStep::Change(vec![Key::Number(9)])), rules());
+    check(change, 4, entry(4, &[&[13], FILTER, EDIT, RULES, &[8, 0, 1, 0, 9]]));
+    let finish = patch_matching(Some(PatchStep::Finish { affected: 2, rejected: 3 }), rules());
+    check(finish, 4, entry(4, &[&[13], FILTER, EDIT, RULES, &[8, 1, 2, 3]]));
+}
+
+#[test]
+fn derived_vectors_follow_the_command() {
+    let derived = DerivedVectors {
+        fields: [(2, vec!["t".into()])].into(),
+        slots: 3,
+        text_hashes: [((0, 2), 77)].into(),
+    };
+    let mut entry = entry(4, &[&[7], FILTER, EDIT, RULES, &[8]]);
+    entry.extend([1, 2, 1, 1, b't', 3, 1, 0, 2, 77]);
+    check(patch_matching(None, PayloadRules { derived, ..rules() }), 7, entry);
+}
+
+#[test]
+fn other_operations_keep_their_layouts() {
+    check(Operation::Delete(DeleteTarget::Keys(vec![Key::Number(9)])), 0, entry(4, &[&[1, 1, 0, 9]]));
+    check(Operation::Digest { deep: true }, 0, entry(4, &[&[2, 1]]));
+    check(delete_matching(filter()), 0, entry(4, &[&[3], FILTER, &[0, 8]]));
+    check(Operation::Move(MoveStep::Freeze { id: 5 }), 0, entry(4, &[&[4, 2, 5]]));
+    check(Operation::Move(MoveStep::RaiseVersions { id: 5, version_max: 6 }), 8, entry(6, &[&[4, 9, 5, 6]]));
+    check(Operation::Expire { until_ms: 5, keys: vec![vec![9]] }, 0, entry(4, &[&[8, 5, 1, 1, 9]]));
+    let stage = |version| {
+        Operation::Replace(ReplacementStep::Stage {
+            id: (2, 3),
+            sequence: 4,
+            rows: vec![StoredRow::of_key(vec![9], version)],
+        })
+    };
+    check(stage(0), 0, entry(4, &[&[9, 1, 2, 3, 4], ROWS]));
+    check(stage(5), 8, entry(6, &[&[9, 1, 2, 3, 4], &[1, 10, 0xff], &5_u64.to_le_bytes(), &[9, 0, 1, 0]]));
+}
+
+#[test]
+fn long_words_count_only_in_commands_of_the_newer_version() {
+    let words = |query| {
+        Filter::All(vec![Filter::Not(Box::new(Filter::Match { field: "t".to_owned(), query, any: false }))])
+    };
+    let delete = |query| command(delete_matching(words(query)));
+    assert_eq!(delete("a".repeat(39)).encode().unwrap()[0], VERSION, "older replicas can decode it");
+    let long = || format!("commit {}", "a".repeat(40));
+    assert_eq!(delete(long()).body.command_set(), 1, "the leader waits until all replicas are upgraded");
+    let mut bytes = delete(long()).encode().unwrap().to_vec();
+    assert_eq!(Command::decode(&bytes).unwrap(), delete(long()));
+    bytes[0] = VERSION;
+    assert_eq!(Command::decode(&bytes).unwrap(), delete(format!("commit {}", " ".repeat(40))));
+    // Version 0.1.0 lacks this layout.
+    let patch = || command(patch_keys(Some(words(long())), Author::User));
+    let bytes = patch().encode().unwrap();
+    assert_eq!((bytes[0], Command::decode(&bytes).unwrap()), (VERSION, patch()));
+}
+
+#[test]
+fn empty_vectors_wait_for_upgraded_replicas() {
+    for (values, expected) in [(vec![0.0; 2], 0), (Vec::new(), 7)] {
+        let vectors = vec![StoredVector { ordinal: 0, norm: 1.0, values }];
+        let row = StoredRow { vectors, ..StoredRow::of_key(vec![1], 0) };
+        assert_eq!(Operation::Upsert(vec![row].into()).command_set(), expected);
+    }
+}
+
+#[test]
+fn newer_filters_wait_for_upgraded_replicas() {
+    assert_eq!(filter_command_set(&Filter::Except("a".into(), vec![1.into(); 10_001])), 6);
+    assert_eq!(filter_command_set(&Filter::In("a".into(), vec!["2026-01-31".into(); 1_024])), 6);
+    let wide = vec!["a = 1"; SMALL_FILTER_NODES_MAX].join(" or ");
+    for (text, expected) in [
+        ("a = 1 and b !~ '*x'", [0, 1, 1]),
+        ("a = 1 and b !~* '*x'", [4, 4, 4]),
+        ("not slice(0, 2)", [6, 6, 6]),
+        (&wide, [6, 6, 6]),
+    ] {
+        let filter = flotilla_model::filter::text::parse(text).unwrap();
+        let operations = [
+            delete_matching(filter.clone()),
+            patch_keys(Some(filter.clone()), Author::User),
+            upsert(conditions(Some(filter)), None),
+        ];
+        assert_eq!(operations.each_ref().map(Operation::command_set), expected, "{text}");
+    }
+}
