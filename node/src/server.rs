@@ -480,19 +480,9 @@ impl Node {
     }
 
     /// Prometheus collector of the node's metrics.
-    pub fn metrics(&self) -> metrics::NodeMetrics {
-        let registry = self.registry.clone();
-        let meta = self.meta.clone();
-        let timings = self.timings.clone();
-        metrics::NodeMetrics::new(
-            registry,
-            meta,
-            self.lanes.clone(),
-            self.divergence_checker.divergences(),
-            timings,
-            self.policy_failures.clone(),
-        )
-    }
+pub fn metrics(&self) -> metrics::NodeMetrics {
+metrics::NodeMetrics { registry: self.registry.clone(), meta: self.meta.clone(), lanes: self.lanes.clone(), divergences: self.divergence_checker.divergences(), policy_failures: self.policy_failures.clone(), timings: self.timings.clone() }
+}
 
     /// Latency histograms of reads and writes; exported separately from [`Node::metrics`].
     pub fn timings(&self) -> Option<LatencyHistograms> {
