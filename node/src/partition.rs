@@ -41,7 +41,6 @@ pub mod staging;
 pub mod stopped;
 #[cfg(test)]
 mod test_node;
-mod unknown_fields;
 pub mod usage;
 mod views;
 mod write;
@@ -56,7 +55,7 @@ use bytes::Bytes;
 use flotilla_env::{clock, task};
 use flotilla_index::Device;
 use flotilla_log::Lanes;
-use flotilla_model::ids::{CollectionId, LogIndex, NodeId, PartitionId};
+use flotilla_model::ids::{CollectionId, LogIndex, PartitionId};
 use flotilla_model::placement::CollectionPlacement;
 use flotilla_model::projection::Projection;
 use flotilla_model::record::Key;
@@ -64,15 +63,12 @@ use flotilla_model::schema::{CollectionSpec, check_max};
 use flotilla_port::budget::Reservation;
 use flotilla_proto::api_error::ApiError;
 use flotilla_query::KeyRange;
-use flotilla_raft::handler::RaftHandler;
-use flotilla_raft::peers::Peers;
 use flotilla_raft::{self, Group, GroupStart, snapshot_receiver};
 use flotilla_storage::store::{self, Store, StoreStatus};
 use flotilla_storage::{Fault, Quarantine, SegmentView, cancellation};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-pub use self::aggregate::AggregateQuery;
 use self::lag::ReplicaLag;
 pub use self::ownership::Ownership;
 use self::ownership::OwnershipState;
@@ -86,12 +82,10 @@ pub use self::record_batch::RecordBatch;
 use self::record_encoder::RecordEncoder;
 pub use self::scan::{RecordPage, ScanQuery, ScanStart};
 pub use self::search::PartitionSearchResult;
-use self::usage::RunningRead;
 use self::views::ViewCache;
 pub use self::write::{ComputedVectors, WriteOperation, WriteResult};
-use crate::machine::command::Operation;
-use crate::machine::moves::{MoveStep, PublishedState, StepRejection};
-use crate::machine::{DIGEST_VIEW_AGE_MAX, Digests, PartitionMachine, Rejection, Reply, WorkerSignals};
+use crate::machine::moves::PublishedState;
+use crate::machine::{DIGEST_VIEW_AGE_MAX, Digests, PartitionMachine, WorkerSignals};
 use crate::resources::ResourceLimits;
 use crate::worker::{self, Worker};
 
@@ -146,27 +140,22 @@ pub struct Replica {
     id: PartitionId,
     collection: CollectionId,
     folder: PathBuf,
-    store: Arc<Store>,
+    pub(crate) store: Arc<Store>,
     group: Arc<Group>,
     published_state: Arc<PublishedState>,
     ownership: OwnershipState,
-    views: Arc<ViewCache>,
+    pub(crate) views: Arc<ViewCache>,
     lag: ReplicaLag,
     recall: Arc<RecallMonitor>,
     fill_states: FillStates,
-    device: Arc<dyn Device>,
-    read_permits: Arc<Semaphore>,
-    /// Number of reads that are computing now.
-    computing: Arc<AtomicU64>,
+    /// Each read holds a clone while it computes.
+    computing: Arc<()>,
     /// Whether the last short search took long, probably because its data was not in memory.
     is_cold: AtomicBool,
-    resources: Arc<ResourceLimits>,
-    query_cache: Arc<QueryCache>,
-    quotas: Arc<StorageQuotas>,
-    worker: Arc<Worker>,
+    pub(crate) worker: Arc<Worker>,
     digests: Arc<Digests>,
     quarantine: Arc<Quarantine>,
-    peers: Arc<Peers>,
+    shared: ReplicaContext,
     maintenance: Mutex<Option<task::JoinHandle<()>>>,
     /// Whether a request has used the replica since the last call of [`Replica::take_was_used`].
     was_used: AtomicBool,
@@ -200,9 +189,7 @@ impl Replica {
         });
         let (store, restored, quarantine) = opened.await.map_err(|_| Fault::Cancelled)??;
         let store = Arc::new(store);
-        let quarantine = Arc::new(quarantine);
-        let signals = WorkerSignals { quarantine: quarantine.clone(), ..WorkerSignals::default() };
-        let digests = signals.digests.clone();
+        let signals = WorkerSignals { quarantine: Arc::new(quarantine), ..WorkerSignals::default() };
         let machine = PartitionMachine::new(collection, store.clone(), restored, signals.clone())?;
         let published_state = machine.published_state();
         let is_created_alone = matches!(&start, GroupStart::Create(replicas) if replicas.len() == 1);
@@ -218,30 +205,14 @@ impl Replica {
         {
             tracing::warn!(partition = id.0, %error, "opened a replica that has not finished its log replay");
         }
-        let permits = shared.work_permits.clone();
-        let options = shared.worker;
-        let worker = Worker::start(
-            collection,
-            store.clone(),
-            group.clone(),
-            signals,
-            permits,
-            options,
-            &shared.device,
-        );
+        let ReplicaContext { work_permits, worker: options, device, .. } = shared.clone();
+        let worker =
+            Worker::start(collection, store.clone(), group.clone(), &signals, work_permits, options, &device);
         let worker = Arc::new(worker);
         let views = Arc::<ViewCache>::default();
-        let maintenance = run_maintenance(
-            group.clone(),
-            worker.clone(),
-            quarantine.clone(),
-            digests.clone(),
-            views.clone(),
-        );
+        let maintenance = run_maintenance(group.clone(), worker.clone(), signals.clone(), views.clone());
         let maintenance = Mutex::new(Some(task::spawn(maintenance)));
         let recall = RecallMonitor::new(shared.recall.clone());
-        let read_permits = shared.read_permits.clone();
-        let peers = shared.home.peers.clone();
         Ok(Replica {
             id,
             collection,
@@ -254,17 +225,12 @@ impl Replica {
             lag: ReplicaLag::default(),
             recall,
             fill_states: FillStates::default(),
-            device: shared.device.clone(),
-            read_permits,
             computing: Arc::default(),
             is_cold: AtomicBool::new(false),
-            resources: shared.resources.clone(),
-            query_cache: shared.query_cache.clone(),
-            quotas: shared.quotas.clone(),
             worker,
-            digests,
-            quarantine,
-            peers,
+            digests: signals.digests,
+            quarantine: signals.quarantine,
+            shared: shared.clone(),
             maintenance,
             was_used: AtomicBool::new(true),
             requests: AtomicU64::new(0),
@@ -274,11 +240,6 @@ impl Replica {
     /// Returns the Raft group.
     pub fn group(&self) -> &Group {
         &self.group
-    }
-
-    /// Returns the handler for Raft calls from other replicas.
-    pub fn raft_handler(&self) -> Arc<dyn RaftHandler> {
-        self.group.clone()
     }
 
     /// Returns the partition's ID.
@@ -305,11 +266,6 @@ impl Replica {
     /// Applies a newer placement of the collection.
     pub fn apply_placement(&self, placement: &CollectionPlacement) {
         self.ownership.apply(Ownership::of(placement, self.id));
-    }
-
-    /// Copies the ownership state of `former`, the same replica before it was reopened.
-    pub fn copy_ownership_from(&self, former: &Replica) {
-        self.ownership.copy_from(&former.ownership);
     }
 
     /// Returns the partition's ownership according to the newest placement that this node has applied.
@@ -343,35 +299,6 @@ impl Replica {
         self.quarantine_reason().map_or(Ok(()), |reason| Err(registry::quarantined(self.id, reason)))
     }
 
-    /// Proposes a step of a slot move. Returns its log index, or the reason for its rejection by the state
-    /// machine.
-    pub async fn propose_move_step(
-        &self,
-        step: MoveStep,
-    ) -> Result<Result<LogIndex, StepRejection>, ApiError> {
-        match self.propose(None, Operation::Move(step)).await? {
-            Reply::Written { log_index, .. } => Ok(Ok(log_index)),
-            Reply::Rejected(Rejection::Step(rejection)) => Ok(Err(rejection)),
-            other => Err(self.reply_to_error(other)),
-        }
-    }
-
-    /// Returns the partition's leader, if this replica has seen one.
-    pub fn leader(&self) -> Option<NodeId> {
-        self.group.leader()
-    }
-
-    /// Returns the log index that a linearizable read must reach; `None` unless this node leads the
-    /// partition.
-    pub async fn read_index(&self) -> Option<LogIndex> {
-        self.group.read_index().await.ok()
-    }
-
-    /// Returns the replica's lag behind its leader.
-    pub fn lag(&self) -> &ReplicaLag {
-        &self.lag
-    }
-
     /// Returns the existing records in the order of `keys`, encoded for the wire, and the view's log index.
     pub async fn get(
         &self,
@@ -397,12 +324,7 @@ impl Replica {
             }
             Ok(reader.finish())
         };
-        let records = if is_short {
-            read().map_err(|fault| self.read_failed(&fault))?
-        } else {
-            self.compute(move |_| read()).await?
-        };
-        Ok((records?, log_index))
+        Ok((self.compute_unless_cheap(is_short, read).await??, log_index))
     }
 
     /// Calls `visit` with each key that the partition owns and that exists in the current local state, in
@@ -444,19 +366,9 @@ impl Replica {
         (rate, eta.filter(|_| status.stale_records == 0))
     }
 
-    /// Returns the sizes of the indexes of a vector, one for each segment that has one.
-    pub fn index_sizes(&self, vector: &str) -> Vec<flotilla_storage::IndexSize> {
-        self.store.index_sizes(vector)
-    }
-
     /// Returns the target and the measured recall of each vector with an approximate index.
     pub fn recall_estimates(&self, status: &StoreStatus) -> BTreeMap<String, RecallEstimate> {
         self.recall.estimates(&self.store.spec(), status.records)
-    }
-
-    /// Returns the group's (term, last log index, purged log index), and the applied log index.
-    pub fn log_positions(&self) -> ((u64, LogIndex, LogIndex), LogIndex) {
-        (self.group.log_metrics(), self.group.applied())
     }
 
     /// Runs `work` on a CPU thread, within the node's limit for reads. Its argument returns true after a
@@ -468,6 +380,19 @@ impl Replica {
         Box::pin(self.compute_shared(Arc::new(()), false, work)).await
     }
 
+    /// Runs a cheap read on the calling task, where it saves two switches between threads.
+    async fn compute_unless_cheap<T: Send + 'static>(
+        &self,
+        is_cheap: bool,
+        read: impl FnOnce() -> Result<T, Fault> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        if is_cheap {
+            read().map_err(|fault| self.read_failed(&fault))
+        } else {
+            self.compute(|_| read()).await
+        }
+    }
+
     /// Like [`Replica::compute`], but `work` is canceled only when all holders of `alive` have dropped it.
     /// Short work runs on the calling thread.
     async fn compute_shared<T: Send + 'static>(
@@ -476,11 +401,11 @@ impl Replica {
         is_short: bool,
         work: impl FnOnce(&dyn Fn() -> bool) -> Result<T, Fault> + Send + 'static,
     ) -> Result<T, ApiError> {
-        let waiting = self.resources.load().count_waiting();
-        let permit = self.read_permits.clone().acquire_owned().await;
+        let waiting = self.shared.resources.load().count_waiting();
+        let permit = self.shared.read_permits.clone().acquire_owned().await;
         drop(waiting);
         let permit = permit.map_err(|_| ApiError::Unavailable("the node is stopping".to_owned()))?;
-        let running = RunningRead::new(&self.computing);
+        let running = self.computing.clone();
         let callers = Arc::downgrade(&alive);
         let work = move || {
             let _guards = (permit, running);
@@ -529,10 +454,10 @@ impl Replica {
 async fn run_maintenance(
     group: Arc<Group>,
     worker: Arc<Worker>,
-    quarantine: Arc<Quarantine>,
-    digests: Arc<Digests>,
+    signals: WorkerSignals,
     views: Arc<ViewCache>,
 ) {
+    let WorkerSignals { quarantine, digests, .. } = signals;
     let view_expiry = async {
         loop {
             views.wait_for_view().await;

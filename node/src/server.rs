@@ -72,7 +72,7 @@ pub use self::options::{ClusterOptions, Options};
 use self::pressure::PressureController;
 use self::rollback::{RollbackRecovery, StoredMarks};
 use crate::partition::backup_runner::BackupRunner;
-use crate::partition::divergence::{DivergenceChecker, OnDivergent};
+use crate::partition::divergence::DivergenceChecker;
 use crate::partition::hibernation::run_hibernation;
 use crate::partition::query_cache::QueryCache;
 use crate::partition::recall::RecallSampling;
@@ -82,8 +82,8 @@ use crate::resources::ResourceLimits;
 use crate::resources::reserve_file::ReserveFile;
 pub use crate::service::CollectionDefaults;
 use crate::service::{
-    BackupService, MetaService, MovePlanner, NodeReporter, PeerService, RaftService, ShardService,
-    WriteStreamService, relay,
+    BackupService, MetaService, MovePlanner, NodeHandles, NodeReporter, PeerService, RaftService,
+    ShardService, WriteStreamService, relay,
 };
 use crate::worker;
 
@@ -95,7 +95,6 @@ pub struct Node {
     meta: Arc<MetaGroup>,
     registry: Arc<Registry>,
     peers: Arc<Peers>,
-    mover: Arc<MovePlanner>,
     reporter: Arc<NodeReporter>,
     divergence_checker: Arc<DivergenceChecker>,
     tasks: Mutex<Vec<task::JoinHandle<()>>>,
@@ -186,6 +185,7 @@ impl Node {
         let partitions = folder.path().join("partitions");
         let registry = Arc::new(Registry::new(partitions, lanes.clone(), shared));
         let member = options.member(folder.uuid(), node_id);
+        let handles = NodeHandles { registry: registry.clone(), meta: meta.clone(), peers: peers.clone() };
         let mut tasks = Vec::new();
         let join_rejection = join::JoinRejection::default();
         let heartbeat = Duration::from_millis(options.raft.heartbeat_ms);
@@ -207,59 +207,29 @@ impl Node {
             if is_restart {
                 peers.update_addresses(&meta.map());
             }
-            let caller = ContactCaller {
-                registry: registry.clone(),
-                meta: meta.clone(),
-                peers: peers.clone(),
-                heartbeat,
-            };
+            let NodeHandles { registry, meta, peers } = handles.clone();
+            let caller = ContactCaller { registry, meta, peers, heartbeat };
             tasks.push(task::spawn(caller.clone().run()));
             let recovery = Arc::new(RollbackRecovery::new(caller, folder.path().to_owned(), marks));
             tasks.push(task::spawn(rollback.insert(recovery).clone().run()));
-            let seeds = options.cluster.map(|cluster| cluster.seeds).unwrap_or_default();
-            tasks.push(task::spawn(recovery::remove_lost_nodes(meta.clone(), lost)));
-            tasks.push(task::spawn(join::announce(
-                meta.clone(),
-                registry.clone(),
-                member,
-                membership,
-                seeds,
-                peers.clone(),
-                join_rejection.clone(),
-            )));
+            let seeds = options.cluster.as_ref().map(|cluster| cluster.seeds.clone()).unwrap_or_default();
+            tasks.push(task::spawn(recovery::remove_lost_nodes(handles.meta.clone(), lost)));
+            let announce = join::announce(handles.clone(), member, membership, seeds, join_rejection.clone());
+            tasks.push(task::spawn(announce));
         }
         let withheld = u32::try_from(threads * 2).unwrap_or(u32::MAX);
         let pressure = PressureController::new(registry.clone(), read_permits, withheld);
         tasks.push(task::spawn(pressure.run()));
-        let disk = DiskController::new(registry.clone(), lanes.clone(), folder.path(), reserve_file);
+        let disk = DiskController::new(registry.clone(), folder.path(), reserve_file);
         tasks.push(task::spawn(disk.run(options.worker.reclaim_after)));
-        let mover = Arc::new(MovePlanner::new(registry.clone(), meta.clone(), peers.clone()));
         tasks.push(task::spawn(registry.clone().follow_map(meta.watch())));
-        let members = MembershipReconciler::new(registry.clone(), meta.clone(), peers.clone(), options.slots);
-        tasks.push(task::spawn(members.run()));
-        let meta_options = meta_controller::Options {
-            growth: options.growth,
-            classes: options.tenant_classes,
-            autoscale: options.autoscale,
-            healing: options.healing,
-        };
-        let meta_controller =
-            MetaController::new(registry.clone(), meta.clone(), peers.clone(), mover.clone(), meta_options);
-        tasks.push(task::spawn(meta_controller.run()));
+        tasks.push(task::spawn(MembershipReconciler::new(handles.clone(), options.slots).run()));
+        let mover = MovePlanner { node: handles.clone() };
+        tasks.push(task::spawn(MetaController { node: handles, mover, options: options.clone() }.run()));
         tasks.push(task::spawn(lag::measure_lag(registry.clone(), peers.clone(), options.lag)));
         tasks.push(task::spawn(run_hibernation(registry.clone(), peers.clone(), heartbeat)));
         tasks.push(task::spawn(apply_copy_rate(meta.clone(), context.throttle)));
-        // Only logs: the divergent replica quarantines itself, and `MetaController` rebuilds it.
-        let on_divergent: OnDivergent = Arc::new(|partition, node| {
-            tracing::error!(partition = partition.0, node = node.0, "a replica differs from the others");
-        });
-        let divergence_checker = DivergenceChecker::new(
-            node_id,
-            registry.clone(),
-            peers.clone(),
-            options.divergence,
-            on_divergent,
-        );
+        let divergence_checker = DivergenceChecker::new(registry.clone(), peers.clone(), options.divergence);
         let divergence_checker = Arc::new(divergence_checker);
         tasks.push(task::spawn(divergence_checker.clone().run()));
         let max_lag = Duration::from_millis(options.lag.max_lag_ms);
@@ -267,13 +237,12 @@ impl Node {
         let timings =
             LatencyHistograms::new("flotilla_partition_duration_seconds", help, &["partition", "class"]).ok();
         Ok(Node {
-            reporter: Arc::new(NodeReporter::new(registry.clone(), lanes.clone(), folder.path())),
+            reporter: Arc::new(NodeReporter::new(registry.clone(), folder.path())),
             folder,
             lanes,
             meta,
             registry,
             peers,
-            mover,
             divergence_checker,
             tasks: Mutex::new(tasks),
             defaults: options.defaults,
@@ -313,7 +282,12 @@ impl Node {
 
     /// The service for reads and writes of partitions, for a router in the same process.
     pub fn shard(&self) -> ShardService {
-        ShardService::new(self.registry.clone(), self.meta.clone(), self.max_lag, self.timings.clone())
+        let NodeHandles { registry, meta, .. } = self.handles();
+        ShardService { registry, meta, max_lag: self.max_lag, timings: self.timings.clone() }
+    }
+
+    fn handles(&self) -> NodeHandles {
+        NodeHandles { registry: self.registry.clone(), meta: self.meta.clone(), peers: self.peers.clone() }
     }
 
     /// Services for routers, without access control: wrap them with [`guarded`].
@@ -322,44 +296,21 @@ impl Node {
     }
 
     fn own_routes(&self) -> Routes {
-        let shard = ShardServer::new(self.shard());
-        let meta = MetaService::new(
-            self.registry.clone(),
-            self.meta.clone(),
-            self.peers.clone(),
-            self.mover.clone(),
-            self.reporter.clone(),
-            self.defaults,
-        );
-        let meta = MetaServer::new(meta);
+        let mover = MovePlanner { node: self.handles() };
+        let meta = MetaService {
+            node: self.handles(),
+            mover,
+            reporter: self.reporter.clone(),
+            defaults: self.defaults,
+        };
         let writes = WritesServer::new(WriteStreamService::new(self.shard(), self.meta.clone()));
-        let backups =
-            BackupService::new(self.shard(), self.registry.clone(), self.meta.clone(), self.folder.path());
-        Routes::new(
-            shard.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX),
-        )
-        .add_service(
-            meta.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX),
-        )
-        .add_service(
-            writes.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX),
-        )
-        .add_service(BackupsServer::new(backups).max_decoding_message_size(MESSAGE_BYTES_MAX))
-    }
-
-    /// Services for other nodes, without access control: wrap them with [`guarded`].
-    pub fn peer_routes(&self) -> Routes {
-        let registry = self.registry.clone();
-        let meta = self.meta.clone();
-        let peers = self.peers.clone();
-        let raft = RaftServer::new(RaftService::new(registry.clone(), meta.clone(), peers.clone()));
-        let peer = PeerServer::new(PeerService::new(registry, meta, peers));
-        Routes::new(
-            raft.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX),
-        )
-        .add_service(
-            peer.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX),
-        )
+        let backups = BackupsServer::new(BackupService::new(self.shard(), self.folder.path()));
+        let shard = ShardServer::new(self.shard());
+        let max = MESSAGE_BYTES_MAX;
+        Routes::new(shard.max_decoding_message_size(max).max_encoding_message_size(max))
+            .add_service(MetaServer::new(meta).max_decoding_message_size(max).max_encoding_message_size(max))
+            .add_service(writes.max_decoding_message_size(max).max_encoding_message_size(max))
+            .add_service(backups.max_decoding_message_size(max))
     }
 
     /// Services for routers, with access control.
@@ -367,14 +318,15 @@ impl Node {
         guarded(self.routes(), Rights::DATA, None)
     }
 
-    /// Services for other nodes, with access control.
+    /// Returns the services for other nodes, behind the checks of the peer port.
     pub fn guarded_peer_routes(&self) -> Routes {
+        let raft = RaftServer::new(RaftService::new(self.handles()));
+        let peer = PeerServer::new(PeerService { node: self.handles() });
+        let max = MESSAGE_BYTES_MAX;
+        let routes = Routes::new(raft.max_decoding_message_size(max).max_encoding_message_size(max))
+            .add_service(peer.max_decoding_message_size(max).max_encoding_message_size(max));
         let relayed = guarded(self.own_routes(), Rights::DATA, self.trust.node_authenticator());
-        relay::receiving(
-            guarded(self.peer_routes(), Rights::PEER, self.trust.node_authenticator()),
-            self.id(),
-            relayed,
-        )
+        relay::receiving(guarded(routes, Rights::PEER, self.trust.node_authenticator()), self.id(), relayed)
     }
 
     /// Transfers the leaderships to other nodes, as far as possible within `timeout`.
@@ -480,9 +432,16 @@ impl Node {
     }
 
     /// Prometheus collector of the node's metrics.
-pub fn metrics(&self) -> metrics::NodeMetrics {
-metrics::NodeMetrics { registry: self.registry.clone(), meta: self.meta.clone(), lanes: self.lanes.clone(), divergences: self.divergence_checker.divergences(), policy_failures: self.policy_failures.clone(), timings: self.timings.clone() }
-}
+    pub fn metrics(&self) -> metrics::NodeMetrics {
+        metrics::NodeMetrics {
+            registry: self.registry.clone(),
+            meta: self.meta.clone(),
+            lanes: self.lanes.clone(),
+            divergences: self.divergence_checker.divergences(),
+            policy_failures: self.policy_failures.clone(),
+            timings: self.timings.clone(),
+        }
+    }
 
     /// Latency histograms of reads and writes; exported separately from [`Node::metrics`].
     pub fn timings(&self) -> Option<LatencyHistograms> {

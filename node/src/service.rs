@@ -3,16 +3,16 @@
 mod appends;
 mod backups;
 mod compaction;
-pub mod digests;
+pub(crate) mod digests;
 pub mod former_process;
 mod fulltext;
 mod joining;
 mod meta;
 mod moves;
-pub mod node_status;
+mod node_handles;
+pub(crate) mod node_status;
 mod peer;
 mod raft;
-mod raft_groups;
 mod read_request;
 pub mod relay;
 mod replace;
@@ -28,19 +28,24 @@ mod write_stream;
 
 use std::time::Duration;
 
+use flotilla_model::Violation;
+use flotilla_model::ids::CollectionId;
+use flotilla_proto::api_error::ApiError;
 use flotilla_proto::call_timeout;
 use futures::FutureExt as _;
-use tonic::{Request, Status};
+use tonic::{Request, Response, Status};
 
-pub use self::backups::BackupService;
-pub use self::joining::JoiningPeerService;
-pub use self::meta::{CollectionDefaults, MetaService};
-pub use self::moves::MovePlanner;
-pub use self::peer::PeerService;
-pub use self::raft::RaftService;
-pub use self::report::NodeReporter;
+pub(crate) use self::backups::BackupService;
+pub(crate) use self::joining::JoiningPeerService;
+pub use self::meta::CollectionDefaults;
+pub(crate) use self::meta::MetaService;
+pub(crate) use self::moves::MovePlanner;
+pub(crate) use self::node_handles::NodeHandles;
+pub(crate) use self::peer::PeerService;
+pub(crate) use self::raft::RaftService;
+pub(crate) use self::report::NodeReporter;
 pub use self::shard::ShardService;
-pub use self::write_stream::WriteStreamService;
+pub(crate) use self::write_stream::WriteStreamService;
 
 /// Timeout of calls without a deadline.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(30);
@@ -55,15 +60,28 @@ fn time_left<T>(request: &Request<T>) -> Duration {
 /// Runs `work` with a timeout.
 fn with_timeout<T>(
     timeout: Duration,
-    work: impl Future<Output = Result<T, flotilla_proto::api_error::ApiError>>,
+    work: impl Future<Output = Result<T, ApiError>>,
 ) -> impl Future<Output = Result<T, Status>> {
     // Not an async function: its future would contain `work` twice.
     tokio::time::timeout(timeout, work).map(move |result| match result {
         Ok(value) => value.map_err(Status::from),
-        Err(_) => Err(flotilla_proto::api_error::ApiError::DeadlineExceeded(format!(
-            "the call timed out after {} ms",
-            timeout.as_millis()
-        ))
-        .into()),
+        Err(_) => {
+            Err(ApiError::DeadlineExceeded(format!("the call timed out after {} ms", timeout.as_millis()))
+                .into())
+        }
     })
+}
+
+type RpcResult<T> = Result<Response<T>, Status>;
+
+/// Returns the result of `work` as the response, or an error after the timeout.
+fn respond<T>(
+    timeout: Duration,
+    work: impl Future<Output = Result<T, ApiError>>,
+) -> impl Future<Output = RpcResult<T>> {
+    with_timeout(timeout, work).map(|result| result.map(Response::new))
+}
+
+fn parse_id(field: &str, text: &str) -> Result<CollectionId, Violation> {
+    text.parse().map_err(|_| Violation::new(field, format!("`{text}` is not an id")))
 }

@@ -135,7 +135,6 @@ enum Track {
 /// The background worker of a replica.
 pub struct Worker {
     state: Arc<WorkerState>,
-    done: watch::Receiver<u64>,
     tasks: Mutex<Vec<task::JoinHandle<()>>>,
 }
 
@@ -183,13 +182,12 @@ impl Worker {
         collection: CollectionId,
         store: Arc<Store>,
         group: Arc<Group>,
-        signals: WorkerSignals,
+        signals: &WorkerSignals,
         permits: WorkPermits,
         options: Options,
         device: &Arc<dyn Device>,
     ) -> Worker {
-        let WorkerSignals { frozen: wake, freeze_wanted, quarantine, .. } = signals;
-        let (done, done_receiver) = watch::channel(0);
+        let WorkerSignals { frozen: wake, freeze_wanted, quarantine, .. } = signals.clone();
         let state = Arc::new(WorkerState {
             collection,
             store,
@@ -202,7 +200,7 @@ impl Worker {
             indexing: Progress::on_device(device.clone()),
             merging: Progress::on_device(device.clone()),
             build_rate: BuildRate::default(),
-            done,
+            done: watch::Sender::new(0),
             freeze_wanted,
             quarantine,
             options,
@@ -217,8 +215,7 @@ impl Worker {
         let tracks = [Track::Sealing, Track::Indexing, Track::Merging, Track::Reclaiming];
         let mut tasks: Vec<_> = tracks.map(|track| task::spawn(state.clone().run_track(track))).into();
         tasks.push(task::spawn(state.clone().expire()));
-        let tasks = Mutex::new(tasks);
-        Worker { state, done: done_receiver, tasks }
+        Worker { state, tasks: Mutex::new(tasks) }
     }
 
     /// Waits while the store's background work is too far behind. This limits memory usage and the rows that
@@ -230,7 +227,7 @@ impl Worker {
         if self.state.store.write_stall().is_none() {
             return Ok(());
         }
-        let mut done = self.done.clone();
+        let mut done = self.state.done.subscribe();
         let caught_up = async {
             loop {
                 done.borrow_and_update();
@@ -242,18 +239,14 @@ impl Worker {
         if tokio::time::timeout(self.state.options.behind_max, caught_up).await.is_ok() {
             return Ok(());
         }
-        match self.state.store.write_stall() {
-            None => Ok(()),
-            Some(stall) => Err(ApiError::Exhausted {
-                what: match stall {
-                    WriteStall::Sealing => "too many rows wait to be written to disk".to_owned(),
-                    WriteStall::Indexing(waiting) => {
-                        format!("{waiting} vectors of the partition wait for their index")
-                    }
-                },
-                retry_after: RETRY_AFTER,
-            }),
-        }
+        let what = match self.state.store.write_stall() {
+            None => return Ok(()),
+            Some(WriteStall::Sealing) => "too many rows wait to be written to disk".to_owned(),
+            Some(WriteStall::Indexing(count)) => {
+                format!("{count} vectors of the partition wait for their index")
+            }
+        };
+        Err(ApiError::Exhausted { what, retry_after: RETRY_AFTER })
     }
 
     /// Returns the indexing rate in vectors per second, and the estimated time to index `waiting` vectors;
@@ -437,14 +430,10 @@ impl WorkerState {
         }
     }
 
-    fn verify_is_due(&self) -> bool {
-        let every = self.options.verify_every;
-        !every.is_zero() && self.verified.lock().at.elapsed() >= every
-    }
-
     /// Checks the next sealed segment, if the interval has passed.
     async fn verify_if_due(self: &Arc<WorkerState>) -> Result<(), Fault> {
-        if !self.verify_is_due() {
+        let every = self.options.verify_every;
+        if every.is_zero() || self.verified.lock().at.elapsed() < every {
             return Ok(());
         }
         let check = self.step(Track::Merging, |state| {

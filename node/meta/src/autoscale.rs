@@ -194,19 +194,6 @@ pub struct ScaleDecision {
 }
 
 impl ScaleReason {
-    /// All reasons.
-    pub const ALL: [ScaleReason; 9] = [
-        ScaleReason::Members,
-        ScaleReason::Memory,
-        ScaleReason::Disk,
-        ScaleReason::Cpu,
-        ScaleReason::Latency,
-        ScaleReason::Queue,
-        ScaleReason::Replicas,
-        ScaleReason::Minimum,
-        ScaleReason::LowLoad,
-    ];
-
     /// Name in metrics and in the status API.
     pub fn word(self) -> &'static str {
         match self {

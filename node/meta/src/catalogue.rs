@@ -28,15 +28,14 @@ use flotilla_model::Violation;
 use flotilla_model::copy_on_write::CopyOnWrite;
 use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
 use flotilla_model::placement::{
-    AliasChange, CollectionPlacement, CommittedReplacement, Node, PlacementMap, ReplacementId,
+    AliasChange, CollectionPlacement, CommittedReplacement, Node, NodeKind, PlacementMap, ReplacementId,
 };
-use flotilla_model::schema::{CollectionChange, CollectionSpec, FieldType};
-use flotilla_model::tenant::{ClassLimits, Isolation, TenantClass, TenantLimit};
+use flotilla_model::schema::{CollectionChange, CollectionSpec};
+use flotilla_model::tenant::{ClassLimits, Isolation, Tenancy, TenantClass, TenantLimit};
 use flotilla_proto::api_error::ApiError;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use self::encoding::Extended;
 use self::moves::{MoveControl, MoveList, PlannedMove};
 use self::replacements::ReplacementPhase;
 use self::scaling::ScaleTarget;
@@ -189,6 +188,12 @@ pub struct Owner {
     pub isolation: Isolation,
 }
 
+impl From<Tenancy> for Owner {
+    fn from(Tenancy { tenant, class, isolation, .. }: Tenancy) -> Owner {
+        Owner { tenant, class, isolation }
+    }
+}
+
 /// Result of a successful change.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[expect(
@@ -305,39 +310,6 @@ impl Change {
             _ => Err("this node cannot decode the change: another version wrote it".to_owned()),
         }
     }
-
-    /// Returns the first command set that applies the whole change.
-    pub fn command_set(&self) -> u32 {
-        let (target_recalls, text_settings, annotations, embeddings) = self.extension();
-        match self {
-            Change::RestoreOver(..) | Change::CompleteFill(..) => EMBEDDINGS_COMMAND_SET,
-            _ if !embeddings.is_empty() => EMBEDDINGS_COMMAND_SET,
-            _ if !annotations.is_empty() => ANNOTATIONS_COMMAND_SET,
-            _ if !text_settings.is_empty() => TEXT_COMMAND_SET,
-            Change::Create { spec: CollectionSpec { fields, .. }, .. }
-            | Change::Restore(restore::RestoredCollection { spec: CollectionSpec { fields, .. }, .. })
-            | Change::Update { change: CollectionChange { add_fields: fields, .. }, .. }
-                if has_current_text_rules(fields) =>
-            {
-                TEXT_COMMAND_SET
-            }
-            Change::SetReplicationFactor { .. } | Change::SetPreferredLeaders(_) => 3,
-            _ if target_recalls.is_empty() => 0,
-            _ => 2,
-        }
-    }
-}
-
-/// The first command set with the current text rules, and with text settings.
-pub(crate) const TEXT_COMMAND_SET: u32 = 5;
-/// The first command set with annotations.
-pub(crate) const ANNOTATIONS_COMMAND_SET: u32 = 6;
-/// The first command set with derived vectors.
-pub(crate) const EMBEDDINGS_COMMAND_SET: u32 = 7;
-
-/// Returns whether a field has a type that requires [`TEXT_COMMAND_SET`].
-pub(crate) fn has_current_text_rules(fields: &BTreeMap<String, FieldType>) -> bool {
-    fields.values().any(|kind| !kind.analyzer().is_legacy())
 }
 
 /// Decodes the reply of the group.
@@ -393,6 +365,10 @@ impl Catalogue {
     fn next_epoch(&mut self) -> Epoch {
         self.map.epoch.0 += 1;
         self.map.epoch
+    }
+
+    fn read_replicas(&self) -> Vec<NodeId> {
+        self.map.nodes.iter().filter(|node| node.role == NodeKind::Replica).map(|node| node.id).collect()
     }
 
     fn position(&self, name: &str) -> Result<usize, ChangeError> {

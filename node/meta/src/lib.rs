@@ -11,7 +11,8 @@
 
 pub mod autoscale;
 pub mod catalogue;
-pub mod derived;
+mod command_sets;
+mod derived;
 pub mod growth;
 pub mod healing;
 mod leader_report;
@@ -37,17 +38,14 @@ use flotilla_model::schema::{CollectionChange, CollectionSpec, FieldType};
 use flotilla_model::tenant::{Limits, TenantClass};
 use flotilla_proto::api_error::{ApiError, is_failed_precondition};
 use flotilla_proto::peer;
-use flotilla_raft::handler::RaftHandler;
 use flotilla_raft::machine::Reply;
 use flotilla_raft::snapshot_receiver::{self, SnapshotReceiver};
 use flotilla_raft::{Group, GroupStart, NodeContext};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
-use self::catalogue::{
-    ANNOTATIONS_COMMAND_SET, Catalogue, Change, EMBEDDINGS_COMMAND_SET, Outcome, Owner, TEXT_COMMAND_SET,
-    has_current_text_rules, replica_placement,
-};
+use self::catalogue::{Catalogue, Change, Outcome, Owner, replica_placement};
+use self::command_sets::{TEXT_COMMAND_SET, is_proven_by, without_prefix};
 pub use self::leader_report::LeaderReport;
 use self::leases::{LeaseGrant, RequestLeases};
 use self::machine::{MetaMachine, PublishedCatalogue};
@@ -59,11 +57,6 @@ const NODE_CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a change with text options or annotations waits for the first response of a node, which contains
 /// its version.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(1);
-/// Precedes a submitted change until the leader checks the versions of the nodes. An older leader appends it
-/// to the log unchecked. Then no node can decode the change, and all of them reject it. Each command set has
-/// its own byte, which the leaders of earlier sets cannot decode.
-const NEEDS_CHECK: [(u32, u8); 3] =
-    [(TEXT_COMMAND_SET, 0xff), (ANNOTATIONS_COMMAND_SET, 0xfe), (EMBEDDINGS_COMMAND_SET, 0xfd)];
 /// Pause between two attempts to reach the leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -111,11 +104,6 @@ impl MetaGroup {
         self.group.load_full()
     }
 
-    /// Entry point for Raft calls from other replicas.
-    pub fn raft_handler(&self) -> Arc<dyn RaftHandler> {
-        self.group()
-    }
-
     /// Replaces this replica's state with a received snapshot that ends with the entry `end`, unless the
     /// replica has applied more by now. Reopens the group.
     pub async fn install(&self, received: SnapshotReceiver, end: LogIndex) -> Result<(), Fault> {
@@ -149,7 +137,7 @@ impl MetaGroup {
 
     /// Returns a receiver for the current map and all newer ones.
     pub fn watch(&self) -> watch::Receiver<Arc<PlacementMap>> {
-        self.published.watch()
+        self.published.map.subscribe()
     }
 
     /// Ends the streams of this process, which is shutting down; clients reconnect to another node.
@@ -168,12 +156,12 @@ impl MetaGroup {
 
     /// Returns the newest placement map that this node has applied.
     pub fn map(&self) -> Arc<PlacementMap> {
-        self.published.map()
+        self.published.map.borrow().clone()
     }
 
     /// Runs `read` on the whole catalogue, under a read lock.
     pub fn read_catalogue<T>(&self, read: impl FnOnce(&Catalogue) -> T) -> T {
-        self.published.read_catalogue(read)
+        read(&self.published.catalogue.read())
     }
 
     /// Locks the results of the surveys. They are empty unless this node leads the group.
@@ -229,7 +217,17 @@ impl MetaGroup {
     /// `UNAVAILABLE` if the meta group has no leader, or this node does not receive its entries within
     /// `timeout`.
     pub async fn read_map(&self, timeout: Duration) -> Result<Arc<PlacementMap>, ApiError> {
-        let epoch = self.read_epoch().await?;
+        self.wait_for_map(self.read_epoch().await?, timeout).await
+    }
+
+    fn check_leader(&self) -> Result<(), ApiError> {
+        let group = self.group();
+        let leader = group.leader().map(|node| node.0);
+        if group.is_leader() { Ok(()) } else { Err(ApiError::NotLeader { partition: META_GROUP.0, leader }) }
+    }
+
+    /// Waits until this node has a map of this epoch or a later one.
+    pub async fn wait_for_map(&self, epoch: Epoch, timeout: Duration) -> Result<Arc<PlacementMap>, ApiError> {
         let mut maps = self.watch();
         let deadline = (clock::now() + timeout).to_tokio();
         match tokio::time::timeout_at(deadline, maps.wait_for(|map| map.epoch >= epoch)).await {
@@ -269,11 +267,7 @@ impl MetaGroup {
         while command_set >= TEXT_COMMAND_SET
             && let Some(node) = self.find_node_of_unknown_version(command_set)
         {
-            let group = self.group();
-            if !group.is_leader() {
-                let leader = group.leader().map(|node| node.0);
-                return Err(ApiError::NotLeader { partition: META_GROUP.0, leader });
-            }
+            self.check_leader()?;
             if clock::now() >= deadline {
                 return Err(ApiError::Unavailable(format!(
                     "node {node} does not respond, and may run a version without text options, annotations or derived vectors: start or remove the node"
@@ -295,13 +289,7 @@ impl MetaGroup {
         let peers = &self.node_context.peers;
         let mut nodes = self.group().replica_nodes().into_iter();
         let node = nodes.find(|node| *node != peers.node() && peers.command_set(*node).is_none())?;
-        let is_upgraded = self.map().collections.iter().any(|collection| {
-            let spec = &collection.spec;
-            let has_text_options = has_current_text_rules(&spec.fields) || !spec.text_settings.is_empty();
-            !spec.embeddings.is_empty()
-                || (!spec.annotations.is_empty() && command_set <= ANNOTATIONS_COMMAND_SET)
-                || (has_text_options && command_set <= TEXT_COMMAND_SET)
-        });
+        let is_upgraded = self.map().collections.iter().any(|c| is_proven_by(&c.spec, command_set));
         (!is_upgraded).then_some(node)
     }
 
@@ -318,11 +306,7 @@ impl MetaGroup {
         wanted: u64,
         overdrawn: u64,
     ) -> Result<(LeaseGrant, Limits), ApiError> {
-        let group = self.group();
-        if !group.is_leader() {
-            let leader = group.leader().map(|node| node.0);
-            return Err(ApiError::NotLeader { partition: META_GROUP.0, leader });
-        }
+        self.check_leader()?;
         let (limits, has_other_class) = self.read_catalogue(|catalogue| {
             let mut owners = catalogue.map.collections.iter().filter_map(|c| c.tenancy.as_ref());
             let has_other_class = owners.any(|owner| owner.tenant == tenant && owner.class != class);
@@ -352,11 +336,6 @@ impl MetaGroup {
         self.change_collection(Change::SetReplicationFactor { name, factor }).await
     }
 
-    /// Deletes a collection; returns the first epoch without it.
-    pub async fn delete(&self, name: String) -> Result<Epoch, ApiError> {
-        self.change_map(Change::Delete { name }).await
-    }
-
     /// Makes a change that returns the first epoch with it.
     pub async fn change_map(&self, change: Change) -> Result<Epoch, ApiError> {
         match self.change(change).await? {
@@ -382,8 +361,7 @@ impl MetaGroup {
     /// Proposes an encoded change and returns the encoded outcome. Rejects a change that a node may not
     /// decode: that node would skip it, and the catalogues would diverge.
     pub async fn propose(&self, command: Bytes) -> Result<Vec<u8>, ApiError> {
-        let has_prefix = NEEDS_CHECK.iter().any(|(_, prefix)| command.first() == Some(prefix));
-        let command = command.slice(usize::from(has_prefix)..);
+        let command = without_prefix(&command);
         let change = Change::decode(&command).map_err(ApiError::Unavailable)?;
         self.check_command_set(change.command_set()).await?;
         let outcome = match self.group().propose(command).await? {
@@ -398,8 +376,8 @@ impl MetaGroup {
     /// made twice, so it must be idempotent.
     pub async fn submit(&self, change: Change, timeout: Duration) -> Result<Outcome, ApiError> {
         let mut command = change.encode().map_err(|e| ApiError::Internal(e.to_string()))?;
-        if let Some((_, prefix)) = NEEDS_CHECK.iter().rfind(|(first, _)| change.command_set() >= *first) {
-            command = [&[*prefix][..], &command].concat().into();
+        if let Some(guard) = change.guard() {
+            command = [&[guard.prefix][..], &command].concat().into();
         }
         let deadline = clock::now() + timeout;
         loop {
@@ -461,9 +439,9 @@ async fn open_group(
     node_context: &NodeContext,
     published: PublishedCatalogue,
 ) -> Result<Group, Fault> {
-    snapshot_receiver::recover(folder).map_err(|e| stopped::open_fault(folder, e))?;
-    let log = lanes.group(META_GROUP.0).map_err(|e| stopped::open_fault(folder, e))?;
-    let log_last = log.state().map_err(|e| stopped::open_fault(folder, e))?.last_index;
+    snapshot_receiver::recover(folder).map_err(|e| machine::open_fault(folder, e))?;
+    let log = lanes.group(META_GROUP.0).map_err(|e| machine::open_fault(folder, e))?;
+    let log_last = log.state().map_err(|e| machine::open_fault(folder, e))?.last_index;
     let machine = MetaMachine::open(folder, log_last, published)?;
     Group::open(META_GROUP, start, log, Box::new(machine), folder.to_owned(), node_context.clone()).await
 }

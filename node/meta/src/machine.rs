@@ -19,24 +19,11 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::catalogue::encoding::{self, Extended};
-use super::catalogue::{
-    ANNOTATIONS_COMMAND_SET, Catalogue, Change, EMBEDDINGS_COMMAND_SET, TEXT_COMMAND_SET,
-};
-use super::derived::{self, DerivedStore};
+use super::catalogue::{Catalogue, Change};
+use super::command_sets::{COMPATIBLE_FORMAT, FORMAT};
+use super::derived::DerivedStore;
 
-/// Format of the file `CATALOGUE` after the first change with [`TEXT_COMMAND_SET`]. Older versions would skip
-/// such a change in the log, and then remove the partitions of its collection. They reject this format
-/// instead.
-const TEXT_FORMAT: u32 = 9;
-/// The format after the first change with [`ANNOTATIONS_COMMAND_SET`], which older versions would apply
-/// without its annotations.
-const ANNOTATIONS_FORMAT: u32 = 10;
-/// The same for [`EMBEDDINGS_COMMAND_SET`].
-const FORMAT: u32 = 11;
-/// The format before these, with the same layout. Files with any other format are rejected.
-const COMPATIBLE_FORMAT: u32 = 8;
 const MAGIC: &[u8; 8] = b"FLOTCATA";
-const STATE: &str = "catalogue";
 const CATALOGUE: &str = "CATALOGUE";
 /// Average number of bytes that the machine writes to the derived store for each publish. Larger catalogues
 /// are written less often, and the next boot replays the changes since then.
@@ -66,33 +53,13 @@ impl Extended for CatalogueState {
 
 /// The catalogue as the rest of the node reads it. It outlives the machine, which is reopened after a
 /// snapshot.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct PublishedCatalogue {
-    map: Arc<watch::Sender<Arc<PlacementMap>>>,
-    catalogue: Arc<RwLock<Catalogue>>,
-}
-
-impl Default for PublishedCatalogue {
-    fn default() -> PublishedCatalogue {
-        PublishedCatalogue { map: Arc::new(watch::channel(Arc::default()).0), catalogue: Arc::default() }
-    }
+    pub map: watch::Sender<Arc<PlacementMap>>,
+    pub catalogue: Arc<RwLock<Catalogue>>,
 }
 
 impl PublishedCatalogue {
-    /// Returns a receiver for the current map and all newer ones.
-    pub fn watch(&self) -> watch::Receiver<Arc<PlacementMap>> {
-        self.map.subscribe()
-    }
-
-    pub fn map(&self) -> Arc<PlacementMap> {
-        self.map.borrow().clone()
-    }
-
-    /// Calls `read` with the whole catalogue, under a read lock.
-    pub fn read_catalogue<T>(&self, read: impl FnOnce(&Catalogue) -> T) -> T {
-        read(&self.catalogue.read())
-    }
-
     fn publish(&self, catalogue: &Catalogue) {
         *self.catalogue.write() = catalogue.clone();
         self.map.send_if_modified(|map| {
@@ -109,7 +76,7 @@ impl PublishedCatalogue {
 pub struct MetaMachine {
     state: CatalogueState,
     durable_mark: Vec<u8>,
-    derived: Box<dyn DerivedStore>,
+    derived: DerivedStore,
     /// Size of the state that was last written to the derived store.
     derived_bytes: usize,
     /// Number of publishes since then.
@@ -127,16 +94,13 @@ impl MetaMachine {
     ) -> Result<MetaMachine, Fault> {
         let file = folder.join(CATALOGUE);
         fs::make_dir(folder).map_err(|e| io_fault(folder, &e))?;
-        let derived = derived::open(&folder.join("derived")).map_err(|reason| Fault::Io {
-            file: folder.join("derived"),
-            reason,
-            is_full: false,
-        })?;
+        let path = folder.join("derived");
+        let derived = DerivedStore::open(&path).map_err(|reason| open_fault(&path, reason))?;
         // An earlier sync of the folder may have failed. Sync it before relying on its entries.
         fs::sync_dir(folder).map_err(|e| io_fault(folder, &e))?;
         let from_file = read_file(&file)?;
         let from_derived = derived
-            .get(STATE)
+            .get()
             .and_then(|bytes| encoding::decode::<CatalogueState>(&bytes).ok())
             .filter(|state| Some(state.applied) <= log_last);
         let durable_mark = from_file.as_ref().map(|state| state.mark.clone()).unwrap_or_default();
@@ -153,6 +117,10 @@ impl MetaMachine {
     }
 }
 
+pub(crate) fn open_fault(file: impl Into<PathBuf>, error: impl ToString) -> Fault {
+    Fault::Io { file: file.into(), reason: error.to_string(), is_full: false }
+}
+
 fn io_fault(file: &Path, error: &std::io::Error) -> Fault {
     let is_full = error.kind() == std::io::ErrorKind::StorageFull;
     Fault::Io { file: file.to_owned(), reason: error.to_string(), is_full }
@@ -164,8 +132,7 @@ fn read_file(file: &Path) -> Result<Option<CatalogueState>, Fault> {
         return Ok(None);
     }
     let bytes = fs::read(file).map_err(|e| io_fault(file, &e))?;
-    let damaged =
-        |offset, reason: &str| Fault::Damaged { file: file.to_owned(), offset, reason: reason.to_owned() };
+    let damaged = |offset, reason: &str| Fault::damaged(file, offset, reason);
     let (magic, rest) = bytes.split_first_chunk::<8>().ok_or_else(|| damaged(0, "too short"))?;
     if magic != MAGIC {
         return Err(damaged(0, "the file is not a catalogue: its magic bytes do not match"));
@@ -192,7 +159,7 @@ fn write_file(file: &Path, state: &CatalogueState) -> Result<(), Fault> {
 
 fn encode(state: &CatalogueState) -> Result<Vec<u8>, Fault> {
     let encoded = encoding::encode(state, Vec::new());
-    encoded.map_err(|e| Fault::Io { file: "catalogue".into(), reason: e.to_string(), is_full: false })
+    encoded.map_err(|e| open_fault("catalogue", e))
 }
 
 impl Machine for MetaMachine {
@@ -205,23 +172,15 @@ impl Machine for MetaMachine {
     }
 
     fn apply(&mut self, _index: LogIndex, command: &Bytes) -> Result<Reply, Fault> {
-        let format = match Change::decode(command).map(|change| change.command_set()) {
-            Ok(EMBEDDINGS_COMMAND_SET..) => FORMAT,
-            Ok(ANNOTATIONS_COMMAND_SET) => ANNOTATIONS_FORMAT,
-            Ok(TEXT_COMMAND_SET) => TEXT_FORMAT,
-            _ => self.state.format,
-        };
+        let format =
+            Change::decode(command).ok().and_then(|change| change.guard()).map_or(0, |guard| guard.format);
         if format > self.state.format {
             // The file keeps its content, because the current state can be ahead of the durable log.
             let stored = read_file(&self.file)?.unwrap_or_default();
             write_file(&self.file, &CatalogueState { format, ..stored })?;
             self.state.format = format;
         }
-        let reply = self.state.catalogue.apply(command).map_err(|e| Fault::Io {
-            file: "catalogue".into(),
-            reason: e.to_string(),
-            is_full: false,
-        })?;
+        let reply = self.state.catalogue.apply(command).map_err(|e| open_fault("catalogue", e))?;
         Ok(Reply::Catalogue(reply))
     }
 
@@ -234,7 +193,7 @@ impl Machine for MetaMachine {
             self.derived_bytes = state.len();
             self.derived_age = 0;
             // If the derived store fails, the next boot only replays more of the log.
-            if let Err(error) = self.derived.apply_batch(&[(STATE, state)]) {
+            if let Err(error) = self.derived.set(&state) {
                 tracing::warn!(error, "could not write the catalogue to the derived store");
             }
         }
@@ -297,7 +256,7 @@ mod tests {
         std::fs::remove_dir_all(folder.path().join("derived")).unwrap();
         let rebuilt = MetaMachine::open(folder.path(), Some(3), PublishedCatalogue::default()).unwrap();
         assert_eq!((rebuilt.boot_mark(), rebuilt.durable_mark()), (vec![2], vec![2]));
-        assert_eq!(rebuilt.published.watch().borrow().nodes.len(), 2);
+        assert_eq!(rebuilt.published.map.borrow().nodes.len(), 2);
     }
 
     #[test]
@@ -314,17 +273,17 @@ mod tests {
         let change =
             CollectionChange { add_fields: [("t".to_owned(), FieldType::TEXT)].into(), ..Default::default() };
         machine.apply(3, &Change::Update { name: "c".into(), change }.encode().unwrap()).unwrap();
-        assert_eq!(stored_format(), TEXT_FORMAT);
+        assert_eq!(stored_format(), 9);
         machine.derived.flush().unwrap();
         drop(machine);
         let mut reopened = MetaMachine::open(folder.path(), Some(3), PublishedCatalogue::default()).unwrap();
         assert_eq!((reopened.boot_mark(), reopened.durable_mark()), (vec![2], vec![1]));
         reopened.checkpoint().unwrap();
-        assert_eq!(stored_format(), TEXT_FORMAT);
+        assert_eq!(stored_format(), 9);
         let change =
             CollectionChange { annotations: [("a".into(), "b".into())].into(), ..Default::default() };
         reopened.apply(3, &Change::Update { name: "c".into(), change }.encode().unwrap()).unwrap();
-        assert_eq!(stored_format(), ANNOTATIONS_FORMAT);
+        assert_eq!(stored_format(), 10);
         let id = "0".repeat(32).parse().unwrap();
         reopened.apply(4, &Change::CompleteFill(id, "v".into()).encode().unwrap()).unwrap();
         assert_eq!(stored_format(), FORMAT);
@@ -337,7 +296,7 @@ mod tests {
         step(&mut machine, 1);
         machine.derived_bytes = 3 * DERIVED_BYTES_PER_CHANGE;
         let written = |machine: &MetaMachine| {
-            let bytes = machine.derived.get(STATE).unwrap();
+            let bytes = machine.derived.get().unwrap();
             postcard::from_bytes::<CatalogueState>(&bytes).unwrap().applied
         };
         let applied = (2..7).map(|index| {

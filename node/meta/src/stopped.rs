@@ -11,6 +11,7 @@ use flotilla_raft::snapshot_receiver;
 
 use super::catalogue::Catalogue;
 use super::machine::{MetaMachine, PublishedCatalogue};
+use crate::machine::open_fault;
 
 /// Returns the log of the group in `folder`, and the catalogue after all its entries. This includes entries
 /// that are not committed yet, because a recovery commits them.
@@ -20,14 +21,10 @@ pub async fn read(folder: &Path, lanes: &Lanes) -> Result<(StoppedLog, Catalogue
     let log_last = log.state().map_err(|error| open_fault(folder, error))?.last_index;
     let published = PublishedCatalogue::default();
     let mark = MetaMachine::open(folder, log_last, published.clone())?.boot_mark();
-    let mut catalogue = published.read_catalogue(Catalogue::clone);
+    let mut catalogue = published.catalogue.read().clone();
     // No caller waits for the outcomes.
     let log = StoppedLog::read(log, &mark, |command| drop(catalogue.apply(command))).await;
     Ok((log.map_err(|error| Fault::io(folder, &error))?, catalogue))
-}
-
-pub(crate) fn open_fault(folder: &Path, error: impl ToString) -> Fault {
-    Fault::Io { file: folder.to_owned(), reason: error.to_string(), is_full: false }
 }
 
 /// Deletes the derived store in `folder`. Call it before a forced entry is appended: the store can be ahead

@@ -6,10 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use flotilla_model::filter::Filter;
 use flotilla_model::ids::{CollectionId, LogIndex};
-use flotilla_model::limits::{FILTER_VALUES_MAX, SMALL_FILTER_NODES_MAX};
 use flotilla_model::patch::PayloadEdit;
 use flotilla_model::payload_change::PatchOptions;
 use flotilla_model::record::Key;

@@ -16,24 +16,21 @@ mod patch;
 mod record_condition;
 mod replace;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use flotilla_env::task;
-use flotilla_model::filter::{CompiledFilter, Filter};
 use flotilla_model::ids::{CollectionId, LogIndex};
-use flotilla_model::payload_change::PatchOptions;
 use flotilla_model::record::Key;
-use flotilla_model::schema::{CollectionSpec, FieldType, VectorSlot};
+use flotilla_model::schema::{CollectionSpec, VectorSlot};
 use flotilla_raft::machine::{Machine, Rejection, Reply};
 use flotilla_storage::store::{RestoredState, Store};
-use flotilla_storage::{Fault, OwnershipDiff, Quarantine, StoredRow, WriteCount};
+use flotilla_storage::{Fault, OwnershipDiff, Quarantine, WriteCount};
 use tokio::sync::Notify;
 
 use self::apply_error::{ApplyError, ApplyResult};
-use super::command::{Command, DeleteTarget, FieldTypes, Operation, PatchTarget};
+use super::command::{Command, DeleteTarget, FieldTypes, Operation};
 use super::dedup::Dedup;
 use super::digests::Digests;
 use super::moves::{PublishedState, SlotMoves};

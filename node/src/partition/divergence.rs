@@ -18,7 +18,7 @@
 //! newer log index must confirm it.
 //!
 //! **Consequences.** The leader sends the majority's digest to the divergent replica, which then quarantines
-//! itself. A metric counts the event, and the hook passed to [`DivergenceChecker`] requests a rebuild.
+//! itself. A metric counts the event, and the leader of the meta group starts a rebuild.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,12 +27,10 @@ use std::time::Duration;
 use flotilla_env::clock;
 use flotilla_model::ids::{LogIndex, NodeId, PartitionId};
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::peer;
+use flotilla_proto::peer::{self, DigestResponse};
 use flotilla_raft::peers::Peers;
 use flotilla_storage::Fault;
 use flotilla_storage::digest::{DeepDigestScan, Digest};
-use futures::FutureExt as _;
-use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use prometheus::{IntCounterVec, Opts};
 
@@ -61,9 +59,6 @@ impl Default for Options {
     }
 }
 
-/// Called with each divergent replica: (partition, node). Must return quickly.
-pub type OnDivergent = Arc<dyn Fn(PartitionId, NodeId) + Send + Sync>;
-
 /// A request for the digest of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DigestQuery {
@@ -79,48 +74,28 @@ pub struct DigestQuery {
     pub timeout: Duration,
 }
 
-/// The response of a replica to a [`DigestQuery`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct DigestReport {
-    /// The digest, in hexadecimal.
-    pub digest: String,
-    /// With a deep digest: the damaged files that the replica has repaired since the last one.
-    pub repairs: Vec<String>,
-}
-
 /// Sends digest requests to other nodes.
+#[tonic::async_trait]
 pub trait DigestSource: Send + Sync {
     /// Returns the digest of the replica on `node`.
-    fn request_digest(
-        &self,
-        node: NodeId,
-        query: DigestQuery,
-    ) -> BoxFuture<'_, Result<DigestReport, ApiError>>;
+    async fn request_digest(&self, node: NodeId, query: DigestQuery) -> Result<DigestResponse, ApiError>;
 }
 
+#[tonic::async_trait]
 impl DigestSource for Peers {
-    fn request_digest(
-        &self,
-        node: NodeId,
-        query: DigestQuery,
-    ) -> BoxFuture<'_, Result<DigestReport, ApiError>> {
-        async move {
-            let mut request = tonic::Request::new(peer::DigestRequest {
-                to: Some(self.recipient(node, query.partition)),
-                log_index: query.index,
-                deep: query.deep,
-                majority: query.majority.unwrap_or_default(),
-            });
-            request.set_timeout(query.timeout);
-            let response = self.peer(node)?.digest(request).await;
-            let response = response.map_err(|status| match status.code() {
-                tonic::Code::DataLoss => ApiError::DataLoss(status.message().to_owned()),
-                _ => ApiError::Unavailable(status.message().to_owned()),
-            })?;
-            let peer::DigestResponse { digest, repairs, .. } = response.into_inner();
-            Ok(DigestReport { digest, repairs })
-        }
-        .boxed()
+    async fn request_digest(&self, node: NodeId, query: DigestQuery) -> Result<DigestResponse, ApiError> {
+        let mut request = tonic::Request::new(peer::DigestRequest {
+            to: Some(self.recipient(node, query.partition)),
+            log_index: query.index,
+            deep: query.deep,
+            majority: query.majority.unwrap_or_default(),
+        });
+        request.set_timeout(query.timeout);
+        let response = self.peer(node)?.digest(request).await;
+        response.map(tonic::Response::into_inner).map_err(|status| match status.code() {
+            tonic::Code::DataLoss => ApiError::DataLoss(status.message().to_owned()),
+            _ => ApiError::Unavailable(status.message().to_owned()),
+        })
     }
 }
 
@@ -133,7 +108,7 @@ pub struct DigestComparison {
     pub leader: NodeId,
     /// The digest of each replica, or the error that it returned.
     pub digests: BTreeMap<NodeId, Result<String, String>>,
-    /// See [`DigestReport::repairs`].
+    /// See [`DigestResponse::repairs`].
     pub repairs: BTreeMap<NodeId, Vec<String>>,
     /// The replicas that returned an error because they are quarantined.
     pub damaged: BTreeSet<NodeId>,
@@ -151,9 +126,9 @@ impl DigestComparison {
         }
     }
 
-    fn add(&mut self, node: NodeId, response: Result<DigestReport, ApiError>) {
+    fn add(&mut self, node: NodeId, response: Result<DigestResponse, ApiError>) {
         match response {
-            Ok(DigestReport { digest, repairs }) => {
+            Ok(DigestResponse { digest, repairs, .. }) => {
                 self.digests.insert(node, Ok(digest));
                 self.repairs.insert(node, repairs);
             }
@@ -198,7 +173,7 @@ impl Replica {
     /// [`ApiError::NotLeader`], or another error of the proposal. Errors of other replicas are part of the
     /// result.
     pub async fn compare_digests(&self, deep: bool, timeout: Duration) -> Result<DigestComparison, ApiError> {
-        self.compare_digests_from(&*self.peers, self.group.replica_nodes(), deep, timeout).await
+        self.compare_digests_from(&*self.shared.home.peers, self.group.replica_nodes(), deep, timeout).await
     }
 
     pub(super) async fn compare_digests_from(
@@ -300,10 +275,10 @@ impl Replica {
         index: LogIndex,
         deep: bool,
         majority: &str,
-    ) -> Result<DigestReport, ApiError> {
+    ) -> Result<DigestResponse, ApiError> {
         let digest = self.digest_or_quarantine(index, deep, majority).await?.to_string();
         let repairs = if deep { self.worker.take_repairs() } else { Vec::new() };
-        Ok(DigestReport { digest, repairs })
+        Ok(DigestResponse { digest, log_index: index, repairs })
     }
 
     /// Like [`Replica::digest_at`], but quarantines this replica if its digest differs from the majority's.
@@ -325,11 +300,9 @@ impl Replica {
 
 /// Compares the replicas of the partitions that this node leads, in the background.
 pub struct DivergenceChecker {
-    node: NodeId,
     registry: Arc<Registry>,
     source: Arc<dyn DigestSource>,
     options: Options,
-    on_divergent: OnDivergent,
     divergences: Option<IntCounterVec>,
     /// The log index at which the replicas of each partition were last equal, and their nodes.
     equal: Mutex<BTreeMap<PartitionId, (LogIndex, Vec<NodeId>)>>,
@@ -339,25 +312,15 @@ impl DivergenceChecker {
     /// Creates the comparison for this node's replicas. Calls `on_divergent` for each replica that must be
     /// rebuilt.
     pub fn new(
-        node: NodeId,
         registry: Arc<Registry>,
         source: Arc<dyn DigestSource>,
         options: Options,
-        on_divergent: OnDivergent,
     ) -> DivergenceChecker {
         let help =
             "Replicas found to differ from the others of their partition, counted by the partition's leader";
         let opts = Opts::new("flotilla_replica_divergence_total", help);
         let divergences = IntCounterVec::new(opts, &["partition"]).ok();
-        DivergenceChecker {
-            node,
-            registry,
-            source,
-            options,
-            on_divergent,
-            divergences,
-            equal: Mutex::default(),
-        }
+        DivergenceChecker { registry, source, options, divergences, equal: Mutex::default() }
     }
 
     /// Returns the counter of divergent replicas by partition.
@@ -381,7 +344,7 @@ impl DivergenceChecker {
                 // With a silent node, no comparison would be complete, and each one would wake the partition
                 // again.
                 let mut nodes = replica.group.replica_nodes();
-                nodes.retain(|node| !replica.peers.contacts().is_silent(*node));
+                nodes.retain(|node| !replica.shared.home.peers.contacts().is_silent(*node));
                 if let Err(error) = self.check_partition(&replica, nodes).await {
                     tracing::debug!(partition = replica.id.0, %error, "could not compare the replicas of a partition");
                 }
@@ -391,16 +354,17 @@ impl DivergenceChecker {
 
     /// Compares the replicas of one partition, if this node leads it. Skips replicas that have not changed
     /// since they were last equal.
+    /// Returns the nodes of the divergent replicas.
     pub(crate) async fn check_partition(
         &self,
         replica: &Replica,
         nodes: Vec<NodeId>,
-    ) -> Result<(), ApiError> {
+    ) -> Result<Vec<NodeId>, ApiError> {
         let is_unchanged = self.equal.lock().get(&replica.id).is_some_and(|(index, compared)| {
             *index == replica.store.view().at && nodes.iter().all(|node| compared.contains(node))
         });
         if nodes.len() < 2 || is_unchanged || !replica.group.is_leader() {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let first = replica.compare_digests_from(&*self.source, nodes.clone(), false, DIGEST_TIMEOUT).await?;
         if first.is_equal() {
@@ -408,14 +372,17 @@ impl DivergenceChecker {
         }
         let suspects = first.divergent();
         if suspects.is_empty() {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let second = replica.compare_digests_from(&*self.source, nodes, false, DIGEST_TIMEOUT).await?;
         let majority = second.majority().unwrap_or_default().to_owned();
-        for node in second.divergent().into_iter().filter(|node| suspects.contains(node)) {
-            self.handle_divergence(replica, node, second.index, &majority).await;
+        // Only a replica that differs twice counts. It quarantines itself, and the meta leader rebuilds it.
+        let divergent: Vec<_> =
+            second.divergent().into_iter().filter(|node| suspects.contains(node)).collect();
+        for node in &divergent {
+            self.handle_divergence(replica, *node, second.index, &majority).await;
         }
-        Ok(())
+        Ok(divergent)
     }
 
     async fn handle_divergence(&self, replica: &Replica, node: NodeId, index: LogIndex, majority: &str) {
@@ -429,7 +396,7 @@ impl DivergenceChecker {
         if let Some(divergences) = &self.divergences {
             divergences.with_label_values(&[&partition.to_string()]).inc();
         }
-        let result = if node == self.node {
+        let result = if node == self.registry.node() {
             replica.digest_or_quarantine(index, false, majority).await.map(drop)
         } else {
             let majority = Some(majority.to_owned());
@@ -439,7 +406,6 @@ impl DivergenceChecker {
         if let Err(error) = result {
             tracing::warn!(partition = partition.0, node = node.0, %error, "could not notify a divergent replica");
         }
-        (self.on_divergent)(partition, node);
     }
 }
 

@@ -13,26 +13,18 @@ use std::time::Duration;
 
 use flotilla_model::placement::CommittedReplacement;
 use flotilla_proto::api_error::ApiError;
-use flotilla_storage::View;
 
-use super::freshness::ReadFreshness;
 use super::{Ownership, Replica};
 use crate::machine::replacements::ReplacementStep;
 
 impl Replica {
-    /// Returns a view that is fresh enough and belongs to the caller's generation or a later one.
-    pub(super) async fn view_of_generation(
-        &self,
-        fresh: ReadFreshness,
-        ownership: &Ownership,
-    ) -> Result<View, ApiError> {
-        self.wait_for_generation(ownership, fresh.timeout).await?;
-        self.view(fresh).await
-    }
-
     /// Waits until this replica has applied the replacements committed in the caller's map. The leader
     /// proposes them first.
-    async fn wait_for_generation(&self, ownership: &Ownership, timeout: Duration) -> Result<(), ApiError> {
+    pub(super) async fn wait_for_generation(
+        &self,
+        ownership: &Ownership,
+        timeout: Duration,
+    ) -> Result<(), ApiError> {
         let required = ownership.replaces.generation;
         let mut state = self.published_state.replaces.subscribe();
         if self.group.is_leader() {

@@ -34,8 +34,7 @@ impl Registry {
     /// Returns for each group whether its replica on this node accepts the hibernation. `from` is the leader
     /// of the groups.
     pub fn accept_hibernation(&self, from: NodeId, groups: &[peer::IdleGroup]) -> Vec<bool> {
-        let replicas: BTreeMap<PartitionId, Arc<Replica>> =
-            self.serving().into_iter().map(|replica| (replica.id(), replica)).collect();
+        let replicas = self.serving_by_id();
         let answers = groups.iter().map(|group| {
             replicas.get(&PartitionId(group.partition)).is_some_and(|replica| {
                 replica.group().accept_hibernation(from, group, replica.take_was_used())

@@ -77,11 +77,8 @@ impl Lag {
             self.waiting.pop_back();
         }
         if self.waiting.len() >= PENDING_ANSWERS_MAX {
-            let mut n = 0;
-            self.waiting.retain(|_| {
-                n += 1;
-                n % 2 == 0
-            });
+            // Keeps every second answer. This can only overestimate the lag.
+            self.waiting = self.waiting.drain(..).skip(1).step_by(2).collect();
         }
         self.waiting.push_back((sent_at, index));
         self.newest = self.newest.max(index);
@@ -187,18 +184,12 @@ impl ReplicaLag {
 impl Registry {
     /// Returns the read index of each partition; 0 for partitions that this node does not lead.
     pub async fn read_indexes(&self, partitions: &[PartitionId]) -> Vec<LogIndex> {
-        let replicas: BTreeMap<PartitionId, Arc<Replica>> =
-            self.serving().into_iter().map(|replica| (replica.id(), replica)).collect();
+        let replicas = self.serving_by_id();
         let indexes = partitions.iter().map(|id| {
-            let replica = replicas.get(id).cloned();
-            async move {
-                match replica {
-                    Some(replica) => replica.read_index().await.unwrap_or(0),
-                    None => 0,
-                }
-            }
+            let replica = replicas.get(id);
+            async move { replica?.group.read_index().await.ok() }
         });
-        futures::future::join_all(indexes).await
+        futures::future::join_all(indexes).await.into_iter().map(Option::unwrap_or_default).collect()
     }
 }
 
@@ -244,7 +235,7 @@ fn active_replicas(registry: &Registry) -> Vec<Arc<Replica>> {
     // Reads on the leader do not use the measured lag.
     replicas.retain(|replica| {
         !replica.group().is_hibernating()
-            || replica.lag().is_awaited(now) && replica.leader() != Some(registry.node())
+            || replica.lag.is_awaited(now) && replica.group.leader() != Some(registry.node())
     });
     replicas
 }
@@ -254,8 +245,8 @@ fn by_leader(replicas: Vec<Arc<Replica>>) -> BTreeMap<NodeId, Vec<Arc<Replica>>>
     let mut leaders: BTreeMap<NodeId, Vec<Arc<Replica>>> = BTreeMap::new();
     let now = clock::now();
     for replica in replicas {
-        let Some(leader) = replica.leader() else { continue };
-        if replica.lag().is_due(replica.group().applied(), now) {
+        let Some(leader) = replica.group.leader() else { continue };
+        if replica.lag.is_due(replica.group().applied(), now) {
             leaders.entry(leader).or_default().push(replica);
         }
     }
@@ -278,7 +269,7 @@ async fn update_lag(registry: &Registry, peers: &Peers, leader: NodeId, replicas
         }
     };
     for (replica, index) in replicas.iter().zip(indexes).filter(|(_, index)| *index > 0) {
-        replica.lag().answered(sent_at, index);
+        replica.lag.answered(sent_at, index);
     }
 }
 

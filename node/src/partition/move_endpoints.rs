@@ -10,13 +10,13 @@ use flotilla_proto::api_error::{ApiError, RetryAction, retry_action};
 use flotilla_proto::shard;
 use flotilla_raft::peers::Peers;
 use flotilla_storage::View;
-use tonic::Status;
 
 use super::Replica;
 use super::registry::Registry;
 use crate::machine::command::{Command, Operation};
-use crate::machine::moves::{ImportBatch, ImportCursor, MoveStep, PublishedState, StepRejection};
-use crate::worker::slot_moves::{MoveSource, MoveTarget, StepResult};
+use crate::machine::moves::{ImportCursor, MoveStep, PublishedState, StepRejection};
+use crate::machine::{Rejection, Reply};
+use crate::worker::slot_moves::{MoveSource, MoveTarget, StepError, StepResult};
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -29,7 +29,11 @@ impl MoveSource for Replica {
     }
 
     async fn step(&self, step: MoveStep) -> StepResult<LogIndex> {
-        Replica::propose_move_step(self, step).await
+        match self.propose(None, Operation::Move(step)).await? {
+            Reply::Written { log_index, .. } => Ok(log_index),
+            Reply::Rejected(Rejection::Step(rejection)) => Err(StepError::Rejected(rejection)),
+            other => Err(self.reply_to_error(other).into()),
+        }
     }
 
     fn state(&self) -> View {
@@ -46,6 +50,9 @@ impl Replica {
     pub async fn import(&self, command: &[u8]) -> Result<Vec<u8>, ApiError> {
         let command = Command::decode(command)
             .map_err(|reason| Violation::new("command", format!("cannot be decoded: {reason:?}")))?;
+        let known = self.spec().stored_vectors().len();
+        let mut vectors = command.body.rows().iter().flat_map(|row| &row.vectors);
+        let has_unknown_vector = vectors.any(|vector| usize::from(vector.ordinal) >= known);
         let step = match command.body {
             Operation::Move(
                 step @ (MoveStep::BeginImport { .. } | MoveStep::Import(_) | MoveStep::RaiseVersions { .. }),
@@ -55,30 +62,21 @@ impl Replica {
         if command.collection != self.collection {
             return Err(ApiError::NotFound("collection", command.collection.to_string()));
         }
-        let reply = self.apply_import(step).await?;
-        postcard::to_stdvec(&reply).map_err(|e| ApiError::Internal(e.to_string()))
-    }
-
-    async fn apply_import(&self, step: MoveStep) -> StepResult<ImportCursor> {
-        if let MoveStep::Import(batch) = &step {
-            let known = self.spec().stored_vectors().len();
-            if batch
-                .rows
-                .iter()
-                .flat_map(|row| &row.vectors)
-                .any(|vector| usize::from(vector.ordinal) >= known)
-            {
-                return Err(ApiError::Unavailable(
-                    "this node has not received a new vector of the collection yet; retry".to_owned(),
-                ));
-            }
+        if has_unknown_vector {
+            let reason = "this node has not received a new vector of the collection yet; retry";
+            return Err(ApiError::Unavailable(reason.to_owned()));
         }
         // Like other writes, imports wait while background work is too far behind.
         self.wait_for_capacity().await?;
-        let result = Replica::propose_move_step(self, step).await?;
-        let moves = self.published_state.moves();
-        let cursor = moves.incoming.as_ref().map(|incoming| incoming.cursor.clone());
-        Ok(result.and_then(|_| cursor.ok_or(StepRejection::Ended)))
+        let reply: ImportReply = match self.step(step).await {
+            Ok(_) => {
+                let moves = self.published_state.moves();
+                moves.incoming.as_ref().map(|incoming| incoming.cursor.clone()).ok_or(StepRejection::Ended)
+            }
+            Err(StepError::Rejected(rejection)) => Err(rejection),
+            Err(StepError::Failed(error)) => return Err(error),
+        };
+        postcard::to_stdvec(&reply).map_err(|e| ApiError::Internal(e.to_string()))
     }
 }
 
@@ -106,33 +104,6 @@ impl MoveTargetClient {
         MoveTargetClient { registry, peers, collection, epoch, id, replicas: replicas.unwrap_or_default() }
     }
 
-    /// Sends the step to the replica that leads the partition.
-    async fn send(&self, step: MoveStep) -> StepResult<ImportCursor> {
-        let command = Command::new(self.collection, None, Operation::Move(step));
-        let command = command.encode().map_err(|e| ApiError::Internal(e.to_string()))?;
-        let mut candidates = self.replicas.clone();
-        let mut last =
-            ApiError::Unavailable(format!("the placement map contains no replica of partition {}", self.id));
-        // If the leader changes in the meantime, the next attempt tries all replicas again.
-        while let Some(node) = candidates.pop() {
-            let leader = match self.send_to(node, &command).await {
-                Ok(reply) => {
-                    let reply: Result<ImportReply, _> = postcard::from_bytes(&reply);
-                    return reply.map_err(|e| ApiError::Internal(e.to_string()));
-                }
-                Err((error, leader)) => {
-                    last = error;
-                    leader.map(NodeId)
-                }
-            };
-            if let Some(position) = candidates.iter().position(|other| Some(*other) == leader) {
-                let leader = candidates.remove(position);
-                candidates.push(leader);
-            }
-        }
-        Err(last)
-    }
-
     /// Returns the answer of one replica, or its error and the leader that it reports.
     async fn send_to(&self, node: NodeId, command: &[u8]) -> Result<Vec<u8>, (ApiError, Option<u64>)> {
         let local = self.registry.replica(self.id, self.epoch, STEP_TIMEOUT).await;
@@ -153,28 +124,41 @@ impl MoveTargetClient {
         let mut request =
             tonic::Request::new(shard::ImportRequest { target: Some(target), command: command.to_vec() });
         request.set_timeout(STEP_TIMEOUT);
-        client
-            .import(request)
-            .await
-            .map(|response| response.into_inner().response)
-            .map_err(|status| error_and_leader(&status))
+        let response = client.import(request).await.map_err(|status| {
+            let leader = if let RetryAction::TryNode(leader) = retry_action(&status) { leader } else { None };
+            (ApiError::Unavailable(status.message().to_owned()), leader)
+        })?;
+        Ok(response.into_inner().response)
     }
-}
-
-fn error_and_leader(status: &Status) -> (ApiError, Option<u64>) {
-    let leader = match retry_action(status) {
-        RetryAction::TryNode(leader) => leader,
-        _ => None,
-    };
-    (ApiError::Unavailable(status.message().to_owned()), leader)
 }
 
 impl MoveTarget for MoveTargetClient {
+    /// Sends the step to the replica that leads the partition.
     async fn step(&self, step: MoveStep) -> StepResult<ImportCursor> {
-        self.send(step).await
-    }
-
-    async fn import(&self, import: ImportBatch) -> StepResult<()> {
-        Ok(self.send(MoveStep::Import(import)).await?.map(drop))
+        let command = Command::new(self.collection, None, Operation::Move(step));
+        let command = command.encode().map_err(|e| ApiError::Internal(e.to_string()))?;
+        let mut candidates = self.replicas.clone();
+        let mut last =
+            ApiError::Unavailable(format!("the placement map contains no replica of partition {}", self.id));
+        // If the leader changes in the meantime, the next attempt tries all replicas again.
+        while let Some(node) = candidates.pop() {
+            let leader = match self.send_to(node, &command).await {
+                Ok(reply) => {
+                    let reply: Result<ImportReply, _> = postcard::from_bytes(&reply);
+                    return reply
+                        .map_err(|e| ApiError::Internal(e.to_string()))?
+                        .map_err(StepError::Rejected);
+                }
+                Err((error, leader)) => {
+                    last = error;
+                    leader.map(NodeId)
+                }
+            };
+            if let Some(position) = candidates.iter().position(|other| Some(*other) == leader) {
+                let leader = candidates.remove(position);
+                candidates.push(leader);
+            }
+        }
+        Err(last.into())
     }
 }

@@ -89,6 +89,6 @@ impl Replica {
         while self.worker.wait_while_behind().await.is_err() {
             self.check_serving()?;
         }
-        self.resources.check_write_capacity()
+        self.shared.resources.check_write_capacity()
     }
 }

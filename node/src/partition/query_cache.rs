@@ -96,10 +96,6 @@ impl CacheKey {
             && Arc::ptr_eq(&self.spec, &other.spec)
             && self.search == other.search
     }
-
-    fn bytes(&self) -> u64 {
-        self.bytes
-    }
 }
 
 /// The state that a search reads.
@@ -114,12 +110,9 @@ pub(super) struct CachedState {
 
 impl CachedState {
     fn is(&self, other: &CachedState) -> bool {
-        let is_same = match (&self.ownership_filter, &other.ownership_filter) {
-            (None, None) => true,
-            (Some(own), Some(other)) => Arc::ptr_eq(own, other),
-            _ => false,
-        };
-        is_same && self.serial == other.serial
+        self.serial == other.serial
+            && self.ownership_filter.as_ref().map(Arc::as_ptr)
+                == other.ownership_filter.as_ref().map(Arc::as_ptr)
     }
 }
 
@@ -217,7 +210,7 @@ pub struct QueryCacheStats {
 }
 
 /// Stores search results, and reuses them for identical searches of the same state.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct QueryCache {
     options: Options,
     resources: Arc<ResourceLimits>,
@@ -231,16 +224,7 @@ pub struct QueryCache {
 impl QueryCache {
     /// Creates an empty cache.
     pub fn new(options: Options, resources: Arc<ResourceLimits>) -> QueryCache {
-        let stripes = std::array::from_fn(|_| Mutex::default());
-        QueryCache {
-            options,
-            resources,
-            stripes,
-            flights: AtomicU64::new(0),
-            hits: AtomicU64::new(0),
-            shared: AtomicU64::new(0),
-            misses: AtomicU64::new(0),
-        }
+        QueryCache { options, resources, ..QueryCache::default() }
     }
 
     /// Whether the cache is enabled and memory pressure permits it.
@@ -307,18 +291,13 @@ impl QueryCache {
 
     /// Returns the counters and the size of the cache.
     pub fn stats(&self) -> QueryCacheStats {
-        let mut stats = QueryCacheStats {
+        QueryCacheStats {
             hits: self.hits.load(Ordering::Relaxed),
             shared: self.shared.load(Ordering::Relaxed),
             misses: self.misses.load(Ordering::Relaxed),
-            ..QueryCacheStats::default()
-        };
-        for stripe in &self.stripes {
-            let stripe = stripe.lock();
-            stats.bytes += stripe.bytes();
-            stats.entries += stripe.len();
+            bytes: self.stripes.iter().map(|stripe| stripe.lock().bytes()).sum(),
+            entries: self.stripes.iter().map(|stripe| stripe.lock().len()).sum(),
         }
-        stats
     }
 }
 

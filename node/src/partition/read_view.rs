@@ -55,6 +55,18 @@ impl Replica {
         Ok(ReadView { view, ownership_filter })
     }
 
+    /// Runs `work` on a blocking thread, with the rows that the caller may see. Also returns their log index.
+    pub(crate) async fn read_segments<T: Send + 'static>(
+        &self,
+        read_terms: ReadTerms<'_>,
+        work: impl FnOnce(&[&dyn SegmentView], &dyn Fn() -> bool) -> Result<T, Fault> + Send + 'static,
+    ) -> Result<(T, LogIndex), ApiError> {
+        let read = self.read_view(read_terms).await?;
+        let log_index = read.view.at;
+        let result = self.compute(move |cancelled| read.with_segments(|segments| work(segments, cancelled)));
+        Ok((result.await?, log_index))
+    }
+
     /// Returns the view for a read: the requested one, or one of the caller's generation.
     ///
     /// The requested view can belong to an earlier generation. The caller received it together with the views
@@ -67,7 +79,9 @@ impl Replica {
         let is_requested = log_index != 0 && view.at == log_index;
         if !is_requested && view.presence().generation < ownership.replaces.generation {
             let fresh = ReadFreshness { log_index_min: fresh.log_index_min.max(log_index), ..fresh };
-            view = Box::pin(self.view_of_generation(fresh, ownership)).await?;
+            // The caller's map contains a committed replacement that this replica has not applied yet.
+            Box::pin(self.wait_for_generation(ownership, fresh.timeout)).await?;
+            view = Box::pin(self.view(fresh)).await?;
         }
         if view.presence().generation > ownership.replaces.generation {
             Err(ownership.stale())

@@ -15,7 +15,7 @@ mod log_ends;
 mod opening;
 mod removal;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -29,7 +29,7 @@ use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::api_error::ApiError;
 use flotilla_raft::GroupStart;
 use flotilla_raft::handler::RaftHandler;
-use flotilla_raft::snapshot_receiver::{self, SnapshotReceiver};
+use flotilla_raft::snapshot_receiver::SnapshotReceiver;
 use flotilla_raft::snapshot_sender::Throttle;
 use flotilla_storage::Fault;
 use futures::StreamExt as _;
@@ -37,7 +37,7 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 
 pub use self::erasure::ErasureProgress;
-use self::folders::{ReplicaFolders, removal_name};
+use self::folders::ReplicaFolders;
 use self::opening::{ClosedReplica, has_single_node};
 use super::backup_runner::BackupRunner;
 use super::cuts::Cuts;
@@ -69,7 +69,7 @@ enum ReplicaEntry {
 pub struct Registry {
     node: NodeId,
     folders: ReplicaFolders,
-    lanes: Arc<Lanes>,
+    pub(crate) lanes: Arc<Lanes>,
     shared: ReplicaContext,
     replicas: Arc<RwLock<BTreeMap<PartitionId, ReplicaEntry>>>,
     applied_epoch: watch::Sender<Epoch>,
@@ -78,8 +78,8 @@ pub struct Registry {
     is_map_current: watch::Sender<bool>,
     /// Serializes changes to the set of replicas.
     change_lock: tokio::sync::Mutex<()>,
-    cuts: Arc<Cuts>,
-    staging: Arc<Staging>,
+    pub(crate) cuts: Arc<Cuts>,
+    pub(crate) staging: Arc<Staging>,
     /// Weak, because the runner owns the node.
     pub(crate) backup_runner: OnceLock<Weak<dyn BackupRunner>>,
 }
@@ -89,9 +89,7 @@ impl Registry {
     /// the `tenants` folder next to it.
     pub fn new(folder: PathBuf, lanes: Arc<Lanes>, shared: ReplicaContext) -> Registry {
         let node = shared.home.peers.node();
-        let (applied_epoch, _) = watch::channel(Epoch(0));
-        let (is_map_current, _) = watch::channel(false);
-        let change_lock = tokio::sync::Mutex::new(());
+
         let staging = Arc::new(Staging::new(node, folder.with_file_name("restores"), shared.store));
         let folders = ReplicaFolders::new(folder);
         Registry {
@@ -100,9 +98,9 @@ impl Registry {
             lanes,
             shared,
             replicas: Arc::default(),
-            applied_epoch,
-            is_map_current,
-            change_lock,
+            applied_epoch: watch::Sender::new(Epoch(0)),
+            is_map_current: watch::Sender::new(false),
+            change_lock: tokio::sync::Mutex::new(()),
             cuts: Arc::default(),
             staging,
             backup_runner: OnceLock::new(),
@@ -132,16 +130,6 @@ impl Registry {
     /// Returns the storage quotas of the tenants.
     pub fn quotas(&self) -> &Arc<StorageQuotas> {
         &self.shared.quotas
-    }
-
-    /// Returns the states that this node keeps for backups.
-    pub fn cuts(&self) -> &Arc<Cuts> {
-        &self.cuts
-    }
-
-    /// Returns the partitions that restores build on this node.
-    pub fn staging(&self) -> &Arc<Staging> {
-        &self.staging
     }
 
     /// Returns `None` without a backup repository, and during the shutdown.
@@ -226,11 +214,6 @@ impl Registry {
                 Err(ApiError::Unavailable("this node has no current placement map yet; retry".to_owned()))
             }
         }
-    }
-
-    /// Reads the node addresses from a map that did not arrive through the log.
-    pub fn learn_addresses(&self, map: &PlacementMap) {
-        self.shared.home.peers.update_addresses(map);
     }
 
     /// Marks the placement map as at least as new as this process. From now on, the registry creates and
@@ -353,24 +336,18 @@ impl Registry {
         // Reopen in any case: if the installation failed, the previous state is intact.
         self.open(id, replica.collection(), replica.spec(), GroupStart::Join).await;
         if let Some(ReplicaEntry::Serving(reopened)) = self.replicas.read().get(&id) {
-            reopened.copy_ownership_from(&replica);
+            reopened.ownership.copy_from(&replica.ownership);
         }
-        match installed {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(error)) => Err(ApiError::Unavailable(format!(
-                "could not install the Raft snapshot of partition {id}: {error}"
-            ))),
-            Err(error) => Err(ApiError::Internal(format!(
-                "could not install the Raft snapshot of partition {id}: {error}"
-            ))),
-        }
+        let failure = format!("could not install the Raft snapshot of partition {id}");
+        let installed = installed.map_err(|lost| ApiError::Internal(format!("{failure}: {lost}")))?;
+        installed.map(drop).map_err(|error| ApiError::Unavailable(format!("{failure}: {error}")))
     }
 
     /// Returns the handler for Raft calls from the partition's other replicas.
     pub fn raft_handler(&self, id: PartitionId) -> Result<Arc<dyn RaftHandler>, ApiError> {
         let entry = self.replicas.read().get(&id).cloned();
         match entry {
-            Some(entry) => entry.serving(id).map(|replica| replica.raft_handler()),
+            Some(entry) => entry.serving(id).map(|replica| replica.group.clone() as _),
             None => Err(ApiError::Unavailable(format!("this node has no replica of partition {id}"))),
         }
     }
@@ -378,64 +355,6 @@ impl Registry {
     /// Returns the folder of a partition's replica.
     pub fn folder_of(&self, id: PartitionId) -> PathBuf {
         self.folders.of(id)
-    }
-
-    async fn remove_unknown(&self, existing: &BTreeSet<PartitionId>) {
-        let unwanted: Vec<PartitionId> =
-            self.replicas.read().keys().filter(|id| !existing.contains(id)).copied().collect();
-        for id in unwanted {
-            if let Some(ReplicaEntry::Serving(replica)) = self.take_entry(id).await {
-                replica.stop().await;
-            }
-            self.remove_files(id).await;
-        }
-        for id in self.folders.on_disk().into_iter().filter(|id| !existing.contains(id)) {
-            self.remove_files(id).await;
-        }
-    }
-
-    /// Removes a replica's files. It renames the folder permanently before it removes the log. At startup,
-    /// even a stale map opens a folder that still has its name, and without the log, the replica would have
-    /// lost writes and votes.
-    async fn remove_files(&self, id: PartitionId) {
-        let folder = self.folder_of(id);
-        match task::spawn_cpu(move || rename_for_removal(&folder)).await {
-            Ok(Ok(())) => self.remove_log_and_folder(id).await,
-            Ok(Err(error)) => {
-                tracing::warn!(partition = id.0, %error, "could not remove a dropped partition")
-            }
-            Err(_) => {}
-        }
-    }
-
-    /// Removes the log, and then the renamed folder. The removal is incomplete while that folder exists.
-    async fn remove_log_and_folder(&self, id: PartitionId) {
-        if let Err(error) = self.lanes.remove_group(id.0).await {
-            tracing::warn!(partition = id.0, %error, "could not remove the log of a dropped partition");
-            return;
-        }
-        let folder = self.folder_of(id);
-        let path = folder.clone();
-        let removed = task::spawn_cpu(move || {
-            snapshot_receiver::remove_auxiliary_folders(&path)?;
-            fs::remove_dir_all(&removal_name(&path))
-        });
-        match removed.await {
-            Ok(Err(error)) if error.kind() != std::io::ErrorKind::NotFound => {
-                tracing::warn!(folder = %folder.display(), %error, "could not remove the files of a dropped partition");
-            }
-            Ok(_) => self.folders.mark_removed(id),
-            Err(_) => {}
-        }
-    }
-
-    /// Completes an interrupted removal before the partition is created again.
-    async fn finish_removal(&self, id: PartitionId) {
-        let folder = self.folder_of(id);
-        let is_removal_pending = fs::exists(&removal_name(&folder)).unwrap_or(false);
-        if is_removal_pending && !fs::exists(&folder).unwrap_or(true) {
-            self.remove_log_and_folder(id).await;
-        }
     }
 
     /// Returns the replica of a partition, and opens it if necessary. Waits up to `timeout` until this node
@@ -484,20 +403,6 @@ impl Registry {
         }
     }
 
-    /// Takes a replica out of service until it is rebuilt; see [`Replica::quarantine`]. Returns false if it
-    /// is not open.
-    pub fn quarantine(&self, id: PartitionId, reason: &str) -> bool {
-        let entry = self.replicas.read().get(&id).cloned();
-        match entry {
-            Some(ReplicaEntry::Serving(replica)) => replica.quarantine(reason),
-            Some(ReplicaEntry::Quarantined(_)) => {}
-            Some(ReplicaEntry::Closed(_) | ReplicaEntry::InTransition(_) | ReplicaEntry::Opening) | None => {
-                return false;
-            }
-        }
-        true
-    }
-
     /// Returns all replicas that serve requests.
     pub fn serving(&self) -> Vec<Arc<Replica>> {
         let entries = self.replicas.read();
@@ -506,6 +411,11 @@ impl Registry {
             _ => None,
         });
         replicas.collect()
+    }
+
+    /// Returns the serving replicas by partition.
+    pub fn serving_by_id(&self) -> BTreeMap<PartitionId, Arc<Replica>> {
+        self.serving().into_iter().map(|replica| (replica.id(), replica)).collect()
     }
 
     /// Returns the number of bytes that this node stores for each tenant.
@@ -575,19 +485,6 @@ impl ReplicaEntry {
             ReplicaEntry::Quarantined(reason) => Err(quarantined(id, &reason)),
         }
     }
-}
-
-/// Renames a folder to mark it for removal, if it exists. The rename is durable.
-fn rename_for_removal(folder: &Path) -> std::io::Result<()> {
-    if !fs::exists(folder)? {
-        return Ok(());
-    }
-    let dropped = removal_name(folder);
-    if fs::exists(&dropped)? {
-        fs::remove_dir_all(&dropped)?;
-    }
-    fs::rename(folder, &dropped)?;
-    folder.parent().map_or(Ok(()), fs::sync_dir)
 }
 
 fn opening_error(id: PartitionId) -> ApiError {

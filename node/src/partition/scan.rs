@@ -171,11 +171,6 @@ impl Replica {
         let is_filter_cheap = filter.as_ref().is_none_or(|filter| is_cheap(&read.view, filter));
         let is_light = read.ownership_filter.is_none() && is_filter_cheap;
         let count = move || read.with_segments(|segments| flotilla_query::count(segments, filter.as_ref()));
-        let count = if is_light {
-            count().map_err(|fault| self.read_failed(&fault))?
-        } else {
-            self.compute(move |_| count()).await?
-        };
-        Ok((count, log_index))
+        Ok((self.compute_unless_cheap(is_light, count).await?, log_index))
     }
 }

@@ -18,14 +18,12 @@ use bytes::Bytes;
 use flotilla_env::clock::{self, Instant};
 use flotilla_env::task;
 use flotilla_index::Device;
-use flotilla_model::filter::CompiledFilter;
-use flotilla_model::ids::LogIndex;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_model::schema::CollectionSpec;
 use flotilla_port::budget::Reservation;
 use flotilla_proto::api_error::ApiError;
-use flotilla_query::{FieldStats, PartitionSearch, RecallGoal, SearchResult, TextStatsRequest};
-use flotilla_storage::{Fault, SegmentView, SparseStats, View};
+use flotilla_query::{PartitionSearch, RecallGoal, SearchResult};
+use flotilla_storage::{Fault, SegmentView, View};
 
 use super::query_cache::{CacheKey, CacheLookup, CachedState, InFlight};
 use super::read_view::ReadView;
@@ -63,14 +61,18 @@ impl Replica {
         cache_key: Option<CacheKey>,
         started: Instant,
     ) -> Result<PartitionSearchResult, ApiError> {
-        let in_flight = match cache_key.filter(|cache_key| self.uses_cache(cache_key, &view_search)) {
-            Some(cache_key) => match self.look_up_cache(&cache_key, &view_search).await {
-                CacheOutcome::Answered(result) => {
-                    return Ok(self.finish_search(view_search, result, started, true));
-                }
-                CacheOutcome::Compute(in_flight) => in_flight,
-            },
-            None => None,
+        let cache_key = cache_key.filter(|cache_key| self.uses_cache(cache_key, &view_search));
+        let in_flight = loop {
+            let Some(cache_key) = &cache_key else { break None };
+            let result = match self.shared.query_cache.find(cache_key, &view_search.cached_state()) {
+                CacheLookup::Hit(result) => Some(result),
+                // If the equal search fails, the next lookup lets one of its waiting callers compute.
+                CacheLookup::Pending(pending) => pending.answer().await,
+                CacheLookup::Miss(in_flight) => break in_flight,
+            };
+            if let Some(result) = result {
+                return Ok(self.finish_search(view_search, result, started, true));
+            }
         };
         let alive = in_flight.as_ref().map_or_else(Arc::default, InFlight::waiter_handle);
         let computation = in_flight.map(InFlight::start);
@@ -103,14 +105,14 @@ impl Replica {
         spec: &CollectionSpec,
         searches: impl IntoIterator<Item = &'a PartitionSearch>,
     ) -> Option<Arc<dyn Device>> {
-        self.device.accelerator()?;
+        self.shared.device.accelerator()?;
         let segments: Vec<&dyn SegmentView> = read.view.segments().collect();
-        flotilla_query::prefers_device(&segments, spec, searches.into_iter(), &*self.device)
-            .then(|| self.device.clone())
+        flotilla_query::prefers_device(&segments, spec, searches.into_iter(), &*self.shared.device)
+            .then(|| self.shared.device.clone())
     }
 
     fn uses_cache(&self, cache_key: &CacheKey, view_search: &ViewSearch) -> bool {
-        self.query_cache.is_active() && cache_key.uses_spec(&view_search.spec)
+        self.shared.query_cache.is_active() && cache_key.uses_spec(&view_search.spec)
     }
 
     /// Records the duration and the recall of a search.
@@ -123,7 +125,7 @@ impl Replica {
     ) -> PartitionSearchResult {
         let view = view_search.read.view.clone();
         let duration = started.elapsed();
-        self.resources.load().record_search(duration);
+        self.shared.resources.load().record_search(duration);
         self.worker.record_search(started);
         if answer.plan.has_damaged_index {
             self.worker.report_damaged_index();
@@ -155,64 +157,7 @@ impl Replica {
             let rows = hits.iter().map(|hit| (&hit.key, hit.segment, hit.row));
             encode_rows(&view, &spec, &parts, rows, HIT_RECORDS_BYTES, memory)
         };
-        if runs_here {
-            read().map_err(|fault| self.read_failed(&fault))?
-        } else {
-            self.compute(move |_| read()).await?
-        }
-    }
-
-    /// Looks up the result in the cache. If another caller is computing it, waits for that.
-    async fn look_up_cache(&self, cache_key: &CacheKey, view_search: &ViewSearch) -> CacheOutcome {
-        let state = view_search.cached_state();
-        loop {
-            match self.query_cache.find(cache_key, &state) {
-                CacheLookup::Hit(result) => return CacheOutcome::Answered(result),
-                CacheLookup::Pending(pending) => {
-                    if let Some(result) = pending.answer().await {
-                        return CacheOutcome::Answered(result);
-                    }
-                }
-                CacheLookup::Miss(flight) => return CacheOutcome::Compute(flight),
-            }
-        }
-    }
-
-    /// Returns the term statistics for a text search, and the log index of the view, which is selected as for
-    /// a search.
-    pub async fn term_weights(
-        &self,
-        request: TextStatsRequest,
-        read_terms: ReadTerms<'_>,
-    ) -> Result<(Vec<FieldStats>, LogIndex), ApiError> {
-        let read = self.read_view(read_terms).await?;
-        let log_index = read.view.at;
-        let weights = self
-            .compute(move |cancelled| {
-                read.with_segments(|segments| flotilla_query::text_stats(segments, &request, cancelled))
-            })
-            .await?;
-        Ok((weights, log_index))
-    }
-
-    /// Counts the records with the sparse vector `column` and with each of `indices`, which ascend. Also
-    /// returns the log index of the view.
-    pub async fn sparse_stats(
-        &self,
-        column: String,
-        indices: Vec<u32>,
-        filter: Option<CompiledFilter>,
-        read_terms: ReadTerms<'_>,
-    ) -> Result<(SparseStats, LogIndex), ApiError> {
-        let read = self.read_view(read_terms).await?;
-        let log_index = read.view.at;
-        self.compute(move |_| {
-            let stats = read.with_segments(|segments| {
-                flotilla_query::sparse_stats(segments, &column, indices, filter.as_ref())
-            })?;
-            Ok((stats, log_index))
-        })
-        .await
+        self.compute_unless_cheap(runs_here, read).await?
     }
 
     /// Compares the result with an exact scan if a recall sample is due. The caller does not wait for the
@@ -228,7 +173,7 @@ impl Replica {
         };
         let result = result.clone();
         let partition = self.id;
-        let device = self.device.clone();
+        let device = self.shared.device.clone();
         let quarantine = self.quarantine.clone();
         drop(task::spawn(async move {
             let compared = task::spawn_cpu(move || {
@@ -262,11 +207,6 @@ pub struct PartitionSearchResult {
     pub view: View,
     /// Time to get the result, if it came from the query cache or another caller's computation.
     pub cache_duration: Option<Duration>,
-}
-
-enum CacheOutcome {
-    Answered(Arc<SearchResult>),
-    Compute(Option<InFlight>),
 }
 
 /// A search of a frozen view.

@@ -10,6 +10,7 @@ use flotilla_model::key_set::KeySet;
 use flotilla_model::placement::{CollectionPlacement, Partition, PlacementMap};
 use flotilla_model::record::Record;
 use flotilla_model::schema::{CollectionSpec, Distance, Hnsw, IndexKind, Strategy, VectorSpec};
+use flotilla_raft::peers::Peers;
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 

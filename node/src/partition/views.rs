@@ -97,8 +97,8 @@ impl ViewCache {
 
     /// Drops expired views. Returns whether other views remain.
     pub fn drop_expired(&self) -> bool {
-        let has_recent = retain_unexpired(&self.recent, AGE_MAX);
-        retain_unexpired(&self.scans, SCAN_IDLE_MAX) || has_recent
+        let has_recent = drop_expired(&mut self.recent.lock(), AGE_MAX);
+        drop_expired(&mut self.scans.lock(), SCAN_IDLE_MAX) || has_recent
     }
 
     /// Drops views of searches that are older than `age_max`. With `all`, also drops the views of scans.
@@ -129,17 +129,12 @@ fn find_view(views: &Mutex<TimedViews>, log_index: LogIndex) -> Option<View> {
     views.iter().rev().find(|stored| stored.view.at == log_index).map(|stored| stored.view.clone())
 }
 
-/// Returns whether any views remain.
-fn retain_unexpired(views: &Mutex<TimedViews>, age_max: Duration) -> bool {
-    let mut views = views.lock();
-    drop_expired(&mut views, age_max);
-    !views.is_empty()
-}
-
-fn drop_expired(views: &mut TimedViews, age_max: Duration) {
+/// Returns whether other views remain.
+fn drop_expired(views: &mut TimedViews, age_max: Duration) -> bool {
     while views.front().is_some_and(|stored| stored.used.elapsed() > age_max) {
         views.pop_front();
     }
+    !views.is_empty()
 }
 
 #[cfg(test)]

@@ -70,7 +70,7 @@ impl Replica {
     /// [`ApiError::Exhausted`] if memory or disk space is short, or the background work does not catch up in
     /// time.
     pub(super) async fn wait_for_capacity(&self) -> Result<(), ApiError> {
-        self.resources.check_write_capacity()?;
+        self.shared.resources.check_write_capacity()?;
         self.worker.wait_while_behind().await.map_err(|error| self.check_serving().err().unwrap_or(error))
     }
 
@@ -94,7 +94,8 @@ impl Replica {
         self.group.redirect_if_disk_full()?;
         // The caller's map can be ahead of the log. The steps that it implies must precede the write.
         if let Some(step) = admit::pending_import_end(&self.published_state.moves(), ownership) {
-            let _result = self.propose_move_step(step).await?;
+            // After a rejection, the state machine also rejects the write if it depends on the step.
+            self.propose(None, Operation::Move(step)).await?;
         }
         if self.published_state.replaces.borrow().generation < ownership.replaces.generation {
             self.apply_committed_replacements(ownership).await?;
@@ -136,7 +137,7 @@ impl Replica {
         };
         match admit::added_bytes(body) {
             0 => Ok(None),
-            bytes => self.quotas.reserve(tenancy, bytes).await.map(Some),
+            bytes => self.shared.quotas.reserve(tenancy, bytes).await.map(Some),
         }
     }
 
@@ -157,7 +158,7 @@ impl Replica {
         let vectors = spec.vector_slots.clone();
         let command = Command { collection: self.collection, request, body, vectors };
         let command = command.encode().map_err(|e| ApiError::Internal(e.to_string()))?;
-        self.resources.count_write(command.len() as u64);
+        self.shared.resources.count_write(command.len() as u64);
         let span = flotilla_trace::step!("propose", partition = self.id.0 as i64, affected = affected as i64);
         #[cfg(feature = "sim")]
         if flotilla_env::planted::has(flotilla_env::planted::Bug::AckBeforeCommit) && self.group.is_leader() {
@@ -170,7 +171,7 @@ impl Replica {
     }
 
     pub(super) fn version_gate(&self) -> VersionGate<'_> {
-        VersionGate { peers: &self.peers, group: &self.group }
+        VersionGate { peers: &self.shared.home.peers, group: &self.group }
     }
 
     /// Returns the error for a rejection, or for a reply that does not fit its command.

@@ -4,7 +4,7 @@
 //! each. When the newer set is complete, it replaces the older one, so that the figures cover the last 30 to
 //! 60 s. The sets use a few hundred bytes at any load, and the figures are accurate to 25 %.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock;
@@ -21,7 +21,8 @@ const BUCKET_GROWTH: f64 = 1.25;
 /// Durations of recent searches, and the number of waiting reads.
 #[derive(Debug)]
 pub struct NodeLoadStats {
-    waiting: AtomicU64,
+    /// Each waiting read holds a clone.
+    waiting: Arc<()>,
     searches: Mutex<SearchDurations>,
 }
 
@@ -32,27 +33,22 @@ struct SearchDurations {
     before: [u32; BUCKETS],
 }
 
-/// Counts a waiting read until this value is dropped.
-#[derive(Debug)]
-pub struct WaitingRead<'a>(&'a NodeLoadStats);
-
 impl Default for NodeLoadStats {
     fn default() -> NodeLoadStats {
         let searches = SearchDurations { started_at: clock::now(), now: [0; BUCKETS], before: [0; BUCKETS] };
-        NodeLoadStats { waiting: AtomicU64::new(0), searches: Mutex::new(searches) }
+        NodeLoadStats { waiting: Arc::default(), searches: Mutex::new(searches) }
     }
 }
 
 impl NodeLoadStats {
     /// Counts a read that waits to run.
-    pub fn count_waiting(&self) -> WaitingRead<'_> {
-        self.waiting.fetch_add(1, Ordering::Relaxed);
-        WaitingRead(self)
+    pub fn count_waiting(&self) -> Arc<()> {
+        self.waiting.clone()
     }
 
     /// Returns the number of reads that wait to run.
     pub fn waiting(&self) -> u64 {
-        self.waiting.load(Ordering::Relaxed)
+        Arc::strong_count(&self.waiting) as u64 - 1
     }
 
     /// Adds the duration of a search.
@@ -94,12 +90,6 @@ impl SearchDurations {
             self.now = [0; BUCKETS];
             self.started_at = clock::now();
         }
-    }
-}
-
-impl Drop for WaitingRead<'_> {
-    fn drop(&mut self) {
-        self.0.waiting.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

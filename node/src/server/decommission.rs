@@ -92,12 +92,7 @@ impl Node {
         let Outcome::Epoch(epoch) = self.meta.submit(change, timeout).await? else {
             return Err(ApiError::Internal("the change returned no epoch".to_owned()));
         };
-        let mut maps = self.meta.watch();
-        let remaining = deadline - clock::now();
-        let result = tokio::time::timeout(remaining, maps.wait_for(|map| map.epoch >= epoch)).await;
-        let map = result.ok().and_then(Result::ok).map(|map| map.clone()).ok_or_else(|| {
-            ApiError::Unavailable(format!("this node does not have map epoch {epoch} yet: retry"))
-        })?;
+        let map = self.meta.wait_for_map(epoch, deadline - clock::now()).await?;
         let node = map.node(self.id()).ok_or_else(|| ApiError::NotFound("node", self.id().to_string()))?;
         Ok(DecommissionStatus {
             is_leaving: !node.accepts_replicas(),

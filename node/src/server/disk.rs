@@ -25,7 +25,6 @@ const VIEW_AGE_MAX: Duration = Duration::from_secs(2);
 pub(super) struct DiskController {
     resources: Arc<ResourceLimits>,
     registry: Arc<Registry>,
-    lanes: Arc<Lanes>,
     folder: PathBuf,
     reserve_file: ReserveFile,
     released_at: Option<clock::Instant>,
@@ -33,27 +32,15 @@ pub(super) struct DiskController {
 
 impl DiskController {
     /// Creates the controller for the data folder `folder`.
-    pub fn new(
-        registry: Arc<Registry>,
-        lanes: Arc<Lanes>,
-        folder: &Path,
-        reserve_file: ReserveFile,
-    ) -> DiskController {
+    pub fn new(registry: Arc<Registry>, folder: &Path, reserve_file: ReserveFile) -> DiskController {
         let resources = registry.resources().clone();
-        DiskController {
-            resources,
-            registry,
-            lanes,
-            folder: folder.to_owned(),
-            reserve_file,
-            released_at: None,
-        }
+        DiskController { resources, registry, folder: folder.to_owned(), reserve_file, released_at: None }
     }
 
     /// Runs until the task is aborted. The log shrinks after about `quiet` without writes.
     pub async fn run(mut self, quiet: Duration) {
         // Separate loops: a compaction of the log can wait for the space of the reserve file.
-        let shrinking = shrink_log(self.lanes.clone(), self.resources.clone(), quiet);
+        let shrinking = shrink_log(self.registry.lanes.clone(), self.resources.clone(), quiet);
         let checking = async {
             loop {
                 if let Err(error) = self.check().await {
@@ -72,7 +59,7 @@ impl DiskController {
             match self.resources.check_disk_space() {
                 Err(error) => {
                     tracing::warn!(%error, "rejecting writes: the disk is nearly full");
-                    self.registry.serving().iter().for_each(|replica| replica.wake_reclaiming());
+                    self.registry.serving().iter().for_each(|replica| replica.worker.wake_reclaiming());
                 }
                 Ok(()) => {
                     tracing::info!(free = sample.free, "accepting writes again: the disk has free space")
@@ -80,8 +67,8 @@ impl DiskController {
             }
         }
         if self.resources.disk().is_low {
-            for replica in self.registry.serving().iter().filter(|replica| replica.has_retired_segments()) {
-                replica.drop_views(VIEW_AGE_MAX, true);
+            for replica in self.registry.serving().iter().filter(|replica| replica.store.has_retired()) {
+                replica.views.evict(VIEW_AGE_MAX, true);
             }
         }
         let bytes = if self.answer_space_requests() {
@@ -109,7 +96,7 @@ impl DiskController {
             DiskSample { free, total, reserve_file: self.reserve_file.bytes(), reserve_file_target: 0 };
         if self.resources.is_disk_tight(free + sample.reserve_file) {
             let sizes: Vec<(u64, u64)> =
-                self.registry.serving().iter().map(|replica| replica.rewrite_sizes()).collect();
+                self.registry.serving().iter().map(|replica| replica.store.rewrite_sizes()).collect();
             let unsealed = sizes.iter().map(|(unsealed, _)| unsealed).sum();
             let largest = sizes.iter().map(|(_, largest)| *largest).max().unwrap_or(0);
             sample.reserve_file_target = self.resources.reserve_file_target(total, unsealed, largest);
@@ -120,7 +107,7 @@ impl DiskController {
     /// Returns whether blocked work needs the space of the reserve file. If so, cancels the running builds
     /// and merges, because their incomplete files can fill the disk for a long time.
     fn answer_space_requests(&mut self) -> bool {
-        if self.lanes.stats().lanes_full > 0 {
+        if self.registry.lanes.stats().lanes_full > 0 {
             self.resources.request_space(0);
         }
         // If the file is too small for the work, it stays for later deletes.
@@ -130,7 +117,7 @@ impl DiskController {
         let is_claimed = self.released_at.is_some_and(|released_at| released_at.elapsed() < RELEASE_MIN);
         let was_claimed = self.resources.set_space_claimed(is_claimed);
         if is_claimed && !was_claimed {
-            self.registry.serving().iter().for_each(|replica| replica.cancel_builds());
+            self.registry.serving().iter().for_each(|replica| replica.worker.cancel_builds());
         }
         is_claimed
     }

@@ -27,9 +27,8 @@ use tonic::{Code, Status};
 
 use super::folder::Membership;
 use super::{ClusterOptions, guarded};
-use crate::partition::registry::Registry;
-use crate::service::JoiningPeerService;
 use crate::service::former_process::{FORMER_PROCESS_FIELD, FORMER_PROCESS_TIMEOUT, check_former_process};
+use crate::service::{JoiningPeerService, NodeHandles};
 
 /// Timeout of a call to one member.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
@@ -108,12 +107,6 @@ pub(super) struct JoinRejection {
 }
 
 impl JoinRejection {
-    /// Records that the cluster has removed this node, or that another process runs as this node. This
-    /// process can only stop.
-    pub fn report_removal(&self, reason: Violation) {
-        self.removal.send_replace(Some(reason));
-    }
-
     /// Waits until this process must stop. Returns the reason as an error.
     pub async fn removed(&self) -> ApiError {
         let mut removal = self.removal.subscribe();
@@ -280,18 +273,18 @@ fn waiting_for(bootstrap: Bootstrap, cluster: SeedCluster) -> &'static str {
 /// Announces this node's address until its own map contains it. From then on the map is not older than the
 /// process.
 pub(super) async fn announce(
-    meta: Arc<MetaGroup>,
-    registry: Arc<Registry>,
+    handles: NodeHandles,
     member: Node,
     membership: Membership,
     seeds: Vec<String>,
-    peers: Arc<Peers>,
     join_rejection: JoinRejection,
 ) {
+    let NodeHandles { registry, meta, peers } = handles;
     let mut is_logged = false;
     let mut is_rejected = false;
     let boot = registry.quotas().boot();
-    loop {
+    // The loop ends only if the cluster has removed or replaced this node.
+    let removal = loop {
         let result = match meta.group().leader() {
             // The leader may have only the former address of this node, so members are also called directly.
             Some(_) => announce_to_leader(&meta, &peers, &member, boot).await,
@@ -300,7 +293,7 @@ pub(super) async fn announce(
         let result = match result {
             Ok(()) => meta.read_epoch().await.map_err(|reason| reason.to_string()),
             Err(ApiError::Invalid(violation)) if violation.field == FORMER_PROCESS_FIELD => {
-                return join_rejection.report_removal(violation);
+                break violation;
             }
             Err(error) => {
                 let reason = error.to_string();
@@ -311,10 +304,10 @@ pub(super) async fn announce(
                 let addresses: Vec<String> = seeds.iter().cloned().chain(others).collect();
                 match call_members(&addresses, &member, Some(membership), boot, peers.trust()).await {
                     Ok(joined) => {
-                        registry.learn_addresses(&joined.map);
+                        peers.update_addresses(&joined.map);
                         Ok(joined.map.epoch)
                     }
-                    Err(JoinError::Removed(reason)) => return join_rejection.report_removal(reason),
+                    Err(JoinError::Removed(reason)) => break reason,
                     Err(
                         JoinError::Rejected(reason)
                         | JoinError::NoAnswer(NoAnswer { is_permanent: true, reason, .. }),
@@ -344,7 +337,7 @@ pub(super) async fn announce(
                 registry.mark_map_current();
                 tokio::select! {
                     reason = wait_for_successor(maps, &member) => {
-                        return join_rejection.report_removal(Violation::new(FORMER_PROCESS_FIELD, reason));
+                        break Violation::new(FORMER_PROCESS_FIELD, reason);
                     }
                     // A second process can have joined meanwhile. The members then reject this one.
                     () = wait_for_pause() => is_logged = false,
@@ -359,7 +352,8 @@ pub(super) async fn announce(
                 clock::sleep(PAUSE).await;
             }
         }
-    }
+    };
+    join_rejection.removal.send_replace(Some(removal));
 }
 
 /// Calls the seeds as long as this node is the only member of its cluster, and never returns. If a seed

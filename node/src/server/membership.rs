@@ -7,13 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock;
-use flotilla_meta::MetaGroup;
 use flotilla_meta::catalogue::Change;
 use flotilla_model::ids::{Epoch, PartitionId};
 use flotilla_model::placement::Partition;
 use flotilla_proto::api_error::ApiError;
 use flotilla_raft::Group;
-use flotilla_raft::peers::Peers;
 use futures::StreamExt as _;
 use parking_lot::Mutex;
 
@@ -21,8 +19,8 @@ use super::membership_step::{LAG_MAX, MembershipStep};
 use super::replacements::ReplacementReconciler;
 use super::slot_movers::SlotMovers;
 use crate::partition::Replica;
-use crate::partition::registry::Registry;
 use crate::partition::scan_pause::ScanPause;
+use crate::service::NodeHandles;
 use crate::worker::slot_moves::MoveLimits;
 
 const TICK: Duration = Duration::from_millis(200);
@@ -60,9 +58,7 @@ impl GroupHistory {
 
 /// Reconciles memberships: see the module.
 pub(super) struct MembershipReconciler {
-    registry: Arc<Registry>,
-    meta: Arc<MetaGroup>,
-    peers: Arc<Peers>,
+    node: NodeHandles,
     history: Mutex<HashMap<PartitionId, GroupHistory>>,
     slots: SlotMovers,
     replaces: ReplacementReconciler,
@@ -70,15 +66,10 @@ pub(super) struct MembershipReconciler {
 
 impl MembershipReconciler {
     /// Creates a reconciler for the replicas of this node.
-    pub fn new(
-        registry: Arc<Registry>,
-        meta: Arc<MetaGroup>,
-        peers: Arc<Peers>,
-        limits: MoveLimits,
-    ) -> MembershipReconciler {
-        let slots = SlotMovers::new(registry.clone(), meta.clone(), peers.clone(), limits);
-        let replaces = ReplacementReconciler::new(meta.clone());
-        MembershipReconciler { registry, meta, peers, history: Mutex::default(), slots, replaces }
+    pub fn new(node: NodeHandles, limits: MoveLimits) -> MembershipReconciler {
+        let slots = SlotMovers::new(node.clone(), limits);
+        let replaces = ReplacementReconciler::new(node.meta.clone());
+        MembershipReconciler { node, history: Mutex::default(), slots, replaces }
     }
 
     /// Runs until the task is aborted.
@@ -91,12 +82,12 @@ impl MembershipReconciler {
         let mut pause = ScanPause::default();
         for tick in 0_u64.. {
             ticks.tick().await;
-            let situation = (self.meta.map().epoch, self.peers.contacts().silent());
-            let state = (self.peers.wakeups(), situation.clone());
+            let situation = (self.node.meta.map().epoch, self.node.peers.contacts().silent());
+            let state = (self.node.peers.wakeups(), situation.clone());
             if pause.continues(&state) {
                 continue;
             }
-            let mut led = self.registry.serving();
+            let mut led = self.node.registry.serving();
             let is_asleep = led.iter().all(|replica| replica.group().is_hibernating());
             led.retain(|replica| replica.group().is_leader());
             let led_ids: HashSet<PartitionId> = led.iter().map(|replica| replica.id()).collect();
@@ -115,7 +106,7 @@ impl MembershipReconciler {
             let due: Vec<&Arc<Replica>> = due.collect();
             if is_asleep
                 && due.is_empty()
-                && self.meta.map().collections.iter().all(|c| c.slot_move.is_none())
+                && self.node.meta.map().collections.iter().all(|c| c.slot_move.is_none())
             {
                 pause.begin(state);
             }
@@ -143,13 +134,13 @@ impl MembershipReconciler {
         // The other nodes may lack disk space too. The delay keeps the leadership from circulating between
         // them.
         replica.group().check_disk_space().is_err()
-            || self.registry.resources().check_disk_space().is_err()
+            || self.node.registry.resources().check_disk_space().is_err()
                 && self.leader_since(replica.id()).elapsed() > LEADERSHIP_TIME_MIN
     }
 
     /// Performs the next step for a group. Returns true if the group matches the map.
     async fn reconcile(&self, replica: &Arc<Replica>) -> bool {
-        let map = self.meta.map();
+        let map = self.node.meta.map();
         let Some((_, partition)) = map.partition(replica.id()) else { return false };
         let group = replica.group();
         let members = group.members();
@@ -181,7 +172,7 @@ impl MembershipReconciler {
         let leads_since = self.leader_since(replica.id());
         let is_up_to_date = step == MembershipStep::UpToDate && partition.change.is_none();
         let preferred = partition.replicas.first().filter(|node| **node != group.node());
-        if !is_up_to_date || preferred.is_some_and(|node| !self.peers.contacts().is_silent(*node)) {
+        if !is_up_to_date || preferred.is_some_and(|node| !self.node.peers.contacts().is_silent(*node)) {
             // The next step and the return of the leadership require that the other members respond.
             group.wake();
         }
@@ -189,7 +180,7 @@ impl MembershipReconciler {
             (MembershipStep::UpToDate, None) => self.return_leadership(group, partition, leads_since).await,
             (MembershipStep::UpToDate, Some(change)) => {
                 let change = Change::EndMove { id: change.id, failure: None };
-                self.meta.submit(change, SUBMIT_TIMEOUT).await.map(drop)
+                self.node.meta.submit(change, SUBMIT_TIMEOUT).await.map(drop)
             }
             (MembershipStep::Wait(note), _) => self.report_progress(group, partition, note).await,
             (step, _) => step.perform(group, false).await,
@@ -256,7 +247,7 @@ impl MembershipReconciler {
             group_history.copied_permille(lag)
         };
         let change = Change::ReportMove { id: change.id, permille, note };
-        self.meta.submit(change, SUBMIT_TIMEOUT).await.map(drop)
+        self.node.meta.submit(change, SUBMIT_TIMEOUT).await.map(drop)
     }
 }
 

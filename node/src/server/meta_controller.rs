@@ -4,30 +4,26 @@
 mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock;
 use flotilla_meta::autoscale::{Autoscaler, ClusterObservation, LoadReport};
 use flotilla_meta::catalogue::moves::{Move, MoveControl, MoveKind};
 use flotilla_meta::catalogue::{Change, scaling};
-use flotilla_meta::growth::GrowthThresholds;
 use flotilla_meta::plan::PlanInput;
-use flotilla_meta::{LeaderReport, MetaGroup, autoscale, growth, healing, replication};
+use flotilla_meta::{LeaderReport, growth, replication};
 use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_model::placement::NodeKind;
-use flotilla_model::tenant::ClassLimits;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1;
 use flotilla_proto::v1::operate_request::Metrics;
-use flotilla_raft::peers::Peers;
 
-use self::upkeep::{AvailableNodes, RequestRates};
+use self::upkeep::RequestRates;
 use super::membership_step::MembershipStep;
+use super::options::Options;
 use super::tenant_quotas::{TenantQuotas, storage_by_tenant};
-use crate::partition::registry::Registry;
-use crate::service::MovePlanner;
 use crate::service::node_status::{self, CollectedStatus};
+use crate::service::{MovePlanner, NodeHandles};
 
 const TICK: Duration = Duration::from_millis(250);
 /// Interval between two status requests to all nodes.
@@ -41,23 +37,9 @@ const INCOMING_REPLICAS_MAX: usize = 2;
 
 /// Runs the tasks of the meta leader: see the module.
 pub(super) struct MetaController {
-    registry: Arc<Registry>,
-    meta: Arc<MetaGroup>,
-    peers: Arc<Peers>,
-    mover: Arc<MovePlanner>,
-    options: Options,
-}
-
-/// Options for growth, scaling and tenants.
-pub(super) struct Options {
-    /// Sizes at which a collection gets more partitions.
-    pub growth: GrowthThresholds,
-    /// Limits per tenant class; `None` keeps the present ones.
-    pub classes: Option<ClassLimits>,
-    /// Thresholds for the recommended number of shard nodes.
-    pub autoscale: autoscale::Options,
-    /// When the cluster moves replicas by itself.
-    pub healing: healing::Options,
+    pub node: NodeHandles,
+    pub mover: MovePlanner,
+    pub options: Options,
 }
 
 /// State that is kept while this node leads the meta group.
@@ -73,7 +55,9 @@ struct LeaderState {
     leader_since: clock::Instant,
     autoscaler: Autoscaler,
     request_rates: RequestRates,
-    available: AvailableNodes,
+    /// The nodes that can receive replicas. Balancing waits until they have been the same for a while.
+    available: BTreeSet<NodeId>,
+    available_since: clock::Instant,
     /// The silent nodes that are losing their replicas.
     evacuated: BTreeSet<NodeId>,
 }
@@ -89,17 +73,6 @@ fn log_failure(result: Result<(), ApiError>) {
 }
 
 impl MetaController {
-    /// Creates the tasks for this node.
-    pub fn new(
-        registry: Arc<Registry>,
-        meta: Arc<MetaGroup>,
-        peers: Arc<Peers>,
-        mover: Arc<MovePlanner>,
-        options: Options,
-    ) -> MetaController {
-        MetaController { registry, meta, peers, mover, options }
-    }
-
     /// Runs until the task is aborted.
     pub async fn run(self) {
         let mut ticks = tokio::time::interval(TICK);
@@ -107,14 +80,14 @@ impl MetaController {
         let mut state = None;
         loop {
             ticks.tick().await;
-            if !self.meta.group().is_leader() {
+            if !self.node.meta.group().is_leader() {
                 if state.take().is_some() {
-                    *self.meta.report() = LeaderReport::default();
+                    *self.node.meta.report() = LeaderReport::default();
                 }
                 continue;
             }
             let state = state.get_or_insert_with(|| LeaderState {
-                last_heard: self.meta.map().nodes.iter().map(|node| (node.id, clock::now())).collect(),
+                last_heard: self.node.meta.map().nodes.iter().map(|node| (node.id, clock::now())).collect(),
                 last_survey: None,
                 members: 0,
                 is_cluster_recommended: false,
@@ -123,7 +96,8 @@ impl MetaController {
                 leader_since: clock::now(),
                 autoscaler: Autoscaler::new(self.options.autoscale),
                 request_rates: RequestRates::default(),
-                available: AvailableNodes::default(),
+                available: BTreeSet::new(),
+                available_since: clock::now(),
                 evacuated: BTreeSet::new(),
             });
             for result in [
@@ -141,8 +115,8 @@ impl MetaController {
     /// Adds every node to the meta group and adjusts its voters, one step at a time. Records the voters in
     /// the map.
     async fn reconcile_meta_group(&self, state: &mut LeaderState) -> Result<(), ApiError> {
-        let group = self.meta.group();
-        let map = self.meta.map();
+        let group = self.node.meta.group();
+        let map = self.node.meta.map();
         let members = group.members();
         state.last_heard.retain(|node, _| map.node(*node).is_some());
         for node in &map.nodes {
@@ -153,14 +127,14 @@ impl MetaController {
         if !members.is_committed || map.nodes.is_empty() {
             return Ok(());
         }
-        let target = self.meta.read_catalogue(|catalogue| {
+        let target = self.node.meta.read_catalogue(|catalogue| {
             catalogue.desired_meta_group(&members.voters(), group.node(), |node| {
                 state.last_heard.get(&node).is_some_and(|at| at.elapsed() < self.lost_after())
             })
         });
         match MembershipStep::decide(&target, &group, &members) {
             MembershipStep::UpToDate if target.replicas != map.meta => {
-                self.meta.change(Change::SetVoters(target.replicas)).await.map(drop)
+                self.node.meta.change(Change::SetVoters(target.replicas)).await.map(drop)
             }
             MembershipStep::Wait(reason) => Err(ApiError::Unavailable(reason)),
             step => step.perform(&group, true).await,
@@ -179,8 +153,8 @@ impl MetaController {
 
     /// Aborts moves to nodes that cannot accept the replica any more, if a later plan selects another node.
     async fn abort_impossible_moves(&self, state: &LeaderState) -> Result<(), ApiError> {
-        let map = self.meta.map();
-        let impossible = self.meta.read_catalogue(|catalogue| {
+        let map = self.node.meta.map();
+        let impossible = self.node.meta.read_catalogue(|catalogue| {
             let leaving = &catalogue.scaling.leaving | &state.evacuated;
             replication::impossible_moves(&map, &leaving, catalogue.moves.open(), |node| {
                 let last_heard = state.last_heard.get(&node);
@@ -189,20 +163,23 @@ impl MetaController {
             })
         });
         for id in impossible {
-            self.meta.change(Change::ControlMoves(MoveControl::Abort(Some(id)))).await?;
+            self.node.meta.change(Change::ControlMoves(MoveControl::Abort(Some(id)))).await?;
         }
         Ok(())
     }
 
     /// Starts the moves that are due, if their partitions have a quorum and their target nodes have capacity.
     async fn start_moves(&self, state: &LeaderState) -> Result<(), ApiError> {
-        let due: Vec<Move> =
-            self.meta.read_catalogue(|catalogue| catalogue.moves.startable().into_iter().cloned().collect());
+        let due: Vec<Move> = self
+            .node
+            .meta
+            .read_catalogue(|catalogue| catalogue.moves.startable().into_iter().cloned().collect());
         if due.is_empty() {
             return Ok(());
         }
         let without_quorum = self.partitions_without_quorum(state);
         let mut incoming = self
+            .node
             .meta
             .read_catalogue(|catalogue| replication::copy_targets(catalogue.moves.open(), &without_quorum));
         for m in due {
@@ -217,9 +194,9 @@ impl MetaController {
                     Some(format!("waits for other replicas that are copied to node {node}"))
                 } else if !has_space {
                     Some(format!("waits for {} bytes of free disk space on node {node}", m.planned.bytes))
-                } else if self.meta.map().node(node).is_some()
-                    && node != self.peers.node()
-                    && !self.meta.group().is_responsive(node)
+                } else if self.node.meta.map().node(node).is_some()
+                    && node != self.node.peers.node()
+                    && !self.node.meta.group().is_responsive(node)
                 {
                     // The move to a removed node fails at its start.
                     Some(format!("waits for node {node}, which does not answer"))
@@ -228,19 +205,19 @@ impl MetaController {
                 };
                 if let Some(note) = note {
                     if note != m.note {
-                        self.meta.change(Change::ReportMove { id: m.id, permille: 0, note }).await?;
+                        self.node.meta.change(Change::ReportMove { id: m.id, permille: 0, note }).await?;
                     }
                     continue;
                 }
                 incoming.push(node);
             }
-            self.meta.change(Change::StartMove { id: m.id }).await?;
+            self.node.meta.change(Change::StartMove { id: m.id }).await?;
         }
         Ok(())
     }
 
     fn partitions_without_quorum(&self, state: &LeaderState) -> BTreeSet<PartitionId> {
-        let map = self.meta.map();
+        let map = self.node.meta.map();
         let alive =
             map.nodes.iter().map(|node| node.id).filter(|node| {
                 state.last_heard.get(node).is_none_or(|at| at.elapsed() < SILENT_SOURCE_TIMEOUT)
@@ -250,9 +227,9 @@ impl MetaController {
 
     /// Writes the configured tenant limits to the catalogue, if there are any.
     async fn update_tenant_classes(&self) -> Result<(), ApiError> {
-        match &self.options.classes {
-            Some(classes) if self.meta.read_catalogue(|catalogue| catalogue.classes != *classes) => {
-                self.meta.change(Change::SetTenantClasses(classes.clone())).await.map(drop)
+        match &self.options.tenant_classes {
+            Some(classes) if self.node.meta.read_catalogue(|catalogue| catalogue.classes != *classes) => {
+                self.node.meta.change(Change::SetTenantClasses(classes.clone())).await.map(drop)
             }
             _ => Ok(()),
         }
@@ -260,12 +237,16 @@ impl MetaController {
 
     /// Updates the set of tenants that have reached their storage limit.
     async fn update_full_tenants(&self, bytes: &BTreeMap<PartitionId, u64>) -> Result<(), ApiError> {
-        let map = self.meta.map();
+        let map = self.node.meta.map();
         let tenancies = map.collections.iter().filter_map(|collection| collection.tenancy.as_ref());
         let current: BTreeSet<String> = tenancies.filter(|t| t.is_full).map(|t| t.tenant.clone()).collect();
         let stored = storage_by_tenant(&map, bytes).into_iter();
         let full = stored.filter(|(_, (sum, max))| sum >= max).map(|(tenant, _)| tenant.to_owned()).collect();
-        if current == full { Ok(()) } else { self.meta.change(Change::SetFullTenants(full)).await.map(drop) }
+        if current == full {
+            Ok(())
+        } else {
+            self.node.meta.change(Change::SetFullTenants(full)).await.map(drop)
+        }
     }
 
     /// Adds partitions to large collections. Logs a warning when the data is too large for a single node.
@@ -274,17 +255,17 @@ impl MetaController {
         state: &mut LeaderState,
         bytes: &BTreeMap<PartitionId, u64>,
     ) -> Result<(), ApiError> {
-        let replicas = self.registry.serving().into_iter();
+        let replicas = self.node.registry.serving().into_iter();
         let clustered_bytes =
             replicas.map(|replica| (replica.id(), replica.status().clustered_bytes)).collect();
-        let advice = growth::recommend(&self.meta.map(), bytes, &clustered_bytes, &self.options.growth);
+        let advice = growth::recommend(&self.node.meta.map(), bytes, &clustered_bytes, &self.options.growth);
         if let Some(stored) = advice.cluster.filter(|_| !state.is_cluster_recommended) {
             state.is_cluster_recommended = true;
             tracing::warn!(stored, "consider a cluster for this much data: see `flotilla node --help`");
         }
         // The sizes are not final while slots move. And new partitions need all nodes for their replicas.
-        let is_busy = self.meta.read_catalogue(|catalogue| catalogue.moves.open().next().is_some());
-        let has_silent_node = !self.meta.report().healing_note.is_empty();
+        let is_busy = self.node.meta.read_catalogue(|catalogue| catalogue.moves.has_open());
+        let has_silent_node = !self.node.meta.report().healing_note.is_empty();
         for (name, partitions) in advice.grow.into_iter().filter(|_| !is_busy && !has_silent_node) {
             tracing::info!(collection = name, partitions, "the collection is large: adding partitions");
             self.mover.grow(name, partitions).await?;
@@ -294,13 +275,13 @@ impl MetaController {
 
     /// Updates the recommended number of shard nodes.
     fn update_recommendation(&self, state: &mut LeaderState, status: &CollectedStatus) {
-        let map = self.meta.map();
+        let map = self.node.meta.map();
         let members = scaling::active_shard_nodes(&map);
-        if members == 0 || !self.meta.group().is_confirmed_leader() {
+        if members == 0 || !self.node.meta.group().is_confirmed_leader() {
             // No node has joined yet, or this leader has not applied its log yet. It would recommend 0 nodes.
             return;
         }
-        let mut report = self.meta.report();
+        let mut report = self.node.meta.report();
         let active = map.nodes.iter().filter(|node| node.accepts_replicas());
         report.loads = active
             .clone()
@@ -321,14 +302,11 @@ impl MetaController {
             at: state.leader_since.elapsed(),
             members,
             figures: loads.collect(),
-            records: status.records.values().fold(0, |sum, records| sum.saturating_add(*records)),
-            waiting_vectors: status
-                .waiting_vectors
-                .values()
-                .fold(0, |sum, waiting| sum.saturating_add(*waiting)),
+            records: status.records.values().copied().fold(0, u64::saturating_add),
+            waiting_vectors: status.waiting_vectors.values().copied().fold(0, u64::saturating_add),
             replicas: replicas.sum(),
             replicas_per_partition_max: scaling::replicas_per_partition_max(&map),
-            is_moving: self.meta.read_catalogue(|catalogue| catalogue.moves.open().next().is_some()),
+            is_moving: self.node.meta.read_catalogue(|catalogue| catalogue.moves.has_open()),
             limits: operator.map(|request| (request.nodes_min, request.nodes_max)),
             metrics_error: match metrics {
                 Some(Metrics::MetricsError(error)) => Some(error.clone()),
@@ -350,25 +328,19 @@ impl MetaController {
     /// Collects the status of all nodes, periodically and when their number changes. Rebuilds failed
     /// replicas.
     async fn survey(&self, state: &mut LeaderState) -> Result<(), ApiError> {
-        let members = scaling::active_shard_nodes(&self.meta.map());
+        let members = scaling::active_shard_nodes(&self.node.meta.map());
         if members == state.members && state.last_survey.is_some_and(|at| at.elapsed() < SURVEY_INTERVAL) {
             return Ok(());
         }
         state.members = members;
         state.last_survey = Some(clock::now());
         let messages = state.tenant_quotas.next_messages();
-        let status = node_status::collect(&self.registry, &self.meta, &self.peers, &messages).await;
+        let status = node_status::collect(&self.node, &messages).await;
         self.update_recommendation(state, &status);
-        let CollectedStatus {
-            mut plan_input, failed_replicas, accepted_writes, stored_bytes, requests, ..
-        } = status;
+        let CollectedStatus { mut plan_input, accepted_writes, stored_bytes, requests, .. } = status;
         plan_input.requests_per_second = state.request_rates.update(requests, clock::now());
-        if state.tenant_quotas.apply_survey(
-            &self.meta.map(),
-            &plan_input.alive,
-            &accepted_writes,
-            &stored_bytes,
-        ) {
+        let map = self.node.meta.map();
+        if state.tenant_quotas.apply_survey(&map, &plan_input.alive, &accepted_writes, &stored_bytes) {
             // A restarted node accepts no writes of tenants before its first quotas: send them at once.
             state.last_survey = None;
         }
@@ -383,7 +355,7 @@ impl MetaController {
             log_failure(result);
         }
         state.disk_free_bytes = plan_input.free;
-        let map = self.meta.map();
+        let map = self.node.meta.map();
         let mut assigned = BTreeSet::new();
         for (_, partition) in map.partitions() {
             let added = partition.change.and_then(|change| change.add);
@@ -398,7 +370,7 @@ impl MetaController {
             .map(|(partition, node)| (partition, node, "the replica is missing".to_owned()))
             .collect();
         assigned.extend(missing.iter().map(|(partition, node, _)| (*partition, *node)));
-        for (partition, node, reason) in failed_replicas.into_iter().chain(missing) {
+        for (partition, node, reason) in status.failed_replicas.into_iter().chain(missing) {
             if assigned.contains(&(partition, node)) {
                 tracing::warn!(partition = partition.0, node = node.0, reason, "rebuilding a failed replica");
                 // A rebuild that must wait does not block the others.

@@ -91,10 +91,10 @@ impl PressureController {
         if now >= PressureStep::DropCaches {
             self.registry.query_cache().clear();
             VectorCache::existing().into_iter().for_each(VectorCache::clear);
-            replicas.iter().for_each(|replica| replica.drop_caches());
+            replicas.iter().for_each(|replica| replica.store.drop_caches());
         }
         if now >= PressureStep::DropCaches && before < PressureStep::DropCaches {
-            replicas.iter().for_each(|replica| replica.cancel_builds());
+            replicas.iter().for_each(|replica| replica.worker.cancel_builds());
         }
         if now == PressureStep::FromDisk && self.withheld_permits.is_none() {
             self.withheld_permits =
@@ -103,10 +103,12 @@ impl PressureController {
         if now >= PressureStep::RefuseWrites {
             let is_last = now == PressureStep::FromDisk;
             let age_max = if is_last { Duration::ZERO } else { VIEW_AGE_MAX };
-            replicas.iter().for_each(|replica| replica.drop_views(age_max, is_last));
+            replicas.iter().for_each(|replica| replica.views.evict(age_max, is_last));
         }
-        let largest =
-            replicas.iter().map(|replica| (replica.growing_bytes(), replica)).max_by_key(|(bytes, _)| *bytes);
+        let largest = replicas
+            .iter()
+            .map(|replica| (replica.store.growing_bytes(), replica))
+            .max_by_key(|(bytes, _)| *bytes);
         if let Some((bytes, replica)) = largest.filter(|(bytes, _)| *bytes >= EARLY_SEAL_BYTES_MIN) {
             seal(replica, bytes).await;
         }
@@ -115,7 +117,7 @@ impl PressureController {
 
 async fn seal(replica: &Replica, bytes: u64) {
     tracing::debug!(partition = replica.id().0, bytes, "sealing a growing segment early, to free memory");
-    if let Err(error) = replica.seal_early().await {
+    if let Err(error) = replica.worker.seal_early().await {
         tracing::debug!(partition = replica.id().0, %error, "could not seal the growing segment");
     }
 }

@@ -1,11 +1,8 @@
 //! Whether a member is ready: the leaders of all its groups reach it, and its replicas are within the lag
 //! bound. Only then can another node stop without the loss of a quorum.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_model::ids::PartitionId;
 use flotilla_raft::Group;
 use flotilla_raft::rollback::FolderState;
 
@@ -28,8 +25,7 @@ impl Node {
         if !self.is_reached(&self.meta.group()) {
             return Some("the leader of the meta group has not reached this node recently".to_owned());
         }
-        let serving: BTreeMap<PartitionId, Arc<Replica>> =
-            self.registry.serving().into_iter().map(|replica| (replica.id(), replica)).collect();
+        let serving = self.registry.serving_by_id();
         let quarantined = self.registry.quarantined();
         let map = self.meta.map();
         let own = map.partitions().map(|(_, partition)| partition).filter(|partition| {

@@ -10,7 +10,6 @@
 //! [`forced_membership`](flotilla_raft::forced_membership) describes the Raft side.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,41 +34,26 @@ const SUBMIT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Why a recovery is not possible.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     /// The folder is in use or damaged, or the disk returned an error.
-    Fault(Fault),
+    #[error(transparent)]
+    Fault(#[from] Fault),
     /// The folder is new or missing.
+    #[error("this is not the data folder of a cluster node")]
     NoMember,
     /// The list of lost nodes contains the node of the folder.
+    #[error("this folder belongs to node {0}, so that node is not lost")]
     OwnNode(NodeId),
     /// The list of lost nodes contains an id that the cluster never had.
+    #[error("the placement map in this folder does not contain node {0}")]
     UnknownNode(NodeId),
     /// The cluster needs no recovery.
+    #[error(
+        "no group has lost its quorum. Start this node, then run `flotilla ctl replace` and \
+         `flotilla ctl remove` for each dead node"
+    )]
     QuorumExists,
-}
-
-impl fmt::Display for RecoveryError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            RecoveryError::Fault(fault) => write!(f, "{fault}"),
-            RecoveryError::NoMember => f.write_str("this is not the data folder of a cluster node"),
-            RecoveryError::OwnNode(id) => write!(f, "this folder belongs to node {id}, so that node is not lost"),
-            RecoveryError::UnknownNode(id) => write!(f, "the placement map in this folder does not contain node {id}"),
-            RecoveryError::QuorumExists => f.write_str(
-                "no group has lost its quorum. Start this node, then run `flotilla ctl replace` and `flotilla ctl remove` for each \
-                 dead node",
-            ),
-        }
-    }
-}
-
-impl std::error::Error for RecoveryError {}
-
-impl From<Fault> for RecoveryError {
-    fn from(fault: Fault) -> RecoveryError {
-        RecoveryError::Fault(fault)
-    }
 }
 
 /// A Raft group that has lost its quorum.

@@ -5,31 +5,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock;
-use flotilla_meta::MetaGroup;
 use flotilla_meta::catalogue::Change;
 use flotilla_model::ids::PartitionId;
 use flotilla_model::placement::CollectionPlacement;
 use flotilla_proto::api_error::ApiError;
-use flotilla_raft::peers::Peers;
 use parking_lot::Mutex;
 
 use crate::partition::Replica;
 use crate::partition::move_endpoints::MoveTargetClient;
-use crate::partition::registry::Registry;
+use crate::service::NodeHandles;
 use crate::worker::slot_moves::{MoveContext, MoveLimits, MoveProgress, RunningSlotMover, SlotMover};
 
 /// Minimum time between two progress reports of a move.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 const SUBMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Gives the slot movers access to this node's components.
-struct NodeMoveContext {
-    registry: Arc<Registry>,
-    meta: Arc<MetaGroup>,
-    peers: Arc<Peers>,
-}
-
-impl MoveContext for NodeMoveContext {
+impl MoveContext for NodeHandles {
     type Target = MoveTargetClient;
 
     fn target(&self, collection: &CollectionPlacement, id: PartitionId) -> MoveTargetClient {
@@ -56,24 +47,15 @@ struct RunningMover {
 
 /// The running slot movers of this node.
 pub(super) struct SlotMovers {
-    context: Arc<NodeMoveContext>,
+    context: Arc<NodeHandles>,
     limits: MoveLimits,
     running: Mutex<HashMap<PartitionId, RunningMover>>,
 }
 
 impl SlotMovers {
     /// Creates the set without slot movers.
-    pub fn new(
-        registry: Arc<Registry>,
-        meta: Arc<MetaGroup>,
-        peers: Arc<Peers>,
-        limits: MoveLimits,
-    ) -> SlotMovers {
-        SlotMovers {
-            context: Arc::new(NodeMoveContext { registry, meta, peers }),
-            limits,
-            running: Mutex::default(),
-        }
+    pub fn new(node: NodeHandles, limits: MoveLimits) -> SlotMovers {
+        SlotMovers { context: Arc::new(node), limits, running: Mutex::default() }
     }
 
     /// Ensures that exactly these replicas have a slot mover, and reports the progress of their moves.
@@ -100,8 +82,7 @@ impl SlotMovers {
         let mut due = Vec::new();
         for replica in led {
             let entry = running.entry(replica.id()).or_insert_with(|| {
-                let slot_mover =
-                    SlotMover::new(replica.clone(), self.context.clone()).with_limits(self.limits);
+                let slot_mover = SlotMover::new(replica.clone(), self.context.clone(), self.limits);
                 let mover = slot_mover.start(self.context.meta.watch());
                 RunningMover {
                     replica: replica.clone(),

@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::raft_groups::{RaftGroups, check_target};
+use super::node_handles::{NodeHandles, check_target};
 use crate::machine::log_format::COMMAND_SET;
 
 /// Maximum number of unanswered appends per stream.
@@ -29,7 +29,7 @@ const BUFFERED_RESULTS_MAX: usize = 4;
 pub type AppendResults = Pin<Box<dyn Stream<Item = Result<peer::Appended, Status>> + Send>>;
 
 /// Serves one stream until the sender ends it or this node shuts down.
-pub(super) fn serve_stream(groups: Arc<RaftGroups>, incoming: Streaming<peer::Appends>) -> AppendResults {
+pub(super) fn serve_stream(groups: Arc<NodeHandles>, incoming: Streaming<peer::Appends>) -> AppendResults {
     let (results, outgoing) = mpsc::channel(BUFFERED_RESULTS_MAX);
     let shutdown = groups.meta.streams_ended();
     task::spawn(async move {
@@ -46,7 +46,7 @@ pub(super) fn serve_stream(groups: Arc<RaftGroups>, incoming: Streaming<peer::Ap
 }
 
 async fn serve(
-    groups: Arc<RaftGroups>,
+    groups: Arc<NodeHandles>,
     mut incoming: Streaming<peer::Appends>,
     results: &mpsc::Sender<Result<peer::Appended, Status>>,
 ) -> Result<(), Status> {
@@ -76,7 +76,7 @@ async fn serve(
     }
 }
 
-async fn append_to(groups: Arc<RaftGroups>, append: peer::Append) -> peer::AppendAnswer {
+async fn append_to(groups: Arc<NodeHandles>, append: peer::Append) -> peer::AppendAnswer {
     let peer::Append { ticket, group, head, entries } = append;
     let result: Result<_, ApiError> = match groups.group(PartitionId(group)) {
         Ok(handler) => handler.append(head, entries).await,

@@ -6,15 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::{clock, fs, task};
-use flotilla_meta::MetaGroup;
 use flotilla_meta::catalogue::restore::RestoredCollection;
 use flotilla_meta::catalogue::{Change, Owner};
 use flotilla_model::Violation;
-use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
+use flotilla_model::ids::{Epoch, NodeId, PartitionId};
 use flotilla_model::limits::{ALIASES_MAX, PARTITIONS_MAX};
 use flotilla_model::placement::AliasChange;
 use flotilla_model::schema::check_max;
-use flotilla_model::tenant::Tenancy;
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{
     alias_change_to_wire, alias_changes_from_wire, base_state_from_wire, columns_to_wire, content_to_wire,
@@ -28,13 +26,12 @@ use flotilla_storage::backup::Export;
 use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
-use super::{ShardService, time_left, with_timeout};
+use super::{RpcResult, ShardService, parse_id, respond, time_left, with_timeout};
 use crate::partition::backup_runner::BackupRunner;
 use crate::partition::cuts::ExportKind;
 use crate::partition::freshness::{Consistency, ReadFreshness};
-use crate::partition::registry::Registry;
 use crate::partition::staging::{StagedId, StagingStep};
-use crate::partition::{ReadTerms, Replica};
+use crate::partition::{Ownership, ReadTerms};
 
 /// Longest pause of writes for a cut, in milliseconds.
 const PAUSE_MS_MAX: u64 = 10_000;
@@ -46,27 +43,19 @@ const ROUTER_FILE_BYTES_MAX: usize = 4 << 20;
 /// The service: see the module.
 pub struct BackupService {
     shard: ShardService,
-    registry: Arc<Registry>,
-    meta: Arc<MetaGroup>,
+
     /// The folder for the files of the routers. The lock orders the writes of several routers.
     routers_folder: Arc<Mutex<PathBuf>>,
 }
 
 impl BackupService {
-    /// Creates the service. `shard` resolves the partitions that calls address.
-    pub fn new(
-        shard: ShardService,
-        registry: Arc<Registry>,
-        meta: Arc<MetaGroup>,
-        data_dir: &Path,
-    ) -> BackupService {
-        let routers_folder = Arc::new(Mutex::new(data_dir.join(ROUTERS_FOLDER)));
-        BackupService { shard, registry, meta, routers_folder }
+    pub fn new(shard: ShardService, data_dir: &Path) -> BackupService {
+        BackupService { shard, routers_folder: Arc::new(Mutex::new(data_dir.join(ROUTERS_FOLDER))) }
     }
 
     /// Rejects a call for another node, which had this node's address before.
     fn check_node(&self, node: u64) -> Result<(), ApiError> {
-        match self.registry.node() {
+        match self.shard.registry.node() {
             own if own.0 == node => Ok(()),
             own => Err(ApiError::Aborted(format!("the call is for node {node}, but this is node {own}"))),
         }
@@ -75,33 +64,27 @@ impl BackupService {
     /// Returns the vector columns of the collection if the partition has never had a record, so that a cut
     /// need not open it.
     fn columns_of_unused(&self, target: Option<&shard::Target>) -> Option<Vec<v1::VectorColumn>> {
-        let target = target.filter(|target| self.registry.is_unused(PartitionId(target.partition)))?;
-        let map = self.meta.map();
+        let target = target.filter(|target| self.shard.registry.is_unused(PartitionId(target.partition)))?;
+        let map = self.shard.meta.map();
         let placement = map.collection_by_id(target.collection_id.parse().ok()?)?;
         (placement.epoch == Epoch(target.epoch)).then(|| columns_to_wire(&placement.spec.vector_slots))
     }
 
     fn runner(&self) -> Result<Arc<dyn BackupRunner>, ApiError> {
-        let Some(runner) = self.registry.backup_runner.get() else {
+        let Some(runner) = self.shard.registry.backup_runner.get() else {
             return Err(ApiError::FailedPrecondition(format!(
                 "backup.to is not set on node {}",
-                self.registry.node()
+                self.shard.registry.node()
             )));
         };
         runner.upgrade().ok_or_else(|| ApiError::Unavailable("the node is stopping".to_owned()))
     }
 
-    fn replicas(&self) -> BTreeMap<u64, Arc<Replica>> {
-        self.registry.serving().into_iter().map(|replica| (replica.id().0, replica)).collect()
-    }
-
     async fn export(&self, request: &v1::DescribeCutRequest) -> Result<Arc<Export>, ApiError> {
         self.check_node(request.node)?;
         let state = request.base_state.as_ref().map(base_state_from_wire).transpose()?;
-        self.registry
-            .cuts()
-            .export(request.cut, PartitionId(request.partition), export_kind(request), state)
-            .await
+        let cuts = &self.shard.registry.cuts;
+        cuts.export(request.cut, PartitionId(request.partition), export_kind(request), state).await
     }
 
     /// Runs a read of a cut. If it meets a damaged file, repairs or quarantines the replica, so that the next
@@ -117,7 +100,7 @@ impl BackupService {
                 Err(ApiError::DataLoss(damage)) => damage,
                 result => return result,
             };
-            let checked = match self.registry.replica(PartitionId(partition), Epoch(0), timeout).await {
+            let checked = match self.shard.registry.replica(PartitionId(partition), Epoch(0), timeout).await {
                 Ok(Some(replica)) => replica.check_files().await,
                 other => other.map(drop),
             };
@@ -155,7 +138,7 @@ impl BackupService {
             spec,
             slots,
             nodes: request.nodes.into_iter().map(NodeId).collect(),
-            owner: owner.map(|Tenancy { tenant, class, isolation, .. }| Owner { tenant, class, isolation }),
+            owner: owner.map(Owner::from),
             aliases: schema.aliases.clone(),
         };
         let change = match request.replaced_id.as_str() {
@@ -163,9 +146,9 @@ impl BackupService {
             id => Change::RestoreOver(restored, parse_id("replaced_id", id)?),
         };
         // The retries end before the deadline, so that the caller receives the reason of a rejection.
-        self.meta.submit(change, timeout / 2).await?;
-        let map = self.meta.read_map(timeout).await?;
-        self.registry.wait_for_epoch(map.epoch, timeout).await?;
+        self.shard.meta.submit(change, timeout / 2).await?;
+        let map = self.shard.meta.read_map(timeout).await?;
+        self.shard.registry.wait_for_epoch(map.epoch, timeout).await?;
         Ok(schema.aliases.into_iter().filter(|alias| map.aliases.get(alias) != Some(&name)).collect())
     }
 }
@@ -180,12 +163,9 @@ fn write_router_files(folder: &Path, files: &shard::RouterFilesRequest) -> std::
     Ok(())
 }
 
-fn parse_id(field: &str, text: &str) -> Result<CollectionId, Violation> {
-    text.parse().map_err(|_| Violation::new(field, format!("`{text}` is not an id")))
-}
-
-fn linearizable(timeout: Duration) -> ReadFreshness {
-    ReadFreshness { consistency: Consistency::Linearizable, log_index_min: 0, timeout }
+fn linearizable(timeout: Duration, ownership: &Ownership) -> ReadTerms<'_> {
+    let fresh = ReadFreshness { consistency: Consistency::Linearizable, log_index_min: 0, timeout };
+    ReadTerms { at: 0, fresh, ownership }
 }
 
 fn export_kind(request: &v1::DescribeCutRequest) -> ExportKind {
@@ -194,7 +174,7 @@ fn export_kind(request: &v1::DescribeCutRequest) -> ExportKind {
 
 #[tonic::async_trait]
 impl backups_server::Backups for BackupService {
-    async fn pin(&self, request: Request<shard::PinRequest>) -> Result<Response<shard::PinResponse>, Status> {
+    async fn pin(&self, request: Request<shard::PinRequest>) -> RpcResult<shard::PinResponse> {
         let timeout = time_left(&request);
         let shard::PinRequest { target, cut, pause_ms } = request.into_inner();
         if pause_ms > PAUSE_MS_MAX {
@@ -205,9 +185,9 @@ impl backups_server::Backups for BackupService {
                 return Ok((0, None, columns));
             }
             let (replica, ownership) = self.shard.target(target, timeout).await?;
-            let read_terms = ReadTerms { at: 0, fresh: linearizable(timeout), ownership: &ownership };
-            let (log_index, history) =
-                self.registry.cuts().pin(cut, &replica, read_terms, Duration::from_millis(pause_ms)).await?;
+            let read_terms = linearizable(timeout, &ownership);
+            let pause = Duration::from_millis(pause_ms);
+            let (log_index, history) = self.shard.registry.cuts.pin(cut, &replica, read_terms, pause).await?;
             // If the specification is newer than the caller's map, the second phase fails.
             Ok((log_index, Some(history), columns_to_wire(&replica.spec().vector_slots)))
         })
@@ -215,16 +195,13 @@ impl backups_server::Backups for BackupService {
         Ok(Response::new(shard::PinResponse { log_index, time_ms: clock::unix_millis(), columns, history }))
     }
 
-    async fn pin_idle(
-        &self,
-        request: Request<shard::PinIdleRequest>,
-    ) -> Result<Response<shard::PinIdleResponse>, Status> {
+    async fn pin_idle(&self, request: Request<shard::PinIdleRequest>) -> RpcResult<shard::PinIdleResponse> {
         let shard::PinIdleRequest { cut, targets } = request.into_inner();
-        let replicas = self.replicas();
-        let map = self.meta.map();
+        let replicas = self.shard.registry.serving_by_id();
+        let map = self.shard.meta.map();
         let mut pins = BTreeMap::new();
         for target in targets {
-            let Some(replica) = replicas.get(&target.partition) else { continue };
+            let Some(replica) = replicas.get(&PartitionId(target.partition)) else { continue };
             let spec = replica.spec();
             let is_current = map.collection(&spec.name).is_some_and(|placement| {
                 placement.epoch == Epoch(target.epoch)
@@ -234,40 +211,30 @@ impl backups_server::Backups for BackupService {
             if is_current
                 && parse_id("collection_id", &target.collection_id).map_err(invalid)? == replica.collection()
                 && let Some((log_index, history)) =
-                    self.registry.cuts().pin_idle(cut, replica, Epoch(target.epoch))?
+                    self.shard.registry.cuts.pin_idle(cut, replica, Epoch(target.epoch))?
             {
                 let columns = columns_to_wire(&spec.vector_slots);
-                let pin = shard::PinResponse {
-                    log_index,
-                    time_ms: clock::unix_millis(),
-                    columns,
-                    history: Some(history),
-                };
+                let time_ms = clock::unix_millis();
+                let pin = shard::PinResponse { log_index, time_ms, columns, history: Some(history) };
                 pins.insert(target.partition, pin);
             }
         }
         Ok(Response::new(shard::PinIdleResponse { pins }))
     }
 
-    async fn log_ends(
-        &self,
-        request: Request<shard::LogEndsRequest>,
-    ) -> Result<Response<shard::LogEndsResponse>, Status> {
-        let replicas = self.replicas();
-        let map = self.meta.map();
-        let voters: BTreeMap<u64, &[NodeId]> =
-            map.partitions().map(|(_, partition)| (partition.id.0, partition.replicas.as_slice())).collect();
-        let ids = request.into_inner().partitions.into_iter();
+    async fn log_ends(&self, request: Request<shard::LogEndsRequest>) -> RpcResult<shard::LogEndsResponse> {
+        let replicas = self.shard.registry.serving_by_id();
+        let map = self.shard.meta.map();
+        let voters: BTreeMap<PartitionId, &[NodeId]> =
+            map.partitions().map(|(_, partition)| (partition.id, partition.replicas.as_slice())).collect();
+        let ids = request.into_inner().partitions.into_iter().map(PartitionId);
         let log_indexes = ids
-            .filter_map(|id| Some((id, replicas.get(&id)?.group().last_index_among(voters.get(&id)?)?)))
+            .filter_map(|id| Some((id.0, replicas.get(&id)?.group().last_index_among(voters.get(&id)?)?)))
             .collect();
-        Ok(Response::new(shard::LogEndsResponse { node: self.registry.node().0, log_indexes }))
+        Ok(Response::new(shard::LogEndsResponse { node: self.shard.registry.node().0, log_indexes }))
     }
 
-    async fn confirm(
-        &self,
-        request: Request<shard::ConfirmRequest>,
-    ) -> Result<Response<shard::ConfirmResponse>, Status> {
+    async fn confirm(&self, request: Request<shard::ConfirmRequest>) -> RpcResult<shard::ConfirmResponse> {
         let timeout = time_left(&request);
         let shard::ConfirmRequest { target, cut, log_index } = request.into_inner();
         let is_unchanged = with_timeout(timeout, async {
@@ -275,31 +242,25 @@ impl backups_server::Backups for BackupService {
                 return Ok(true);
             }
             let (replica, ownership) = self.shard.target(target, timeout).await?;
-            let read_terms = ReadTerms { at: 0, fresh: linearizable(timeout), ownership: &ownership };
-            self.registry.cuts().confirm(cut, &replica, read_terms, log_index).await
+            let read_terms = linearizable(timeout, &ownership);
+            self.shard.registry.cuts.confirm(cut, &replica, read_terms, log_index).await
         })
         .await?;
         Ok(Response::new(shard::ConfirmResponse { is_unchanged }))
     }
 
-    async fn keep(
-        &self,
-        request: Request<v1::KeepCutRequest>,
-    ) -> Result<Response<v1::KeepCutResponse>, Status> {
+    async fn keep(&self, request: Request<v1::KeepCutRequest>) -> RpcResult<v1::KeepCutResponse> {
         let v1::KeepCutRequest { node, cut, release } = request.into_inner();
         self.check_node(node)?;
         if release {
-            self.registry.cuts().release(cut);
+            self.shard.registry.cuts.release(cut);
         } else {
-            self.registry.cuts().renew(cut)?;
+            self.shard.registry.cuts.renew(cut)?;
         }
         Ok(Response::new(v1::KeepCutResponse {}))
     }
 
-    async fn describe(
-        &self,
-        request: Request<v1::DescribeCutRequest>,
-    ) -> Result<Response<v1::PartitionContent>, Status> {
+    async fn describe(&self, request: Request<v1::DescribeCutRequest>) -> RpcResult<v1::PartitionContent> {
         let timeout = time_left(&request);
         let request = request.into_inner();
         Ok(Response::new(content_to_wire(
@@ -307,15 +268,12 @@ impl backups_server::Backups for BackupService {
         )))
     }
 
-    async fn read(
-        &self,
-        request: Request<v1::ReadCutRequest>,
-    ) -> Result<Response<v1::ReadCutResponse>, Status> {
+    async fn read(&self, request: Request<v1::ReadCutRequest>) -> RpcResult<v1::ReadCutResponse> {
         let timeout = time_left(&request);
         let v1::ReadCutRequest { content, blob, offset, bytes } = request.into_inner();
         let content = content.ok_or_else(|| Violation::new("content", "is missing")).map_err(invalid)?;
         check_max("bytes", "bytes", READ_BYTES_MAX, bytes as usize).map_err(invalid)?;
-        let cuts = self.registry.cuts();
+        let cuts = &self.shard.registry.cuts;
         let kind = export_kind(&content);
         let data = self
             .read_or_repair(content.partition, timeout, async {
@@ -329,7 +287,7 @@ impl backups_server::Backups for BackupService {
         Ok(Response::new(v1::ReadCutResponse { data: data.map_err(invalid)?.into() }))
     }
 
-    async fn stage(&self, request: Request<v1::StageRequest>) -> Result<Response<v1::StageResponse>, Status> {
+    async fn stage(&self, request: Request<v1::StageRequest>) -> RpcResult<v1::StageResponse> {
         let timeout = time_left(&request);
         let request = request.into_inner();
         let id = StagedId {
@@ -351,16 +309,16 @@ impl backups_server::Backups for BackupService {
             Step::Discard(_) => StagingStep::Discard,
         };
         if matches!(step, StagingStep::Write(_) | StagingStep::Apply(_)) {
-            self.registry.resources().check_write_capacity()?;
+            self.shard.registry.resources().check_write_capacity()?;
         }
         let response = with_timeout(timeout, async {
             // The registry may be about to open the finished folder.
             if matches!(step, StagingStep::Discard)
-                && self.meta.read_map(timeout).await?.collection_by_id(id.collection).is_some()
+                && self.shard.meta.read_map(timeout).await?.collection_by_id(id.collection).is_some()
             {
                 return Err(ApiError::AlreadyExists("collection", request.collection_id));
             }
-            self.registry.staging().step(id, step).await
+            self.shard.registry.staging.step(id, step).await
         });
         Ok(Response::new(response.await?))
     }
@@ -368,37 +326,29 @@ impl backups_server::Backups for BackupService {
     async fn commit(
         &self,
         request: Request<v1::CommitRestoreRequest>,
-    ) -> Result<Response<v1::CommitRestoreResponse>, Status> {
+    ) -> RpcResult<v1::CommitRestoreResponse> {
         let timeout = time_left(&request);
         let skipped_aliases =
             with_timeout(timeout, self.commit_restore(request.into_inner(), timeout)).await?;
         Ok(Response::new(v1::CommitRestoreResponse { skipped_aliases }))
     }
 
-    async fn list(
-        &self,
-        request: Request<v1::ListBackupsRequest>,
-    ) -> Result<Response<v1::ListBackupsResponse>, Status> {
-        let timeout = time_left(&request);
-        with_timeout(timeout, self.runner()?.list(request.into_inner())).await.map(Response::new)
+    async fn list(&self, request: Request<v1::ListBackupsRequest>) -> RpcResult<v1::ListBackupsResponse> {
+        respond(time_left(&request), self.runner()?.list(request.into_inner())).await
     }
 
     async fn start_job(
         &self,
         request: Request<shard::StartJobRequest>,
-    ) -> Result<Response<v1::StartBackupJobResponse>, Status> {
-        let timeout = time_left(&request);
-        with_timeout(timeout, self.runner()?.start_job(request.into_inner())).await.map(Response::new)
+    ) -> RpcResult<v1::StartBackupJobResponse> {
+        respond(time_left(&request), self.runner()?.start_job(request.into_inner())).await
     }
 
-    async fn jobs(
-        &self,
-        _: Request<v1::BackupJobsRequest>,
-    ) -> Result<Response<shard::NodeJobsResponse>, Status> {
-        let runner = self.registry.backup_runner();
+    async fn jobs(&self, _: Request<v1::BackupJobsRequest>) -> RpcResult<shard::NodeJobsResponse> {
+        let runner = self.shard.registry.backup_runner();
         Ok(Response::new(shard::NodeJobsResponse {
             has_repository: runner.is_some(),
-            leads_cluster: self.meta.group().is_leader(),
+            leads_cluster: self.shard.meta.group().is_leader(),
             jobs: runner.map(|runner| runner.jobs()).unwrap_or_default(),
         }))
     }
@@ -406,7 +356,7 @@ impl backups_server::Backups for BackupService {
     async fn store_router_files(
         &self,
         request: Request<shard::RouterFilesRequest>,
-    ) -> Result<Response<shard::RouterFilesResponse>, Status> {
+    ) -> RpcResult<shard::RouterFilesResponse> {
         let files = request.into_inner();
         self.check_node(files.node)?;
         check_max("settings", "bytes", ROUTER_FILE_BYTES_MAX, files.settings.len()).map_err(invalid)?;

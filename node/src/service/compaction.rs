@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use flotilla_meta::MetaGroup;
-use flotilla_model::Violation;
 use flotilla_model::ids::Epoch;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::{shard, v1};
 
+use super::parse_id;
 use crate::partition::registry::{ErasureProgress, Registry};
 
 /// Maximum number of descriptions of remaining work in a response.
@@ -26,9 +26,7 @@ pub async fn compact(
     if node != registry.node().0 {
         return Err(ApiError::Unavailable(format!("its address now belongs to node {}", registry.node())));
     }
-    let only = Some(&collection_id).filter(|id| !id.is_empty()).map(|id| id.parse()).transpose();
-    let only =
-        only.map_err(|_| Violation::new("collection_id", format!("`{collection_id}` is not an id")))?;
+    let only = (!collection_id.is_empty()).then(|| parse_id("collection_id", &collection_id)).transpose()?;
     if registry.wait_for_epoch(Epoch(epoch), MAP_WAIT_MAX).await.is_err() {
         let pending = vec![format!("the placement map of epoch {epoch} is not applied yet")];
         return Ok(v1::CompactCollectionResponse { log_indexes: Default::default(), pending });

@@ -8,7 +8,6 @@ use flotilla_proto::api_error::ApiError;
 use flotilla_proto::{peer, v1};
 
 use crate::partition::Replica;
-use crate::partition::divergence::DigestReport;
 use crate::partition::registry::Registry;
 
 /// Time reserved for the response, so that one late replica does not make the whole call time out.
@@ -52,7 +51,5 @@ pub async fn answer(
     let id = PartitionId(to.group);
     let replica = registry.replica(id, Epoch(0), timeout).await?;
     let replica = replica.ok_or_else(|| ApiError::NotFound("replica of partition", id.to_string()))?;
-    let DigestReport { digest, repairs } =
-        replica.report_digest(request.log_index, request.deep, &request.majority).await?;
-    Ok(peer::DigestResponse { digest, log_index: request.log_index, repairs })
+    replica.report_digest(request.log_index, request.deep, &request.majority).await
 }

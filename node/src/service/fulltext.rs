@@ -34,7 +34,11 @@ pub(super) async fn term_stats(
             &Vector::Sparse(indices.iter().map(|index| (*index, 1.0)).collect()),
         )?;
         let column = spec.column_name(name).to_owned();
-        let (stats, log_index) = replica.sparse_stats(column, indices.clone(), filter, read_terms).await?;
+        let indices = indices.clone();
+        let read = replica.read_segments(read_terms, move |segments, _| {
+            flotilla_query::sparse_stats(segments, &column, indices, filter.as_ref())
+        });
+        let (stats, log_index) = read.await?;
         let stats =
             shard::SourceStats { records: stats.records, containing: stats.containing, ..Default::default() };
         (vec![stats], log_index)
@@ -42,7 +46,10 @@ pub(super) async fn term_stats(
         let fields = request.sources.into_iter().map(|source| field_from_wire(source, &spec));
         let fields = fields.collect::<Result<_, _>>()?;
         let request = TextStatsRequest { fields, filter, expansions_max: TEXT_PARTITION_EXPANSIONS_MAX };
-        let (stats, log_index) = replica.term_weights(request, read_terms).await?;
+        let read = replica.read_segments(read_terms, move |segments, cancelled| {
+            flotilla_query::text_stats(segments, &request, cancelled)
+        });
+        let (stats, log_index) = read.await?;
         (stats.into_iter().map(field_stats_to_wire).collect(), log_index)
     };
     let mut response = shard::TextStatsResponse { log_index, sources, ..Default::default() };

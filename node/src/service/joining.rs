@@ -5,58 +5,48 @@
 
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::peer::{self, peer_server};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
+
+use super::RpcResult;
 
 /// The service: see the module.
 pub struct JoiningPeerService;
 
-fn not_a_member<T>() -> Result<Response<T>, Status> {
+fn not_a_member<T>() -> RpcResult<T> {
     Err(ApiError::Unavailable("this node has not joined a cluster yet: retry".to_owned()).into())
 }
 
 #[tonic::async_trait]
 impl peer_server::Peer for JoiningPeerService {
-    async fn submit(&self, _: Request<peer::Envelope>) -> Result<Response<peer::Envelope>, Status> {
+    async fn submit(&self, _: Request<peer::Envelope>) -> RpcResult<peer::Envelope> {
         not_a_member()
     }
 
     /// Returns an empty cluster id: this node belongs to no cluster.
-    async fn join(&self, _: Request<peer::JoinRequest>) -> Result<Response<peer::JoinResponse>, Status> {
+    async fn join(&self, _: Request<peer::JoinRequest>) -> RpcResult<peer::JoinResponse> {
         Ok(Response::new(peer::JoinResponse::default()))
     }
 
     async fn read_indexes(
         &self,
         _: Request<peer::ReadIndexesRequest>,
-    ) -> Result<Response<peer::ReadIndexesResponse>, Status> {
+    ) -> RpcResult<peer::ReadIndexesResponse> {
         not_a_member()
     }
 
-    async fn hibernate(
-        &self,
-        _: Request<peer::HibernateRequest>,
-    ) -> Result<Response<peer::HibernateResponse>, Status> {
+    async fn hibernate(&self, _: Request<peer::HibernateRequest>) -> RpcResult<peer::HibernateResponse> {
         not_a_member()
     }
 
-    async fn contact(
-        &self,
-        _: Request<peer::ContactRequest>,
-    ) -> Result<Response<peer::ContactResponse>, Status> {
+    async fn contact(&self, _: Request<peer::ContactRequest>) -> RpcResult<peer::ContactResponse> {
         not_a_member()
     }
 
-    async fn digest(
-        &self,
-        _: Request<peer::DigestRequest>,
-    ) -> Result<Response<peer::DigestResponse>, Status> {
+    async fn digest(&self, _: Request<peer::DigestRequest>) -> RpcResult<peer::DigestResponse> {
         not_a_member()
     }
 
-    async fn status(
-        &self,
-        _: Request<peer::StatusRequest>,
-    ) -> Result<Response<peer::StatusResponse>, Status> {
+    async fn status(&self, _: Request<peer::StatusRequest>) -> RpcResult<peer::StatusResponse> {
         not_a_member()
     }
 }

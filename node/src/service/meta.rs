@@ -4,13 +4,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_meta::MetaGroup;
 use flotilla_meta::catalogue::{Change, Outcome, Owner};
 use flotilla_model::Violation;
 use flotilla_model::limits::{PARTITIONS_MAX, REPLICATION_FACTOR_DEFAULT};
 use flotilla_model::placement::{CollectionPlacement, PlacementMap};
 use flotilla_model::schema::{Hnsw, IndexKind, Quantization, TargetRecall};
-use flotilla_model::tenant::{Tenancy, TenantClass, check_tenant};
+use flotilla_model::tenant::{TenantClass, check_tenant};
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{
     alias_changes_from_wire, collection_change_from_wire, collection_to_wire, limits_to_wire, map_to_wire,
@@ -18,29 +17,26 @@ use flotilla_proto::convert::{
 };
 use flotilla_proto::shard::{self, meta_server};
 use flotilla_proto::v1;
-use flotilla_raft::peers::Peers;
 use futures::{Stream, StreamExt as _};
 use tokio_stream::wrappers::WatchStream;
 use tonic::{Request, Response, Status};
 
 use super::moves::MovePlanner;
+use super::node_handles::NodeHandles;
 use super::replace::{change_from_wire, outcome_to_wire};
 use super::report::NodeReporter;
-use super::{compaction, node_status, scaling, time_left, with_timeout};
-use crate::partition::registry::Registry;
+use super::{RpcResult, compaction, node_status, respond, scaling, time_left, with_timeout};
 
 /// How long a watch waits for the first current map of this node. A router waits twice as long for the
 /// response.
 const CURRENT_MAP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The service: see the module.
-pub struct MetaService {
-    registry: Arc<Registry>,
-    meta: Arc<MetaGroup>,
-    peers: Arc<Peers>,
-    mover: Arc<MovePlanner>,
-    reporter: Arc<NodeReporter>,
-    defaults: CollectionDefaults,
+pub(crate) struct MetaService {
+    pub node: NodeHandles,
+    pub mover: MovePlanner,
+    pub reporter: Arc<NodeReporter>,
+    pub defaults: CollectionDefaults,
 }
 
 /// Settings of new collections that do not specify them.
@@ -96,13 +92,9 @@ impl CollectionDefaults {
                 match (self.index.hnsw(), self.index) {
                     (None, IndexKind::Lsh(_)) => vector.set_index(v1::IndexKind::Lsh),
                     (None, _) => vector.set_index(v1::IndexKind::Flat),
-                    (Some(Hnsw { m, ef_construction, ef_search }), _) => {
-                        vector.hnsw = Some(v1::HnswParams {
-                            preset: String::new(),
-                            m: *m,
-                            ef_construction: *ef_construction,
-                            ef_search: *ef_search,
-                        });
+                    (Some(&Hnsw { m, ef_construction, ef_search }), _) => {
+                        let preset = String::new();
+                        vector.hnsw = Some(v1::HnswParams { preset, m, ef_construction, ef_search });
                     }
                 }
             }
@@ -157,100 +149,67 @@ fn replica_warning(placement: &CollectionPlacement, shard_nodes: usize) -> Optio
     Some(warning)
 }
 
-impl MetaService {
-    /// Creates the service. It acknowledges a change once the replicas on this node follow it.
-    pub fn new(
-        registry: Arc<Registry>,
-        meta: Arc<MetaGroup>,
-        peers: Arc<Peers>,
-        mover: Arc<MovePlanner>,
-        reporter: Arc<NodeReporter>,
-        defaults: CollectionDefaults,
-    ) -> MetaService {
-        MetaService { registry, meta, peers, mover, reporter, defaults }
-    }
-}
-
 #[tonic::async_trait]
 impl meta_server::Meta for MetaService {
-    async fn plan(&self, request: Request<v1::PlanRequest>) -> Result<Response<v1::PlanResponse>, Status> {
-        let timeout = time_left(&request);
-        Ok(Response::new(with_timeout(timeout, self.mover.plan(request.into_inner())).await?))
+    async fn plan(&self, request: Request<v1::PlanRequest>) -> RpcResult<v1::PlanResponse> {
+        respond(time_left(&request), self.mover.plan(request.into_inner())).await
     }
 
-    async fn apply(&self, request: Request<v1::ApplyRequest>) -> Result<Response<v1::ApplyResponse>, Status> {
-        let timeout = time_left(&request);
-        Ok(Response::new(with_timeout(timeout, self.mover.apply(request.into_inner())).await?))
+    async fn apply(&self, request: Request<v1::ApplyRequest>) -> RpcResult<v1::ApplyResponse> {
+        respond(time_left(&request), self.mover.apply(request.into_inner())).await
     }
 
-    async fn moves(&self, request: Request<v1::MovesRequest>) -> Result<Response<v1::MovesResponse>, Status> {
-        Ok(Response::new(with_timeout(time_left(&request), self.mover.moves()).await?))
+    async fn moves(&self, request: Request<v1::MovesRequest>) -> RpcResult<v1::MovesResponse> {
+        respond(time_left(&request), self.mover.moves()).await
     }
 
-    async fn control(
-        &self,
-        request: Request<v1::ControlRequest>,
-    ) -> Result<Response<v1::ControlResponse>, Status> {
-        let timeout = time_left(&request);
-        with_timeout(timeout, self.mover.control(request.into_inner())).await?;
+    async fn control(&self, request: Request<v1::ControlRequest>) -> RpcResult<v1::ControlResponse> {
+        with_timeout(time_left(&request), self.mover.control(request.into_inner())).await?;
         Ok(Response::new(v1::ControlResponse {}))
     }
 
-    async fn status(
-        &self,
-        request: Request<v1::StatusRequest>,
-    ) -> Result<Response<v1::StatusResponse>, Status> {
-        Ok(Response::new(with_timeout(time_left(&request), scaling::status(&self.meta)).await?))
+    async fn status(&self, request: Request<v1::StatusRequest>) -> RpcResult<v1::StatusResponse> {
+        respond(time_left(&request), scaling::status(&self.node.meta)).await
     }
 
-    async fn scale(&self, request: Request<v1::ScaleRequest>) -> Result<Response<v1::ScaleResponse>, Status> {
+    async fn scale(&self, request: Request<v1::ScaleRequest>) -> RpcResult<v1::ScaleResponse> {
         let timeout = time_left(&request);
         let to = request.into_inner().to;
-        let status = with_timeout(timeout, async {
-            self.mover.scale(to).await?;
-            scaling::status(&self.meta).await
+        respond(timeout, async {
+            self.node.meta.change(Change::Scale(to)).await?;
+            Ok(v1::ScaleResponse { status: Some(scaling::status(&self.node.meta).await?) })
         })
-        .await?;
-        Ok(Response::new(v1::ScaleResponse { status: Some(status) }))
+        .await
     }
 
-    async fn operate(
-        &self,
-        request: Request<v1::OperateRequest>,
-    ) -> Result<Response<v1::StatusResponse>, Status> {
-        let timeout = time_left(&request);
-        Ok(Response::new(with_timeout(timeout, scaling::operate(&self.meta, request.into_inner())).await?))
+    async fn operate(&self, request: Request<v1::OperateRequest>) -> RpcResult<v1::StatusResponse> {
+        respond(time_left(&request), scaling::operate(&self.node.meta, request.into_inner())).await
     }
 
     async fn create(
         &self,
         request: Request<shard::CreateRequest>,
-    ) -> Result<Response<v1::CreateCollectionResponse>, Status> {
+    ) -> RpcResult<v1::CreateCollectionResponse> {
         let timeout = time_left(&request);
         let shard::CreateRequest { spec, tenancy } = request.into_inner();
         let mut spec = spec.ok_or_else(|| Violation::new("spec", "is missing")).map_err(invalid)?;
-        let shard_nodes = self.meta.map().nodes.iter().filter(|node| node.accepts_replicas()).count();
+        let shard_nodes = self.node.meta.map().nodes.iter().filter(|node| node.accepts_replicas()).count();
         self.defaults.fill(&mut spec, shard_nodes);
         let spec = spec_from_wire(spec).map_err(invalid)?;
-        let owner = tenancy.map(tenancy_from_wire).transpose().map_err(invalid)?;
-        let owner = owner.map(|Tenancy { tenant, class, isolation, .. }| Owner { tenant, class, isolation });
-        let placement = with_timeout(timeout, async {
-            let placement = self.meta.create(spec, owner).await?;
-            self.registry.wait_for_epoch(placement.epoch, timeout).await?;
-            Ok(placement)
+        let owner = tenancy.map(tenancy_from_wire).transpose().map_err(invalid)?.map(Owner::from);
+        respond(timeout, async {
+            let placement = self.node.meta.create(spec, owner).await?;
+            self.node.registry.wait_for_epoch(placement.epoch, timeout).await?;
+            let warnings = replica_warning(&placement, shard_nodes).into_iter().collect();
+            Ok(v1::CreateCollectionResponse { collection: Some(collection_to_wire(&placement)), warnings })
         })
-        .await?;
-        let warnings = replica_warning(&placement, shard_nodes).into_iter().collect();
-        Ok(Response::new(v1::CreateCollectionResponse {
-            collection: Some(collection_to_wire(&placement)),
-            warnings,
-        }))
+        .await
     }
 
     async fn update(
         &self,
         request: Request<v1::UpdateCollectionRequest>,
-    ) -> Result<Response<v1::UpdateCollectionResponse>, Status> {
+    ) -> RpcResult<v1::UpdateCollectionResponse> {
         let timeout = time_left(&request);
         let mut request = request.into_inner();
         // A target for all vectors includes the new ones, so it overrides the default of the server.
@@ -260,78 +219,69 @@ impl meta_server::Meta for MetaService {
         CollectionDefaults { target_recall, ..self.defaults }.fill_vectors(&mut request.add_vectors);
         let name = request.name.clone();
         let change = collection_change_from_wire(request).map_err(invalid)?;
-        let placement = with_timeout(timeout, async {
-            let placement = self.meta.update(name, change).await?;
-            self.registry.wait_for_epoch(placement.epoch, timeout).await?;
-            Ok(placement)
+        respond(timeout, async {
+            let placement = self.node.meta.update(name, change).await?;
+            self.node.registry.wait_for_epoch(placement.epoch, timeout).await?;
+            Ok(v1::UpdateCollectionResponse { collection: Some(collection_to_wire(&placement)) })
         })
-        .await?;
-        Ok(Response::new(v1::UpdateCollectionResponse { collection: Some(collection_to_wire(&placement)) }))
+        .await
     }
 
     async fn complete_fill(
         &self,
         request: Request<shard::CompleteFillRequest>,
-    ) -> Result<Response<shard::CompleteFillResponse>, Status> {
+    ) -> RpcResult<shard::CompleteFillResponse> {
         let timeout = time_left(&request);
         let shard::CompleteFillRequest { collection_id, column } = request.into_inner();
         let id =
             collection_id.parse().map_err(|_| invalid(Violation::new("collection_id", "is not an id")))?;
-        with_timeout(timeout, self.meta.change_map(Change::CompleteFill(id, column))).await?;
+        with_timeout(timeout, self.node.meta.change_map(Change::CompleteFill(id, column))).await?;
         Ok(Response::new(shard::CompleteFillResponse {}))
     }
 
     async fn update_aliases(
         &self,
         request: Request<v1::UpdateAliasesRequest>,
-    ) -> Result<Response<v1::UpdateAliasesResponse>, Status> {
+    ) -> RpcResult<v1::UpdateAliasesResponse> {
         let timeout = time_left(&request);
         let change =
             Change::UpdateAliases(alias_changes_from_wire(request.into_inner().changes).map_err(invalid)?);
-        let epoch = with_timeout(timeout, self.meta.change_map(change)).await?;
+        let epoch = with_timeout(timeout, self.node.meta.change_map(change)).await?;
         Ok(Response::new(v1::UpdateAliasesResponse { epoch: epoch.0 }))
     }
 
     async fn delete(
         &self,
         request: Request<v1::DeleteCollectionRequest>,
-    ) -> Result<Response<v1::DeleteCollectionResponse>, Status> {
+    ) -> RpcResult<v1::DeleteCollectionResponse> {
         let timeout = time_left(&request);
         let name = request.into_inner().name;
         with_timeout(timeout, async {
-            let epoch = self.meta.delete(name).await?;
-            self.registry.wait_for_epoch(epoch, timeout).await
+            let epoch = self.node.meta.change_map(Change::Delete { name }).await?;
+            self.node.registry.wait_for_epoch(epoch, timeout).await
         })
         .await?;
         Ok(Response::new(v1::DeleteCollectionResponse {}))
     }
 
-    async fn replace(
-        &self,
-        request: Request<shard::ReplaceRequest>,
-    ) -> Result<Response<shard::ReplaceResponse>, Status> {
+    async fn replace(&self, request: Request<shard::ReplaceRequest>) -> RpcResult<shard::ReplaceResponse> {
         let timeout = time_left(&request);
         let change = change_from_wire(&request.into_inner()).map_err(invalid)?;
-        let response = with_timeout(timeout, async {
-            match self.meta.change(change).await? {
-                Outcome::Replaced { epoch, committed } => Ok(outcome_to_wire(epoch, committed)),
-                other => Err(ApiError::Internal(format!("unexpected outcome of a replacement: {other:?}"))),
+        match with_timeout(timeout, self.node.meta.change(change)).await? {
+            Outcome::Replaced { epoch, committed } => Ok(Response::new(outcome_to_wire(epoch, committed))),
+            other => {
+                Err(ApiError::Internal(format!("unexpected outcome of a replacement: {other:?}")).into())
             }
-        })
-        .await?;
-        Ok(Response::new(response))
+        }
     }
 
-    async fn lease(
-        &self,
-        request: Request<shard::LeaseRequest>,
-    ) -> Result<Response<shard::LeaseResponse>, Status> {
+    async fn lease(&self, request: Request<shard::LeaseRequest>) -> RpcResult<shard::LeaseResponse> {
         let timeout = time_left(&request);
         let shard::LeaseRequest { tenant, class, wanted, overdrawn } = request.into_inner();
         check_tenant("tenant", &tenant).map_err(invalid)?;
         let class = TenantClass::from_name("class", &class).map_err(invalid)?;
         let (granted, limits) =
-            with_timeout(timeout, self.meta.lease(&tenant, class, wanted, overdrawn)).await?;
+            with_timeout(timeout, self.node.meta.lease(&tenant, class, wanted, overdrawn)).await?;
         Ok(Response::new(shard::LeaseResponse {
             granted: granted.count,
             retry_after_ms: u64::try_from(granted.retry_after.as_millis()).unwrap_or(u64::MAX),
@@ -340,31 +290,25 @@ impl meta_server::Meta for MetaService {
         }))
     }
 
-    async fn node(
-        &self,
-        request: Request<shard::NodeRequest>,
-    ) -> Result<Response<shard::NodeResponse>, Status> {
+    async fn node(&self, request: Request<shard::NodeRequest>) -> RpcResult<shard::NodeResponse> {
         let shard::NodeRequest { cluster, marks } = request.into_inner();
-        if cluster == self.peers.cluster().to_string() {
+        if cluster == self.node.peers.cluster().to_string() {
             marks
                 .into_iter()
                 .take(flotilla_model::limits::NODES_MAX)
-                .for_each(|mark| self.peers.guard().record(mark));
+                .for_each(|mark| self.node.peers.guard().record(mark));
         }
-        Ok(Response::new(node_status::leaderships(&self.registry, &self.meta, &self.peers)))
+        Ok(Response::new(node_status::leaderships(&self.node)))
     }
 
-    async fn report(
-        &self,
-        request: Request<shard::ReportRequest>,
-    ) -> Result<Response<shard::ReportResponse>, Status> {
+    async fn report(&self, request: Request<shard::ReportRequest>) -> RpcResult<shard::ReportResponse> {
         Ok(Response::new(self.reporter.report(request.into_inner()).await))
     }
 
     async fn record_traffic(
         &self,
         request: Request<shard::RecordTrafficRequest>,
-    ) -> Result<Response<shard::RecordTrafficResponse>, Status> {
+    ) -> RpcResult<shard::RecordTrafficResponse> {
         self.reporter.record_traffic(request.into_inner());
         Ok(Response::new(shard::RecordTrafficResponse {}))
     }
@@ -372,47 +316,44 @@ impl meta_server::Meta for MetaService {
     async fn compact(
         &self,
         request: Request<shard::CompactRequest>,
-    ) -> Result<Response<v1::CompactCollectionResponse>, Status> {
+    ) -> RpcResult<v1::CompactCollectionResponse> {
         let timeout = time_left(&request);
-        let work = compaction::compact(&self.registry, &self.meta, request.into_inner());
-        with_timeout(timeout, work).await.map(Response::new)
+        let work = compaction::compact(&self.node.registry, &self.node.meta, request.into_inner());
+        respond(timeout, work).await
     }
 
-    async fn describe(
-        &self,
-        request: Request<v1::DescribeRequest>,
-    ) -> Result<Response<v1::DescribeResponse>, Status> {
-        with_timeout(time_left(&request), self.meta.read_fence()).await?;
+    async fn describe(&self, request: Request<v1::DescribeRequest>) -> RpcResult<v1::DescribeResponse> {
+        with_timeout(time_left(&request), self.node.meta.read_fence()).await?;
         Ok(Response::new(v1::DescribeResponse {
-            placement: Some(map_to_wire(&self.meta.map())),
+            placement: Some(map_to_wire(&self.node.meta.map())),
             version: env!("CARGO_PKG_VERSION").to_owned(),
         }))
     }
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::PlacementMap, Status>> + Send>>;
 
-    async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(&self, request: Request<v1::WatchRequest>) -> RpcResult<Self::WatchStream> {
         let after = request.into_inner().after_epoch;
         // After a restart, the map can lack its last changes. A router would report that new collections do
         // not exist.
-        self.registry.wait_for_current_map(CURRENT_MAP_TIMEOUT).await.map_err(|_| {
+        self.node.registry.wait_for_current_map(CURRENT_MAP_TIMEOUT).await.map_err(|_| {
             ApiError::Unavailable(
                 "this node has restarted and waits for a quorum of the meta group".to_owned(),
             )
         })?;
-        if after > self.meta.map().epoch.0 {
+        if after > self.node.meta.map().epoch.0 {
             let reason = format!(
                 "this node has map epoch {}, older than {after}: use another node",
-                self.meta.map().epoch
+                self.node.meta.map().epoch
             );
             return Err(ApiError::Unavailable(reason).into());
         }
         // The channel contains only the newest map: a slow client skips epochs, and maps never queue up.
-        let maps = WatchStream::new(self.meta.watch());
+        let maps = WatchStream::new(self.node.meta.watch());
         let newer = maps.enumerate().filter_map(move |(n, map): (usize, Arc<PlacementMap>)| async move {
             (n == 0 || map.epoch.0 > after).then(|| Ok(map_to_wire(&map)))
         });
-        Ok(Response::new(Box::pin(newer.take_until(self.meta.streams_ended()))))
+        Ok(Response::new(Box::pin(newer.take_until(self.node.meta.streams_ended()))))
     }
 }
 

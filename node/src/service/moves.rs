@@ -7,24 +7,23 @@
 mod automatic;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use flotilla_meta::catalogue::moves::{Move, MoveControl, MoveKind, MoveState, PlannedMove};
 use flotilla_meta::catalogue::scaling::voting_replicas;
 use flotilla_meta::catalogue::{Change, Outcome};
+use flotilla_meta::plan;
 use flotilla_meta::plan::{Goal, Plan, PlanInput};
-use flotilla_meta::{MetaGroup, plan};
 use flotilla_model::Violation;
 use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
-use flotilla_model::placement::{CollectionPlacement, PlacementMap};
+use flotilla_model::placement::{CollectionPlacement, Partition, PlacementMap};
 use flotilla_model::schema::Strategy;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1;
 use flotilla_proto::v1::plan_request::Goal as WireGoal;
-use flotilla_raft::peers::Peers;
 
+use super::node_handles::NodeHandles;
 use super::node_status;
-use crate::partition::registry::Registry;
+use super::splits::choose_split_keys;
 
 /// Maximum number of attempts to queue moves while the map changes.
 const ATTEMPTS_MAX: u32 = 20;
@@ -32,10 +31,9 @@ const ATTEMPTS_MAX: u32 = 20;
 const ASSUMED_BYTES_PER_SECOND: u64 = 64 << 20;
 
 /// Plans and queues moves: see the module.
-pub struct MovePlanner {
-    registry: Arc<Registry>,
-    meta: Arc<MetaGroup>,
-    peers: Arc<Peers>,
+#[derive(Clone)]
+pub(crate) struct MovePlanner {
+    pub node: NodeHandles,
 }
 
 enum RequestedGoal {
@@ -65,21 +63,16 @@ fn goal_from_wire(request: &v1::PlanRequest) -> RequestedGoal {
 }
 
 impl MovePlanner {
-    /// Creates the planner for this node.
-    pub fn new(registry: Arc<Registry>, meta: Arc<MetaGroup>, peers: Arc<Peers>) -> MovePlanner {
-        MovePlanner { registry, meta, peers }
-    }
-
     async fn plan_input(&self) -> Result<PlanInput, ApiError> {
         // Only the leader has the list of reachable nodes.
-        self.meta.read_fence().await?;
-        Ok(node_status::collect(&self.registry, &self.meta, &self.peers, &BTreeMap::new()).await.plan_input)
+        self.node.meta.read_fence().await?;
+        Ok(node_status::collect(&self.node, &BTreeMap::new()).await.plan_input)
     }
 
     /// Returns the moves that a goal requires, without starting them.
     pub async fn plan(&self, request: v1::PlanRequest) -> Result<v1::PlanResponse, ApiError> {
         let plan_input = self.plan_input().await?;
-        let map = self.meta.map();
+        let map = self.node.meta.map();
         match goal_from_wire(&request) {
             RequestedGoal::Replicas(goal) => {
                 let (_, planned) = self.plan_replicas(&goal, &plan_input)?;
@@ -87,20 +80,22 @@ impl MovePlanner {
                 Ok(v1::PlanResponse { is_impossible, ..self.plan_to_wire(&map, planned) })
             }
             RequestedGoal::Leave(node) => {
-                let warnings = vec![self.removal_warning(&map, node)?];
+                let warnings = vec![removal_warning(&map, node)?];
                 let is_impossible = voting_replicas(&map, node) > 0;
                 Ok(v1::PlanResponse { epoch: map.epoch.0, warnings, is_impossible, ..Default::default() })
             }
             RequestedGoal::Grow(name, partitions) => {
                 let placement = find_collection(&map, &name)?;
                 check_growth(placement, partitions)?;
-                let grown = with_partitions(&self.after_open_moves(placement), partitions);
+                let mut grown = self.after_open_moves(placement);
+                // The new partitions get their ids when the plan is applied.
+                grown.partitions.resize(partitions as usize, Partition::new(PartitionId(0), Vec::new()));
                 let moves = slot_moves(&grown, &plan_input);
                 let warnings = range_warnings(placement);
                 Ok(self.plan_to_wire(&map, Plan { moves, warnings, ..Plan::default() }))
             }
             RequestedGoal::Scale(target) => {
-                let catalogue = self.meta.read_catalogue(Clone::clone);
+                let catalogue = self.node.meta.read_catalogue(Clone::clone);
                 let scaled = plan::plan_scale(catalogue, target, &plan_input)?;
                 let scale = Some(v1::ScalePlan {
                     leaving: scaled.leaving.iter().map(|node| node.0).collect(),
@@ -132,18 +127,8 @@ impl MovePlanner {
         }
     }
 
-    fn removal_warning(&self, map: &PlacementMap, node: NodeId) -> Result<String, ApiError> {
-        if map.node(node).is_none() {
-            return Err(Violation::new("remove", format!("node {node} does not exist")).into());
-        }
-        let count = map.partitions().filter(|(_, p)| p.replica_nodes().any(|other| other == node)).count();
-        Ok(format!(
-            "node {node} stores {count} replicas; it can be removed once none of them is a voter, and it cannot rejoin"
-        ))
-    }
-
     fn rate(&self) -> u64 {
-        match self.meta.read_catalogue(|catalogue| catalogue.moves.bytes_per_second) {
+        match self.node.meta.read_catalogue(|catalogue| catalogue.moves.bytes_per_second) {
             0 => ASSUMED_BYTES_PER_SECOND,
             rate => rate,
         }
@@ -158,7 +143,7 @@ impl MovePlanner {
     /// Applies a plan.
     pub async fn apply(&self, request: v1::ApplyRequest) -> Result<v1::ApplyResponse, ApiError> {
         let moves = self.execute_plan(request).await?;
-        Ok(v1::ApplyResponse { moves, epoch: self.meta.map().epoch.0 })
+        Ok(v1::ApplyResponse { moves, epoch: self.node.meta.map().epoch.0 })
     }
 
     /// Makes the changes of a plan. Returns the ids of its moves, including earlier ones that serve the same
@@ -166,7 +151,7 @@ impl MovePlanner {
     async fn execute_plan(&self, request: v1::ApplyRequest) -> Result<Vec<u64>, ApiError> {
         let goal = goal_from_wire(&request.plan.unwrap_or_default());
         let plan_input = self.plan_input().await?;
-        let map = self.meta.map();
+        let map = self.node.meta.map();
         check_epoch(request.epoch, map.epoch)?;
         match goal {
             RequestedGoal::Replicas(goal) => {
@@ -174,8 +159,8 @@ impl MovePlanner {
             }
             RequestedGoal::Leave(node) => {
                 // The cluster may have removed a stopped node already.
-                if !self.meta.read_catalogue(|catalogue| catalogue.is_removed(node)) {
-                    self.meta.change(Change::RemoveNode { node }).await?;
+                if !self.node.meta.read_catalogue(|catalogue| catalogue.is_removed(node)) {
+                    self.node.meta.change(Change::RemoveNode { node }).await?;
                 }
                 Ok(Vec::new())
             }
@@ -183,19 +168,12 @@ impl MovePlanner {
                 let placement = find_collection(&map, &name)?;
                 check_growth(placement, partitions)?;
                 let alive = plan_input.alive.iter().copied().collect();
-                let splits = super::splits::choose_split_keys(
-                    &self.registry,
-                    &self.peers,
-                    placement,
-                    partitions,
-                    &plan_input,
-                )
-                .await?;
+                let splits = choose_split_keys(&self.node, placement, partitions, &plan_input).await?;
                 let grow = Change::Grow { name, partitions, alive, splits };
                 let grown = if placement.partitions.len() as u32 == partitions {
                     placement.clone()
                 } else {
-                    self.meta.change_collection(grow).await?
+                    self.node.meta.change_collection(grow).await?
                 };
                 self.queue_slots(grown.id, &plan_input).await
             }
@@ -207,7 +185,7 @@ impl MovePlanner {
 
     /// Plans a goal behind the open moves. Returns the epoch of the map that the plan uses.
     fn plan_replicas(&self, goal: &Goal, plan_input: &PlanInput) -> Result<(Epoch, Plan), ApiError> {
-        let (map, open) = self.meta.read_catalogue(|catalogue| {
+        let (map, open) = self.node.meta.read_catalogue(|catalogue| {
             (catalogue.map.share(), catalogue.moves.open().cloned().collect::<Vec<Move>>())
         });
         Ok((map.epoch, plan::plan_behind(&open, map, goal, plan_input)?))
@@ -225,7 +203,7 @@ impl MovePlanner {
         check_epoch(requested_epoch, epoch)?;
         planned.check_possible(goal)?;
         for id in planned.impossible_moves {
-            match self.meta.change(Change::ControlMoves(MoveControl::Abort(Some(id)))).await {
+            match self.node.meta.change(Change::ControlMoves(MoveControl::Abort(Some(id)))).await {
                 Ok(outcome) => requested_epoch = epoch_after_abort(requested_epoch, &outcome),
                 // The move has ended in the meantime.
                 Err(ApiError::Aborted(_)) => {}
@@ -264,7 +242,7 @@ impl MovePlanner {
             let (open_moves, change) = plan()?;
             let Some(change) = change else { return Ok(open_moves) };
             attempts += 1;
-            match self.meta.change(change).await {
+            match self.node.meta.change(change).await {
                 Ok(Outcome::Moves(moves)) => return Ok([open_moves, moves].concat()),
                 Ok(other) => return Err(ApiError::Internal(format!("unexpected outcome: {other:?}"))),
                 Err(ApiError::Aborted(_)) if attempts < ATTEMPTS_MAX => {}
@@ -273,26 +251,19 @@ impl MovePlanner {
         }
     }
 
-    /// Requests a number of shard nodes. `None` cancels the request.
-    pub async fn scale(&self, to: Option<u32>) -> Result<(), ApiError> {
-        self.meta.change(Change::Scale(to)).await.map(drop)
-    }
-
     /// Returns the collection as it will be after all open slot moves.
     fn after_open_moves(&self, placement: &CollectionPlacement) -> CollectionPlacement {
         let mut expected = placement.clone();
-        let open: Vec<PlannedMove> =
-            self.meta.read_catalogue(|catalogue| catalogue.moves.open().map(|m| m.planned.clone()).collect());
+        let open: Vec<PlannedMove> = self
+            .node
+            .meta
+            .read_catalogue(|catalogue| catalogue.moves.open().map(|m| m.planned.clone()).collect());
         for planned_move in open.into_iter().filter(|planned_move| planned_move.collection == placement.id) {
             let MoveKind::Slots { to, slots, .. } = planned_move.kind else { continue };
-            let owner = placement
-                .partitions
-                .iter()
-                .position(|p| p.id == to)
-                .and_then(|index| u16::try_from(index).ok());
+            let Some(owner) = placement.partitions.iter().position(|p| p.id == to) else { continue };
             for slot in slots {
-                if let (Some(owner), Some(slot_owner)) = (owner, expected.slots.get_mut(usize::from(slot))) {
-                    *slot_owner = owner;
+                if let Some(slot_owner) = expected.slots.get_mut(usize::from(slot)) {
+                    *slot_owner = owner as u16;
                 }
             }
         }
@@ -306,7 +277,7 @@ impl MovePlanner {
         plan_input: &PlanInput,
     ) -> Result<Vec<u64>, ApiError> {
         self.queue(|| {
-            let map = self.meta.map();
+            let map = self.node.meta.map();
             let placement = map
                 .collection_by_id(collection)
                 .ok_or_else(|| ApiError::NotFound("collection", collection.to_string()))?;
@@ -320,11 +291,11 @@ impl MovePlanner {
 
     /// Returns all recorded moves.
     pub async fn moves(&self) -> Result<v1::MovesResponse, ApiError> {
-        self.meta.read_fence().await?;
-        let map = self.meta.map();
+        self.node.meta.read_fence().await?;
+        let map = self.node.meta.map();
         let rate = self.rate();
         let names = collection_names(&map);
-        Ok(self.meta.read_catalogue(|catalogue| v1::MovesResponse {
+        Ok(self.node.meta.read_catalogue(|catalogue| v1::MovesResponse {
             moves: catalogue.moves.all().map(|m| move_to_wire(m, &names, rate)).collect(),
             paused: catalogue.moves.is_paused,
             bytes_per_second: catalogue.moves.bytes_per_second,
@@ -347,14 +318,14 @@ impl MovePlanner {
         }
         controls.extend(request.bytes_per_second.map(MoveControl::Rate));
         for control in controls {
-            self.meta.change(Change::ControlMoves(control)).await?;
+            self.node.meta.change(Change::ControlMoves(control)).await?;
         }
         Ok(())
     }
 
     /// Queues the rebuild of a failed replica, unless another move of its partition is open.
     pub async fn rebuild(&self, partition: PartitionId, node: NodeId) -> Result<(), ApiError> {
-        let open_move: Option<Move> = self.meta.read_catalogue(|catalogue| {
+        let open_move: Option<Move> = self.node.meta.read_catalogue(|catalogue| {
             let mut open = catalogue.moves.open();
             open.find(|m| matches!(m.planned.kind, MoveKind::Replica { partition: p, .. } if p == partition))
                 .cloned()
@@ -368,9 +339,9 @@ impl MovePlanner {
             // The replica failed while it was being added. End this move as failed, then remove the replica
             // and add it again.
             let failure = Some("the new replica failed during the copy".to_owned());
-            self.meta.change(Change::EndMove { id: open_move.id, failure }).await?;
+            self.node.meta.change(Change::EndMove { id: open_move.id, failure }).await?;
         }
-        let map = self.meta.map();
+        let map = self.node.meta.map();
         let can_spare = map
             .partition(partition)
             .is_some_and(|(_, p)| p.replicas.len() >= 3 || !p.replicas.contains(&node));
@@ -380,7 +351,7 @@ impl MovePlanner {
             )));
         }
         let planned = plan::plan(&map, &Goal::Rebuild(partition, node), &PlanInput::default())?;
-        self.meta.change(Change::QueueMoves { epoch: map.epoch, moves: planned.moves }).await.map(drop)
+        self.node.meta.change(Change::QueueMoves { epoch: map.epoch, moves: planned.moves }).await.map(drop)
     }
 }
 
@@ -425,15 +396,6 @@ fn range_warnings(placement: &CollectionPlacement) -> Vec<String> {
             ]
         }
     }
-}
-
-/// Returns the collection with this number of partitions; the new ones have no ids yet.
-fn with_partitions(placement: &CollectionPlacement, partitions: u32) -> CollectionPlacement {
-    let mut grown = placement.clone();
-    let missing = (partitions as usize).saturating_sub(grown.partitions.len());
-    let new_partition = flotilla_model::placement::Partition::new(PartitionId(0), Vec::new());
-    grown.partitions.extend(std::iter::repeat_n(new_partition, missing));
-    grown
 }
 
 /// Returns the slot moves that balance a collection: one for each pair of partitions.
@@ -494,6 +456,14 @@ fn move_to_wire(m: &Move, names: &BTreeMap<CollectionId, &str>, rate: u64) -> v1
         note: m.note.clone(),
         ..planned_to_wire(&m.planned, names, rate)
     }
+}
+
+fn removal_warning(map: &PlacementMap, node: NodeId) -> Result<String, ApiError> {
+    map.node(node).ok_or_else(|| Violation::new("remove", format!("node {node} does not exist")))?;
+    let count = map.partitions().filter(|(_, p)| p.replica_nodes().any(|other| other == node)).count();
+    Ok(format!(
+        "node {node} stores {count} replicas; it can be removed once none of them is a voter, and it cannot rejoin"
+    ))
 }
 
 #[cfg(test)]

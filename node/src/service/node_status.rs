@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::{fs, memory};
-use flotilla_meta::MetaGroup;
 use flotilla_meta::plan::PlanInput;
 use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
 use flotilla_proto::{peer, shard, v1};
@@ -14,6 +13,7 @@ use flotilla_raft::Group;
 use flotilla_raft::peers::Peers;
 use futures::StreamExt as _;
 
+use super::node_handles::NodeHandles;
 use crate::partition::Replica;
 use crate::partition::registry::Registry;
 
@@ -54,11 +54,10 @@ pub struct AcceptedWrites {
 
 /// Requests the status of all reachable nodes. `requests` contains tenant quotas to send to them.
 pub async fn collect(
-    registry: &Registry,
-    meta: &MetaGroup,
-    peers: &Peers,
+    handles: &NodeHandles,
     requests: &BTreeMap<NodeId, peer::StatusRequest>,
 ) -> CollectedStatus {
+    let NodeHandles { meta, peers, .. } = handles;
     let plan_input =
         PlanInput { alive: meta.reachable_nodes().into_iter().collect(), ..PlanInput::default() };
     let mut status = CollectedStatus { plan_input, ..CollectedStatus::default() };
@@ -71,7 +70,7 @@ pub async fn collect(
         .collect()
         .await;
     let own_request = requests.get(&peers.node()).cloned().unwrap_or_default();
-    responses.push(own_status(registry, meta, peers, &own_request));
+    responses.push(own_status(handles, &own_request));
     for response in responses {
         status.add(response);
     }
@@ -136,12 +135,8 @@ async fn request_status(
 }
 
 /// Applies the quotas in `request` and returns the status of this node.
-pub fn own_status(
-    registry: &Registry,
-    meta: &MetaGroup,
-    peers: &Peers,
-    request: &peer::StatusRequest,
-) -> peer::StatusResponse {
+pub fn own_status(handles: &NodeHandles, request: &peer::StatusRequest) -> peer::StatusResponse {
+    let NodeHandles { registry, meta, peers } = handles;
     registry.quotas().apply_limits(request);
     let (boot, tenants) = registry.quotas().accepted_writes();
     let mut replicas: Vec<peer::ReplicaStatus> = registry.serving().iter().map(replica_status).collect();
@@ -189,7 +184,8 @@ fn replica_status(replica: &Arc<Replica>) -> peer::ReplicaStatus {
 
 /// Returns the identity of this node, the groups that it leads, and the number of replicas on each other node
 /// that lack entries of these groups.
-pub fn leaderships(registry: &Registry, meta: &MetaGroup, peers: &Peers) -> shard::NodeResponse {
+pub fn leaderships(handles: &NodeHandles) -> shard::NodeResponse {
+    let NodeHandles { registry, meta, peers } = handles;
     let mut leads: Vec<u64> =
         meta.group().is_confirmed_leader().then_some(META_GROUP.0).into_iter().collect();
     // This node has the only replicas of these partitions.

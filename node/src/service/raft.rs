@@ -1,25 +1,24 @@
 //! gRPC service for Raft: passes calls to their group, and rejects calls for another node or cluster.
 
 use std::collections::HashMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_env::task;
-use flotilla_meta::MetaGroup;
 use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::peer::{self, raft_server};
 use flotilla_raft::handler::{self, OfferDecision, RaftHandler};
-use flotilla_raft::peers::Peers;
 use flotilla_raft::snapshot_receiver::SnapshotReceiver;
 use futures::StreamExt as _;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::RpcResult;
 use super::appends::{self, AppendResults};
-use super::raft_groups::{RaftGroups, check_target};
-use crate::partition::registry::Registry;
+use super::node_handles::{NodeHandles, check_target};
 
 /// Maximum number of snapshots received at the same time.
 const INCOMING_SNAPSHOTS_MAX: usize = 4;
@@ -28,7 +27,7 @@ const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The service: see the module.
 pub struct RaftService {
-    groups: Arc<RaftGroups>,
+    groups: Arc<NodeHandles>,
     permits: Semaphore,
     offered: parking_lot::Mutex<HashMap<PartitionId, AcceptedOffer>>,
 }
@@ -41,10 +40,9 @@ struct AcceptedOffer {
 
 impl RaftService {
     /// Creates the service for this node's groups.
-    pub fn new(registry: Arc<Registry>, meta: Arc<MetaGroup>, peers: Arc<Peers>) -> RaftService {
+    pub(crate) fn new(node: NodeHandles) -> RaftService {
         let permits = Semaphore::new(INCOMING_SNAPSHOTS_MAX);
-        let groups = Arc::new(RaftGroups { registry, meta, peers });
-        RaftService { groups, permits, offered: parking_lot::Mutex::default() }
+        RaftService { groups: Arc::new(node), permits, offered: parking_lot::Mutex::default() }
     }
 
     fn handler(&self, to: Option<&peer::To>) -> Result<(PartitionId, Arc<dyn RaftHandler>), ApiError> {
@@ -53,7 +51,7 @@ impl RaftService {
     }
 
     fn folder(&self, group: PartitionId) -> std::path::PathBuf {
-        let RaftGroups { registry, meta, .. } = &*self.groups;
+        let NodeHandles { registry, meta, .. } = &*self.groups;
         if group == META_GROUP { meta.folder().to_owned() } else { registry.folder_of(group) }
     }
 
@@ -73,19 +71,10 @@ impl RaftService {
         })?;
         let mut piece = Some(first);
         while let Some(received) = piece {
-            let writing = task::spawn_cpu(move || {
-                let result = inbox.write(&received);
-                (inbox, result)
-            });
-            let (returned, result) = writing.await.map_err(|e| Status::internal(e.to_string()))?;
-            inbox = returned;
-            result.map_err(|e| Status::internal(e.to_string()))?;
+            inbox = on_disk(move || inbox.write(&received).map(|_| inbox)).await?;
             piece = next_piece(&mut pieces).await?;
         }
-        let verifying = task::spawn_cpu(move || inbox.verify().map(|()| inbox)).await;
-        let inbox = verifying
-            .map_err(|e| Status::internal(e.to_string()))?
-            .map_err(|e| Status::internal(e.to_string()))?;
+        let inbox = on_disk(move || inbox.verify().map(|()| inbox)).await?;
         let end = handler::offer_end(&head)?;
         tracing::info!(group = group.0, end, "received a snapshot: restarting the replica");
         // Runs in its own task: the installation must complete even if the sender cancels the call.
@@ -115,35 +104,29 @@ async fn next_piece(
 impl raft_server::Raft for RaftService {
     type AppendStream = AppendResults;
 
-    async fn append(
-        &self,
-        request: Request<Streaming<peer::Appends>>,
-    ) -> Result<Response<Self::AppendStream>, Status> {
+    async fn append(&self, request: Request<Streaming<peer::Appends>>) -> RpcResult<Self::AppendStream> {
         Ok(Response::new(appends::serve_stream(self.groups.clone(), request.into_inner())))
     }
 
-    async fn vote(&self, request: Request<peer::Envelope>) -> Result<Response<peer::Envelope>, Status> {
+    async fn vote(&self, request: Request<peer::Envelope>) -> RpcResult<peer::Envelope> {
         let peer::Envelope { to, body } = request.into_inner();
         let (_, handler) = self.handler(to.as_ref())?;
         Ok(Response::new(peer::Envelope { to: None, body: handler.vote(body, false).await? }))
     }
 
-    async fn pre_vote(&self, request: Request<peer::Envelope>) -> Result<Response<peer::Envelope>, Status> {
+    async fn pre_vote(&self, request: Request<peer::Envelope>) -> RpcResult<peer::Envelope> {
         let peer::Envelope { to, body } = request.into_inner();
         let (_, handler) = self.handler(to.as_ref())?;
         Ok(Response::new(peer::Envelope { to: None, body: handler.vote(body, true).await? }))
     }
 
-    async fn transfer(&self, request: Request<peer::Envelope>) -> Result<Response<peer::Envelope>, Status> {
+    async fn transfer(&self, request: Request<peer::Envelope>) -> RpcResult<peer::Envelope> {
         let peer::Envelope { to, body } = request.into_inner();
         let (_, handler) = self.handler(to.as_ref())?;
         Ok(Response::new(peer::Envelope { to: None, body: handler.transfer(body).await? }))
     }
 
-    async fn offer(
-        &self,
-        request: Request<peer::SnapshotOffer>,
-    ) -> Result<Response<peer::SnapshotWanted>, Status> {
+    async fn offer(&self, request: Request<peer::SnapshotOffer>) -> RpcResult<peer::SnapshotWanted> {
         let peer::SnapshotOffer { to, head, files } = request.into_inner();
         let (group, handler) = self.handler(to.as_ref())?;
         match handler.decide_offer(&head)? {
@@ -153,17 +136,12 @@ impl raft_server::Raft for RaftService {
             }
         }
         let folder = self.folder(group);
-        let opened = task::spawn_cpu(move || SnapshotReceiver::open(&folder, files)).await;
-        let opened = opened.map_err(|e| Status::internal(e.to_string()))?;
-        let (inbox, from) = opened.map_err(|e| Status::internal(e.to_string()))?;
+        let (inbox, from) = on_disk(move || SnapshotReceiver::open(&folder, files)).await?;
         self.offered.lock().insert(group, AcceptedOffer { inbox, head });
         Ok(Response::new(peer::SnapshotWanted { from, refused: Bytes::new() }))
     }
 
-    async fn leave(
-        &self,
-        request: Request<peer::LeaveRequest>,
-    ) -> Result<Response<peer::LeaveResponse>, Status> {
+    async fn leave(&self, request: Request<peer::LeaveRequest>) -> RpcResult<peer::LeaveResponse> {
         let peer::LeaveRequest { to } = request.into_inner();
         let from = NodeId(to.as_ref().map_or(0, |to| to.from));
         let (_, handler) = self.handler(to.as_ref())?;
@@ -173,8 +151,16 @@ impl raft_server::Raft for RaftService {
     async fn send(
         &self,
         request: Request<Streaming<peer::SnapshotPiece>>,
-    ) -> Result<Response<peer::SnapshotInstalled>, Status> {
+    ) -> RpcResult<peer::SnapshotInstalled> {
         let body = self.receive(request.into_inner()).await?;
         Ok(Response::new(peer::SnapshotInstalled { body }))
     }
+}
+
+/// Runs file operations on a blocking thread.
+async fn on_disk<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, Status> {
+    let result = task::spawn_cpu(work).await.map_err(|lost| Status::internal(lost.to_string()))?;
+    result.map_err(|error| Status::internal(error.to_string()))
 }

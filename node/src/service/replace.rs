@@ -13,6 +13,7 @@ use flotilla_proto::shard::replace_step::Step;
 use flotilla_proto::shard::{self};
 use flotilla_proto::v1;
 
+use super::parse_id;
 use crate::machine::RequestId;
 use crate::partition::{Ownership, RecordBatch, Replica};
 
@@ -53,7 +54,7 @@ pub(super) async fn step(
                 // The partition is newer than the replacement. It got its records from others, which report
                 // them.
                 None if is_retry && ownership.replaces.committed_by_id(id).is_some() => {
-                    let (_, log_index) = replica.log_positions();
+                    let log_index = replica.group().applied();
                     Ok(shard::WriteResponse { log_index, generation, ..Default::default() })
                 }
                 None => Err(ApiError::Aborted(
@@ -66,10 +67,7 @@ pub(super) async fn step(
 
 /// Converts a request to a change of the catalogue.
 pub(super) fn change_from_wire(request: &shard::ReplaceRequest) -> Result<Change, Violation> {
-    let collection = request
-        .collection_id
-        .parse()
-        .map_err(|_| Violation::new("collection_id", format!("`{}` is not an id", request.collection_id)))?;
+    let collection = parse_id("collection_id", &request.collection_id)?;
     let phase = match request.turn() {
         WireTurn::Open => {
             let request = id_from_wire("request", request.request)?;

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::{clock, memory};
-use flotilla_log::Lanes;
 use flotilla_proto::{shard, v1};
 use parking_lot::Mutex;
 
@@ -29,7 +28,6 @@ const CACHE_TIME_PER_REPLICA: Duration = Duration::from_millis(1);
 /// Creates the reports, and caches their expensive parts.
 pub struct NodeReporter {
     registry: Arc<Registry>,
-    lanes: Arc<Lanes>,
     started: clock::Instant,
     disk: DiskMeter,
     /// The latest estimate and its expiry time.
@@ -39,10 +37,9 @@ pub struct NodeReporter {
 
 impl NodeReporter {
     /// Creates the reporter. It does no work between reports.
-    pub fn new(registry: Arc<Registry>, lanes: Arc<Lanes>, data_dir: &Path) -> NodeReporter {
+    pub fn new(registry: Arc<Registry>, data_dir: &Path) -> NodeReporter {
         NodeReporter {
             registry,
-            lanes,
             started: clock::now(),
             disk: DiskMeter::new(data_dir),
             memory: Mutex::default(),
@@ -62,17 +59,12 @@ impl NodeReporter {
         };
         if request.with_node {
             response.resources = Some(self.resources().await);
-            response.backup = self.backup();
+            response.backup = self.registry.backup_runner().and_then(|runner| runner.summary());
             let traffic = self.traffic.lock();
             response.traffic = traffic.samples();
             response.slow_queries = traffic.slow_queries();
         }
         response
-    }
-
-    /// Returns `None` unless this node runs the schedule.
-    fn backup(&self) -> Option<v1::BackupSummary> {
-        self.registry.backup_runner()?.summary()
     }
 
     async fn resources(&self) -> v1::NodeResources {
@@ -105,7 +97,7 @@ impl NodeReporter {
             return usage;
         }
         let replicas = self.registry.serving();
-        let mut usage = shared_memory(&self.lanes);
+        let mut usage = shared_memory(&self.registry.lanes);
         for replica in &replicas {
             usage += replica.usage();
         }

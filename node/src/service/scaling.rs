@@ -5,7 +5,6 @@ use flotilla_meta::MetaGroup;
 use flotilla_meta::autoscale::ScaleInBlocker;
 use flotilla_meta::catalogue::scaling;
 use flotilla_model::Violation;
-use flotilla_model::ids::NodeId;
 use flotilla_model::limits::NODES_MAX;
 use flotilla_model::placement::{NodeKind, NodeState, PlacementMap};
 use flotilla_model::schema::check_max;
@@ -71,12 +70,8 @@ fn leaving(map: &PlacementMap) -> Vec<v1::LeavingNode> {
     let leaving = leaving.map(|node| v1::LeavingNode {
         node: node.id.0,
         ordinal: node.ordinal,
-        replicas: voting(map, node.id),
+        replicas: scaling::voting_replicas(map, node.id) as u64,
         released: scaling::is_released(map, node),
     });
     leaving.collect()
-}
-
-fn voting(map: &PlacementMap, node: NodeId) -> u64 {
-    scaling::voting_replicas(map, node) as u64
 }

@@ -21,26 +21,26 @@ use flotilla_proto::shard::{self, shard_server};
 use flotilla_proto::v1;
 use flotilla_query::{KeyRange, UnknownFields};
 use flotilla_trace::LatencyHistograms;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use super::fulltext::term_stats;
 use super::read_request::{SearchOutput, compiled, keys_from_wire, parts_from_wire, search_with_cache_key};
 use super::write::{write_from_wire, written_to_wire};
-use super::{replace, time_left, with_timeout};
+use super::{RpcResult, parse_id, replace, respond, time_left, with_timeout};
 use crate::machine::RequestId;
 use crate::partition::freshness::{Consistency, ReadFreshness};
 use crate::partition::registry::Registry;
-use crate::partition::{AggregateQuery, Ownership, ReadTerms, Replica, ScanQuery, ScanStart};
+use crate::partition::{Ownership, ReadTerms, Replica, ScanQuery, ScanStart};
 
 /// Maximum time that a call waits for a newer map. After that, the caller should use another node.
 const MAP_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The service: see the module.
 pub struct ShardService {
-    registry: Arc<Registry>,
-    meta: Arc<MetaGroup>,
-    max_lag: Duration,
-    timings: Option<LatencyHistograms>,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) meta: Arc<MetaGroup>,
+    pub(crate) max_lag: Duration,
+    pub(crate) timings: Option<LatencyHistograms>,
 }
 
 /// Measures the duration of a read or write; only successful ones are recorded.
@@ -61,16 +61,6 @@ impl RequestTimer<'_> {
 }
 
 impl ShardService {
-    /// Creates the service. `max_lag` applies to bounded reads that specify no limit.
-    pub fn new(
-        registry: Arc<Registry>,
-        meta: Arc<MetaGroup>,
-        max_lag: Duration,
-        timings: Option<LatencyHistograms>,
-    ) -> ShardService {
-        ShardService { registry, meta, max_lag, timings }
-    }
-
     /// Converts the required freshness. `timeout` is the remaining time of the call.
     fn freshness_from_wire(
         &self,
@@ -133,9 +123,7 @@ impl ShardService {
         timeout: Duration,
     ) -> Result<(Arc<Replica>, Arc<Ownership>), ApiError> {
         let target = target.ok_or_else(|| Violation::new("target", "is missing"))?;
-        let collection: CollectionId = target.collection_id.parse().map_err(|_| {
-            Violation::new("target.collection_id", format!("`{}` is not an id", target.collection_id))
-        })?;
+        let collection = parse_id("target.collection_id", &target.collection_id)?;
         let id = PartitionId(target.partition);
         flotilla_trace::record_target(id.0, &collection);
         let map_timeout = timeout.min(MAP_WAIT_MAX);
@@ -193,16 +181,7 @@ fn empty_status(partition: u64) -> shard::StatusResponse {
 
 /// Converts the order and the first position of a page.
 fn start_from_wire(request: shard::ScanRequest, spec: &CollectionSpec) -> Result<ScanStart, Violation> {
-    let shard::ScanRequest {
-        order_by,
-        descending,
-        order_from,
-        then_by,
-        after,
-        after_position: after_place,
-        key_prefix,
-        ..
-    } = request;
+    let shard::ScanRequest { order_by, descending, order_from, then_by, after, key_prefix, .. } = request;
     let Some(order) = scan_order_from_wire(&order_by, descending, order_from, &then_by, spec)? else {
         let after = after.map(|key| key_from_wire("after", Some(key))).transpose()?;
         let prefix = Some(key_prefix).filter(|prefix| !prefix.is_empty());
@@ -212,7 +191,7 @@ fn start_from_wire(request: shard::ScanRequest, spec: &CollectionSpec) -> Result
     if !key_prefix.is_empty() {
         return Err(Violation::new("key_prefix", "cannot be combined with order_by"));
     }
-    Ok(ScanStart::Field(order, Some(after_place).filter(|position| !position.is_empty())))
+    Ok(ScanStart::Field(order, Some(request.after_position).filter(|position| !position.is_empty())))
 }
 
 fn unknown_fields_to_wire(unknown: UnknownFields, log_index: u64) -> shard::UnknownFieldsResponse {
@@ -225,10 +204,7 @@ fn unknown_fields_to_wire(unknown: UnknownFields, log_index: u64) -> shard::Unkn
 
 #[tonic::async_trait]
 impl shard_server::Shard for ShardService {
-    async fn write(
-        &self,
-        mut request: Request<shard::WriteRequest>,
-    ) -> Result<Response<shard::WriteResponse>, Status> {
+    async fn write(&self, mut request: Request<shard::WriteRequest>) -> RpcResult<shard::WriteResponse> {
         let timeout = time_left(&request);
         let checked = request.extensions_mut().remove::<CheckedRecords>();
         let shard::WriteRequest { target, request, content_hash, command } = request.into_inner();
@@ -250,10 +226,7 @@ impl shard_server::Shard for ShardService {
         Ok(Response::new(response))
     }
 
-    async fn search(
-        &self,
-        request: Request<shard::SearchRequest>,
-    ) -> Result<Response<shard::SearchResponse>, Status> {
+    async fn search(&self, request: Request<shard::SearchRequest>) -> RpcResult<shard::SearchResponse> {
         let timeout = time_left(&request);
         let mut request = request.into_inner();
         let target = request.target.take();
@@ -276,7 +249,7 @@ impl shard_server::Shard for ShardService {
     async fn search_batch(
         &self,
         request: Request<shard::SearchBatchRequest>,
-    ) -> Result<Response<shard::SearchBatchResponse>, Status> {
+    ) -> RpcResult<shard::SearchBatchResponse> {
         let timeout = time_left(&request);
         let shard::SearchBatchRequest { target, searches, view } = request.into_inner();
         check_max("searches", "searches", PARTITION_SEARCHES_MAX, searches.len()).map_err(invalid)?;
@@ -303,7 +276,7 @@ impl shard_server::Shard for ShardService {
     async fn text_stats(
         &self,
         request: Request<shard::TextStatsRequest>,
-    ) -> Result<Response<shard::TextStatsResponse>, Status> {
+    ) -> RpcResult<shard::TextStatsResponse> {
         let timeout = time_left(&request);
         let mut request = request.into_inner();
         let target = request.target.take();
@@ -319,7 +292,7 @@ impl shard_server::Shard for ShardService {
         Ok(Response::new(response))
     }
 
-    async fn get(&self, request: Request<shard::GetRequest>) -> Result<Response<shard::GetResponse>, Status> {
+    async fn get(&self, request: Request<shard::GetRequest>) -> RpcResult<shard::GetResponse> {
         let timeout = time_left(&request);
         let shard::GetRequest { target, keys, with_payload, with_vectors, view, fields } =
             request.into_inner();
@@ -336,10 +309,7 @@ impl shard_server::Shard for ShardService {
         Ok(Response::new(shard::GetResponse { records, log_index }))
     }
 
-    async fn scan(
-        &self,
-        request: Request<shard::ScanRequest>,
-    ) -> Result<Response<shard::ScanResponse>, Status> {
+    async fn scan(&self, request: Request<shard::ScanRequest>) -> RpcResult<shard::ScanResponse> {
         let timeout = time_left(&request);
         let mut request = request.into_inner();
         let target = request.target.take();
@@ -374,10 +344,7 @@ impl shard_server::Shard for ShardService {
         }))
     }
 
-    async fn count(
-        &self,
-        request: Request<shard::CountRequest>,
-    ) -> Result<Response<shard::CountResponse>, Status> {
+    async fn count(&self, request: Request<shard::CountRequest>) -> RpcResult<shard::CountResponse> {
         let timeout = time_left(&request);
         let shard::CountRequest { target, filter } = request.into_inner();
         let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
@@ -395,7 +362,7 @@ impl shard_server::Shard for ShardService {
     async fn unknown_fields(
         &self,
         request: Request<shard::UnknownFieldsRequest>,
-    ) -> Result<Response<shard::UnknownFieldsResponse>, Status> {
+    ) -> RpcResult<shard::UnknownFieldsResponse> {
         let timeout = time_left(&request);
         let shard::UnknownFieldsRequest { target, fields } = request.into_inner();
         check_max("fields", "paths", UNKNOWN_FIELDS_MAX, fields.len()).map_err(invalid)?;
@@ -403,7 +370,12 @@ impl shard_server::Shard for ShardService {
         let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
         let (unknown, log_index) = with_timeout(timeout, async {
             let (replica, ownership) = self.target(target, timeout).await?;
-            replica.unknown_fields(fields, ReadTerms { at: 0, fresh, ownership: &ownership }).await
+            let read_terms = ReadTerms { at: 0, fresh, ownership: &ownership };
+            replica
+                .read_segments(read_terms, move |segments, cancelled| {
+                    flotilla_query::unknown_fields(segments, &fields, cancelled)
+                })
+                .await
         })
         .await?;
         Ok(Response::new(unknown_fields_to_wire(unknown, log_index)))
@@ -412,7 +384,7 @@ impl shard_server::Shard for ShardService {
     async fn aggregate(
         &self,
         request: Request<shard::AggregateRequest>,
-    ) -> Result<Response<shard::AggregateResponse>, Status> {
+    ) -> RpcResult<shard::AggregateResponse> {
         let timeout = time_left(&request);
         let shard::AggregateRequest { target, filter, aggregations, view } = request.into_inner();
         let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
@@ -421,8 +393,8 @@ impl shard_server::Shard for ShardService {
             let (replica, ownership) = self.target(target, timeout).await?;
             let spec = replica.spec();
             let aggregations = aggregations_from_wire(aggregations, &spec)?;
-            let query = AggregateQuery { aggregations, filter: compiled(filter, &spec)? };
-            replica.aggregate(query, ReadTerms { at: view, fresh, ownership: &ownership }).await
+            let read_terms = ReadTerms { at: view, fresh, ownership: &ownership };
+            replica.aggregate(aggregations, compiled(filter, &spec)?, read_terms).await
         })
         .await?;
         timer.record();
@@ -432,38 +404,27 @@ impl shard_server::Shard for ShardService {
         Ok(Response::new(shard::AggregateResponse { counted, log_index }))
     }
 
-    async fn import(
-        &self,
-        request: Request<shard::ImportRequest>,
-    ) -> Result<Response<shard::ImportResponse>, Status> {
+    async fn import(&self, request: Request<shard::ImportRequest>) -> RpcResult<shard::ImportResponse> {
         let timeout = time_left(&request);
         let shard::ImportRequest { target, command } = request.into_inner();
-        let answer = with_timeout(timeout, async {
+        respond(timeout, async {
             let (replica, _) = self.target(target, timeout).await?;
-            replica.import(&command).await
+            Ok(shard::ImportResponse { response: replica.import(&command).await? })
         })
-        .await?;
-        Ok(Response::new(shard::ImportResponse { response: answer }))
+        .await
     }
 
-    async fn digests(
-        &self,
-        request: Request<shard::DigestsRequest>,
-    ) -> Result<Response<shard::DigestsResponse>, Status> {
+    async fn digests(&self, request: Request<shard::DigestsRequest>) -> RpcResult<shard::DigestsResponse> {
         let timeout = time_left(&request);
         let shard::DigestsRequest { target, deep } = request.into_inner();
-        let replicas = with_timeout(timeout, async {
+        respond(timeout, async {
             let (replica, _) = self.target(target, timeout).await?;
-            super::digests::collect(&replica, deep, timeout).await
+            Ok(shard::DigestsResponse { replicas: super::digests::collect(&replica, deep, timeout).await? })
         })
-        .await?;
-        Ok(Response::new(shard::DigestsResponse { replicas }))
+        .await
     }
 
-    async fn status(
-        &self,
-        request: Request<shard::StatusRequest>,
-    ) -> Result<Response<shard::StatusResponse>, Status> {
+    async fn status(&self, request: Request<shard::StatusRequest>) -> RpcResult<shard::StatusResponse> {
         let timeout = time_left(&request);
         let target = request.into_inner().target;
         if let Some(partition) = target.as_ref().map(|target| target.partition)
@@ -482,7 +443,7 @@ impl shard_server::Shard for ShardService {
         })
         .await?;
         let status = replica.status();
-        let (_, log_index) = replica.log_positions();
+        let log_index = replica.group().applied();
         let (vectors_per_second, eta) = replica.indexing_progress(&status);
         let eta_ms = eta.map(|eta| u64::try_from(eta.as_millis()).unwrap_or(u64::MAX));
         let indexing = v1::PartitionIndexing {

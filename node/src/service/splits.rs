@@ -18,7 +18,7 @@ use flotilla_proto::convert::{decode_key, key_to_wire};
 use flotilla_proto::shard;
 use flotilla_raft::peers::Peers;
 
-use crate::partition::registry::Registry;
+use super::node_handles::NodeHandles;
 
 /// Maximum number of sampled keys per partition.
 const SAMPLED_KEYS_MAX: usize = 4_096;
@@ -40,11 +40,7 @@ impl KeySample {
         }
         self.added += 1;
         if self.keys.len() > SAMPLED_KEYS_MAX {
-            let mut n = 0;
-            self.keys.retain(|_| {
-                n += 1;
-                n % 2 == 1
-            });
+            self.keys = self.keys.drain(..).step_by(2).collect();
             self.interval_log2 += 1;
         }
     }
@@ -83,8 +79,7 @@ fn ranges_per_partition(
 /// Returns the keys at which ranges must be split for this number of partitions. Empty for other strategies
 /// than `range`.
 pub(super) async fn choose_split_keys(
-    registry: &Registry,
-    peers: &Peers,
+    handles: &NodeHandles,
     placement: &CollectionPlacement,
     partitions: u32,
     plan_input: &PlanInput,
@@ -98,7 +93,7 @@ pub(super) async fn choose_split_keys(
         let Some(partition) = placement.partitions.get(ordinal).filter(|_| range_count > current) else {
             continue;
         };
-        let sample = sample_partition(registry, peers, placement, partition).await?;
+        let sample = sample_partition(handles, placement, partition).await?;
         splits.extend(sample.split_keys(1 + range_count - current));
     }
     splits.sort();
@@ -107,19 +102,18 @@ pub(super) async fn choose_split_keys(
 
 /// Samples the keys of a partition, from a replica on this node or on another one.
 async fn sample_partition(
-    registry: &Registry,
-    peers: &Peers,
+    handles: &NodeHandles,
     placement: &CollectionPlacement,
     partition: &Partition,
 ) -> Result<KeySample, ApiError> {
-    if let Ok(Some(replica)) = registry.replica(partition.id, Epoch(0), PAGE_TIMEOUT).await {
+    if let Ok(Some(replica)) = handles.registry.replica(partition.id, Epoch(0), PAGE_TIMEOUT).await {
         let mut sample = KeySample::default();
         replica.for_each_key(|key| sample.add(key)).await?;
         return Ok(sample);
     }
     let mut last_error = ApiError::Unavailable(format!("partition {} has no replica", partition.id));
     for node in &partition.replicas {
-        match sample_remote(peers, placement, partition, *node).await {
+        match sample_remote(&handles.peers, placement, partition, *node).await {
             Ok(sample) => return Ok(sample),
             Err(error) => last_error = error,
         }

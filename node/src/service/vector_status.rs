@@ -26,7 +26,7 @@ pub(super) fn collect(replica: &Replica, status: &StoreStatus) -> BTreeMap<Strin
 /// Returns the sums over the segments, by the kind of index.
 fn index_sizes(replica: &Replica, vector: &str) -> BTreeMap<String, v1::IndexSize> {
     let mut sums: BTreeMap<String, v1::IndexSize> = BTreeMap::new();
-    for size in replica.index_sizes(vector) {
+    for size in replica.store.index_sizes(vector) {
         let sum = sums.entry(size.kind.to_owned()).or_default();
         sum.vectors += size.vectors;
         sum.disk_bytes += size.disk_bytes;

@@ -27,7 +27,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::DEADLINE_MAX;
+use super::{DEADLINE_MAX, RpcResult};
 
 /// Maximum number of running writes per stream. Beyond it, new writes are refused.
 const RUNNING_MAX: usize = 16_384;
@@ -58,10 +58,7 @@ impl WriteStreamService {
 impl writes_server::Writes for WriteStreamService {
     type ApplyStream = BoxStream<'static, Result<shard::WriteResults, Status>>;
 
-    async fn apply(
-        &self,
-        request: Request<Streaming<shard::WriteBatch>>,
-    ) -> Result<Response<Self::ApplyStream>, Status> {
+    async fn apply(&self, request: Request<Streaming<shard::WriteBatch>>) -> RpcResult<Self::ApplyStream> {
         let (results, outgoing) = mpsc::channel(BUFFERED_RESULTS_MAX);
         let shard = self.shard.clone();
         let shutdown = self.meta.streams_ended();

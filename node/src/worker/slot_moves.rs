@@ -24,7 +24,6 @@ mod attempt;
 mod rows;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use flotilla_env::{clock, task};
@@ -36,7 +35,7 @@ use flotilla_storage::View;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::machine::moves::{ImportBatch, ImportCursor, MoveStep, PublishedState, SlotMoves, StepRejection};
+use crate::machine::moves::{ImportCursor, MoveStep, PublishedState, SlotMoves, StepRejection};
 
 /// Pause between two attempts: initial and maximum value.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(2));
@@ -60,8 +59,19 @@ impl Default for MoveLimits {
     }
 }
 
-/// Reply to a step. The inner error is a rejection by the state machine.
-pub type StepResult<T> = Result<Result<T, StepRejection>, ApiError>;
+/// The result of a step of a move.
+pub type StepResult<T> = Result<T, StepError>;
+
+/// The reason why a step of a move has not completed.
+#[derive(Debug, thiserror::Error)]
+pub enum StepError {
+    /// The state machine has rejected the step.
+    #[error("the step was rejected: {0:?}")]
+    Rejected(StepRejection),
+    /// The step may or may not have taken effect.
+    #[error(transparent)]
+    Failed(#[from] ApiError),
+}
 
 /// The source replica of a move.
 pub trait MoveSource: Send + Sync + 'static {
@@ -79,8 +89,6 @@ pub trait MoveSource: Send + Sync + 'static {
 pub trait MoveTarget: Send + Sync {
     /// Proposes [`MoveStep::BeginImport`] or [`MoveStep::RaiseVersions`], and returns the target's cursor.
     fn step(&self, step: MoveStep) -> impl Future<Output = StepResult<ImportCursor>> + Send;
-    /// Proposes [`MoveStep::Import`].
-    fn import(&self, import: ImportBatch) -> impl Future<Output = StepResult<()>> + Send;
 }
 
 /// Access to other partitions and to the meta group.
@@ -200,13 +208,8 @@ impl Drop for RunningSlotMover {
 
 impl<H: MoveSource, R: MoveContext> SlotMover<H, R> {
     /// Creates a slot mover for a replica.
-    pub fn new(source: Arc<H>, context: Arc<R>) -> SlotMover<H, R> {
-        SlotMover { source, context, progress: Arc::default(), limits: MoveLimits::default() }
-    }
-
-    /// Uses other batch sizes and limits.
-    pub fn with_limits(self, limits: MoveLimits) -> SlotMover<H, R> {
-        SlotMover { limits, ..self }
+    pub fn new(source: Arc<H>, context: Arc<R>, limits: MoveLimits) -> SlotMover<H, R> {
+        SlotMover { source, context, progress: Arc::default(), limits }
     }
 
     /// Starts the slot mover. It runs until the returned value or the sender of the placement map is dropped.
@@ -217,7 +220,7 @@ impl<H: MoveSource, R: MoveContext> SlotMover<H, R> {
 
     async fn run(self, mut maps: watch::Receiver<Arc<PlacementMap>>) {
         let mut states = self.source.published_state().moves.subscribe();
-        let failures = AtomicU64::new(0);
+        let mut backoff = RETRY_BACKOFF.0;
         loop {
             let map = maps.borrow_and_update().clone();
             let moves = states.borrow_and_update().clone();
@@ -235,15 +238,12 @@ impl<H: MoveSource, R: MoveContext> SlotMover<H, R> {
                 () = wait_until_obsolete(&mut maps, self.source.id(), &moves, &task) => continue,
             };
             match result {
-                Ok(Ok(())) => failures.store(0, Ordering::Relaxed),
-                result => {
-                    tracing::debug!(
-                        partition = self.source.id().0,
-                        ?result,
-                        "a slot move failed and will be retried"
-                    );
-                    let attempt = failures.fetch_add(1, Ordering::Relaxed).min(16);
-                    clock::sleep(RETRY_BACKOFF.1.min(RETRY_BACKOFF.0 * (1 << attempt.min(7)))).await;
+                Ok(()) => backoff = RETRY_BACKOFF.0,
+                Err(error) => {
+                    let partition = self.source.id().0;
+                    tracing::debug!(partition, %error, "a slot move failed and will be retried");
+                    clock::sleep(backoff).await;
+                    backoff = RETRY_BACKOFF.1.min(backoff * 2);
                 }
             }
         }
@@ -251,7 +251,7 @@ impl<H: MoveSource, R: MoveContext> SlotMover<H, R> {
 
     /// Runs one task. A move is driven up to its commit.
     pub async fn run_task(&self, map: &PlacementMap, moves: &SlotMoves, task: MoveTask) -> StepResult<()> {
-        let Some((placement, _)) = map.partition(self.source.id()) else { return Ok(Ok(())) };
+        let Some((placement, _)) = map.partition(self.source.id()) else { return Ok(()) };
         match task {
             MoveTask::Run => self.run_move(placement, map.epoch).await,
             MoveTask::End { id, is_committed } => self.step(MoveStep::End { id, is_committed }).await,
@@ -263,7 +263,7 @@ impl<H: MoveSource, R: MoveContext> SlotMover<H, R> {
     }
 
     async fn step(&self, step: MoveStep) -> StepResult<()> {
-        Ok(self.source.step(step).await?.map(drop))
+        self.source.step(step).await.map(drop)
     }
 
     /// Deletes the rows of an area in batches. The state machine rejects new rows in the meantime.
@@ -277,9 +277,7 @@ impl<H: MoveSource, R: MoveContext> SlotMover<H, R> {
             let keys = rows::run_on_cpu(move || rows::next_keys(&view, &area, after, rows_max)).await?;
             let is_last = keys.len() < rows_max;
             after = keys.last().cloned();
-            if let Err(rejection) = self.step(MoveStep::Drop { id, keys, is_last }).await? {
-                return Ok(Err(rejection));
-            }
+            self.step(MoveStep::Drop { id, keys, is_last }).await?;
             if is_last {
                 tracing::info!(
                     partition = self.source.id().0,
@@ -287,7 +285,7 @@ impl<H: MoveSource, R: MoveContext> SlotMover<H, R> {
                     layout = moves.layout,
                     "deleted the rows that a slot move left over"
                 );
-                return Ok(Ok(()));
+                return Ok(());
             }
         }
     }

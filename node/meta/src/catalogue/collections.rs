@@ -7,7 +7,7 @@ use flotilla_model::limits::{
     CLUSTER_ANNOTATIONS_BYTES_MAX, CLUSTER_LISTS_BYTES_MAX, COLLECTIONS_MAX, PARTITIONS_MAX,
     TENANT_ANNOTATIONS_BYTES_MAX, TENANT_LISTS_BYTES_MAX,
 };
-use flotilla_model::placement::{CollectionPlacement, NodeKind, Partition, initial_slots};
+use flotilla_model::placement::{CollectionPlacement, Partition, initial_slots};
 use flotilla_model::record::Key;
 use flotilla_model::schema::{
     CollectionChange, CollectionSpec, Embedding, Strategy, VectorSlot, annotation_bytes, check_max,
@@ -126,8 +126,7 @@ impl Catalogue {
             return Err(ChangeError::Invalid("spec.replication_factor".into(), reason));
         }
         let chosen = replica_placement::place_replicas(&self.map, &nodes, count as usize, replicas as usize);
-        let learners: Vec<NodeId> =
-            self.map.nodes.iter().filter(|node| node.role == NodeKind::Replica).map(|node| node.id).collect();
+        let learners = self.read_replicas();
         let first = self.next_partition;
         self.next_partition += u64::from(count);
         let partitions = (0..).zip(chosen).map(|(n, replicas)| Partition {

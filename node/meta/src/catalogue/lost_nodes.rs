@@ -75,8 +75,7 @@ impl Catalogue {
         if nodes.is_empty() {
             nodes.extend(map.nodes.iter().filter(|node| node.role == NodeKind::Shard));
         }
-        let learners: Vec<NodeId> =
-            map.nodes.iter().filter(|node| node.role == NodeKind::Replica).map(|node| node.id).collect();
+        let learners = self.read_replicas();
         let count = map.partitions().filter(|(_, partition)| partition.replicas.is_empty()).count();
         let placed = replica_placement::place_replicas(&map, &nodes, count, 1);
         let empty = partitions_mut(&mut self.map).filter(|partition| partition.replicas.is_empty());

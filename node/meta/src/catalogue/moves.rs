@@ -149,6 +149,11 @@ impl MoveList {
         self.list.values().filter(|m| !m.has_ended())
     }
 
+    /// Whether a move is queued or running.
+    pub fn has_open(&self) -> bool {
+        self.open().next().is_some()
+    }
+
     /// Returns the queued moves that may start: the first open move of each subject.
     pub fn startable(&self) -> Vec<&Move> {
         if self.is_paused {
@@ -247,8 +252,7 @@ impl Catalogue {
             return Err(format!("node {node} is draining"));
         }
         let nodes: Vec<NodeId> = self.map.nodes.iter().map(|node| node.id).collect();
-        let known = nodes.iter().filter_map(|node| self.map.node(*node));
-        let learners: Vec<NodeId> = known.filter(|n| n.role == NodeKind::Replica).map(|n| n.id).collect();
+        let learners = self.read_replicas();
         let epoch = Epoch(self.map.epoch.0 + 1);
         let found = self.map.collections.iter_mut().find(|c| c.id == collection);
         let placement = found.ok_or("the collection was deleted")?;

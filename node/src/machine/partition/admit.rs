@@ -11,7 +11,7 @@ use flotilla_model::ids::LogIndex;
 use flotilla_model::key_set::KeySet;
 use flotilla_model::record::Key;
 use flotilla_raft::machine::{RejectedRecord, Rejection, Reply};
-use flotilla_storage::{Fault, SegmentView, WriteCount};
+use flotilla_storage::{SegmentView, WriteCount};
 
 use super::apply_error::ApplyResult;
 use super::{LogEntry, PartitionMachine};

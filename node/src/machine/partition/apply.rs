@@ -18,7 +18,6 @@ use super::admit::AdmittedItems;
 use super::apply_error::ApplyResult;
 use super::{LogEntry, PartitionMachine};
 use crate::machine::dedup::RejectedRecords;
-use crate::machine::request_id::RequestId;
 
 impl PartitionMachine {
     /// Returns the version of a record that a user writes at this log index.

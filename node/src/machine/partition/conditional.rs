@@ -27,7 +27,7 @@ use flotilla_model::payload_change::CONDITION_FAILED;
 use flotilla_raft::machine::{RejectedRecord, Rejection, Reply};
 use flotilla_storage::{Fault, StoredRow, WriteCount};
 
-use super::admit::{AdmittedItems, RejectedItems};
+use super::admit::RejectedItems;
 use super::apply_error::ApplyResult;
 use super::record_condition::RecordCondition;
 use super::{LogEntry, PartitionMachine};

@@ -8,7 +8,6 @@
 use flotilla_model::ids::LogIndex;
 use flotilla_model::record::Key;
 use flotilla_raft::machine::Reply;
-use flotilla_storage::Fault;
 
 use super::PartitionMachine;
 use super::apply_error::ApplyResult;

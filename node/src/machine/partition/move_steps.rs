@@ -4,7 +4,6 @@
 use flotilla_model::ids::LogIndex;
 use flotilla_model::record::Key;
 use flotilla_raft::machine::{Rejection, Reply};
-use flotilla_storage::Fault;
 
 use super::PartitionMachine;
 use super::apply_error::ApplyResult;

@@ -12,7 +12,6 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_model::filter::{CompiledFilter, Filter};
 use flotilla_model::ids::LogIndex;
 use flotilla_model::limits::{CONFLICTS_MAX, PATCH_BYTES_MAX, PATCH_MATCHES_MAX};
 use flotilla_model::patch::PayloadEdit;
@@ -29,9 +28,8 @@ use super::{LogEntry, PartitionMachine};
 use crate::machine::command::{
     Author, FilterPatch, PatchRow, PatchStep, PatchTarget, PayloadRules, WriteCondition,
 };
-use crate::machine::dedup::{RejectedRecords, WindowId};
+use crate::machine::dedup::RejectedRecords;
 use crate::machine::derived_vectors::DerivedVectors;
-use crate::machine::request_id::RequestId;
 
 const REASON_BYTES_MAX: usize = 300;
 

@@ -1,10 +1,8 @@
 //! The condition of a write on the stored records that it changes.
 
-use std::collections::BTreeMap;
-
 use flotilla_model::filter::{CompiledFilter, Filter};
 use flotilla_model::record::Key;
-use flotilla_model::schema::{FieldType, VectorSlot};
+use flotilla_model::schema::VectorSlot;
 use flotilla_raft::machine::Rejection;
 use flotilla_storage::StoredRow;
 

@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 
 use flotilla_model::record::Key;
 use flotilla_storage::quarantine::QUARANTINE_FILE;
-use futures::FutureExt as _;
-use futures::future::BoxFuture;
 
 use super::*;
 use crate::partition::WriteOperation;
@@ -72,38 +70,20 @@ impl FakeReplicas {
     }
 }
 
+#[tonic::async_trait]
 impl DigestSource for FakeReplicas {
-    fn request_digest(
-        &self,
-        node: NodeId,
-        query: DigestQuery,
-    ) -> BoxFuture<'_, Result<DigestReport, ApiError>> {
+    async fn request_digest(&self, node: NodeId, query: DigestQuery) -> Result<DigestResponse, ApiError> {
         self.requests.lock().push((node, query.clone()));
-        async move {
-            match self.digests[&node] {
-                None => self.replica.report_digest(query.index, query.deep, "").await,
-                Some(Ok(digest)) => Ok(DigestReport { digest: digest.to_owned(), repairs: Vec::new() }),
-                Some(Err(reason)) => Err(ApiError::Unavailable(reason.to_owned())),
-            }
+        match self.digests[&node] {
+            None => self.replica.report_digest(query.index, query.deep, "").await,
+            Some(Ok(digest)) => Ok(DigestResponse { digest: digest.to_owned(), ..Default::default() }),
+            Some(Err(reason)) => Err(ApiError::Unavailable(reason.to_owned())),
         }
-        .boxed()
     }
 }
 
-/// The divergent replicas passed to the hook: (partition, node).
-type ReportedDivergences = Arc<Mutex<Vec<(u64, u64)>>>;
-
-fn start_checker(
-    test_node: &ReplicaTestNode,
-    others: &Arc<FakeReplicas>,
-) -> (DivergenceChecker, ReportedDivergences) {
-    let reported = Arc::new(Mutex::new(Vec::new()));
-    let report = reported.clone();
-    let hook: OnDivergent = Arc::new(move |partition, node| report.lock().push((partition.0, node.0)));
-    (
-        DivergenceChecker::new(SELF, test_node.registry.clone(), others.clone(), Options::default(), hook),
-        reported,
-    )
+fn start_checker(test_node: &ReplicaTestNode, others: &Arc<FakeReplicas>) -> DivergenceChecker {
+    DivergenceChecker::new(test_node.registry.clone(), others.clone(), Options::default())
 }
 
 fn counted(checker: &DivergenceChecker) -> u64 {
@@ -121,11 +101,11 @@ async fn equal_replicas_are_compared_again_only_after_write() {
     let replica = test_node.replica(1).await.unwrap();
     upsert(&replica, 0..120).await.unwrap();
     let others = FakeReplicas::new(&replica, &[(2, None), (3, None)]);
-    let (checker, reported) = start_checker(&test_node, &others);
+    let checker = start_checker(&test_node, &others);
     for _ in 0..3 {
-        checker.check_partition(&replica, holders(3)).await.unwrap();
+        assert_eq!(checker.check_partition(&replica, holders(3)).await.unwrap(), []);
     }
-    assert_eq!((others.requests.lock().len(), reported.lock().len(), counted(&checker)), (2, 0, 0));
+    assert_eq!((others.requests.lock().len(), counted(&checker)), (2, 0));
     upsert(&replica, 0..1).await.unwrap();
     checker.check_partition(&replica, holders(3)).await.unwrap();
     assert_eq!(others.requests.lock().len(), 4);
@@ -144,10 +124,10 @@ async fn divergent_replica_is_counted_and_reported() {
     upsert(&replica, 0..20).await.unwrap();
     let others =
         FakeReplicas::new(&replica, &[(2, None), (3, Some(Ok("bad"))), (4, Some(Err("it is down")))]);
-    let (checker, reported) = start_checker(&test_node, &others);
-    checker.check_partition(&replica, holders(4)).await.unwrap();
+    let checker = start_checker(&test_node, &others);
+    let reported = checker.check_partition(&replica, holders(4)).await.unwrap();
     let digest = replica.store.digest().to_string();
-    assert_eq!((counted(&checker), reported.lock().clone()), (1, vec![(1, 3)]));
+    assert_eq!((counted(&checker), reported), (1, vec![NodeId(3)]));
     assert_eq!(others.notified(), [(NodeId(3), digest)]);
     assert_eq!(replica.quarantine_reason(), None);
     test_node.close().await;
@@ -160,9 +140,9 @@ async fn divergent_leader_stays_quarantined_after_restart() {
     let replica = test_node.replica(1).await.unwrap();
     upsert(&replica, 0..20).await.unwrap();
     let others = FakeReplicas::new(&replica, &[(2, Some(Ok("good"))), (3, Some(Ok("good")))]);
-    let (checker, reported) = start_checker(&test_node, &others);
-    checker.check_partition(&replica, holders(3)).await.unwrap();
-    assert_eq!(reported.lock().clone(), [(1, 1)]);
+    let checker = start_checker(&test_node, &others);
+    let reported = checker.check_partition(&replica, holders(3)).await.unwrap();
+    assert_eq!(reported, [NodeId(1)]);
     assert!(replica.quarantine_reason().unwrap().contains("differs from the other replicas"));
     // A quarantined replica rejects every request, the registry does not return it, and its group stops.
     for result in [

@@ -29,12 +29,12 @@ pub(super) struct CacheEntry {
 impl CacheEntry {
     /// Creates an entry with the current time.
     pub fn new(key: CacheKey, state: CachedState, result: Arc<SearchResult>) -> CacheEntry {
-        let bytes = key.bytes() + bytes_of(&result);
+        let bytes = key.bytes + bytes_of(&result);
         CacheEntry { key, state, result, bytes, created_at: clock::now(), last_use: 0 }
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct CacheStripe {
     entries: HashMap<u64, CacheEntry>,
     /// Time of use (a counter) -> request hash. The first entry is the least recently used.
@@ -43,22 +43,8 @@ pub(super) struct CacheStripe {
     bytes: u64,
     by_partition: BTreeMap<PartitionId, u64>,
     /// The last request hash for each value of its low bits.
-    recent_hashes: Box<[u64]>,
+    recent_hashes: Vec<u64>,
     in_flight: HashMap<u64, InFlightEntry>,
-}
-
-impl Default for CacheStripe {
-    fn default() -> CacheStripe {
-        CacheStripe {
-            entries: HashMap::new(),
-            by_use: BTreeMap::new(),
-            uses: 0,
-            bytes: 0,
-            by_partition: BTreeMap::new(),
-            recent_hashes: vec![0; RECENT_HASHES].into(),
-            in_flight: HashMap::new(),
-        }
-    }
 }
 
 impl CacheStripe {
@@ -110,6 +96,8 @@ impl CacheStripe {
 
     /// Records a request. Returns whether it was seen before.
     pub fn is_repeated(&mut self, hash: u64) -> bool {
+        // Allocates on first use.
+        self.recent_hashes.resize(RECENT_HASHES, 0);
         let recent = &mut self.recent_hashes[hash as usize % RECENT_HASHES];
         std::mem::replace(recent, hash) == hash || self.entries.contains_key(&hash)
     }

@@ -28,6 +28,19 @@ pub(super) fn removal_name(folder: &Path) -> PathBuf {
     PathBuf::from(name)
 }
 
+/// Renames a folder to mark it for removal, if it exists. The rename is durable.
+pub(super) fn rename_for_removal(folder: &Path) -> std::io::Result<()> {
+    if !fs::exists(folder)? {
+        return Ok(());
+    }
+    let dropped = removal_name(folder);
+    if fs::exists(&dropped)? {
+        fs::remove_dir_all(&dropped)?;
+    }
+    fs::rename(folder, &dropped)?;
+    folder.parent().map_or(Ok(()), fs::sync_dir)
+}
+
 /// Returns the partition that a folder belongs to. The folder name may have a suffix.
 fn partition_of_name(name: &str) -> Option<PartitionId> {
     name.split('.').next()?.parse().ok().map(PartitionId)

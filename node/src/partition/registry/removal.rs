@@ -1,4 +1,4 @@
-//! Decides whether a replica that the placement map no longer assigns to this node can be removed.
+//! Removes the replicas that the placement map no longer assigns to this node.
 //!
 //! The map alone is not sufficient. An aborted move can leave this node with a vote in the group, and with
 //! writes that the group acknowledged because of that vote. A node that applies maps late may also read that
@@ -11,19 +11,19 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use flotilla_env::fs;
+use flotilla_env::{fs, task};
 use flotilla_model::ids::PartitionId;
 use flotilla_model::placement::{CollectionPlacement, Partition, PlacementMap};
 use flotilla_proto::peer;
-use flotilla_raft::GroupStart;
 use flotilla_raft::peers::Peers;
+use flotilla_raft::{GroupStart, snapshot_receiver};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tonic::Request;
 
+use super::folders::{removal_name, rename_for_removal};
 use super::{CONCURRENT_OPENS_MAX, Registry, ReplicaEntry};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -41,20 +41,10 @@ impl Registry {
                     && (self.is_quarantined(partition.id)
                         || !partition.replica_nodes().any(|node| node == self.node))
             });
-            departing.extend(partitions.map(|partition| (&**collection, partition)));
+            departing.extend(partitions.map(|partition| self.remove_if_departed(collection, partition)));
         }
-        let some_remain = AtomicBool::new(false);
-        futures::stream::iter(departing)
-            .for_each_concurrent(CONCURRENT_OPENS_MAX, |(collection, partition)| {
-                let some_remain = &some_remain;
-                async move {
-                    if !self.remove_if_departed(collection, partition).await {
-                        some_remain.store(true, Ordering::Relaxed);
-                    }
-                }
-            })
-            .await;
-        !some_remain.into_inner()
+        let removals = futures::stream::iter(departing).buffer_unordered(CONCURRENT_OPENS_MAX);
+        !removals.collect::<Vec<bool>>().await.contains(&false)
     }
 
     async fn remove_if_departed(&self, collection: &CollectionPlacement, partition: &Partition) -> bool {
@@ -97,6 +87,64 @@ impl Registry {
             Some(ReplicaEntry::Quarantined(_)) => true,
             Some(ReplicaEntry::Serving(replica)) => replica.quarantine_reason().is_some(),
             _ => false,
+        }
+    }
+
+    pub(super) async fn remove_unknown(&self, existing: &BTreeSet<PartitionId>) {
+        let unwanted: Vec<PartitionId> =
+            self.replicas.read().keys().filter(|id| !existing.contains(id)).copied().collect();
+        for id in unwanted {
+            if let Some(ReplicaEntry::Serving(replica)) = self.take_entry(id).await {
+                replica.stop().await;
+            }
+            self.remove_files(id).await;
+        }
+        for id in self.folders.on_disk().into_iter().filter(|id| !existing.contains(id)) {
+            self.remove_files(id).await;
+        }
+    }
+
+    /// Removes a replica's files. It renames the folder permanently before it removes the log. At startup,
+    /// even a stale map opens a folder that still has its name, and without the log, the replica would have
+    /// lost writes and votes.
+    async fn remove_files(&self, id: PartitionId) {
+        let folder = self.folder_of(id);
+        match task::spawn_cpu(move || rename_for_removal(&folder)).await {
+            Ok(Ok(())) => self.remove_log_and_folder(id).await,
+            Ok(Err(error)) => {
+                tracing::warn!(partition = id.0, %error, "could not remove a dropped partition")
+            }
+            Err(_) => {}
+        }
+    }
+
+    /// Removes the log, and then the renamed folder. The removal is incomplete while that folder exists.
+    async fn remove_log_and_folder(&self, id: PartitionId) {
+        if let Err(error) = self.lanes.remove_group(id.0).await {
+            tracing::warn!(partition = id.0, %error, "could not remove the log of a dropped partition");
+            return;
+        }
+        let folder = self.folder_of(id);
+        let path = folder.clone();
+        let removed = task::spawn_cpu(move || {
+            snapshot_receiver::remove_auxiliary_folders(&path)?;
+            fs::remove_dir_all(&removal_name(&path))
+        });
+        match removed.await {
+            Ok(Err(error)) if error.kind() != std::io::ErrorKind::NotFound => {
+                tracing::warn!(folder = %folder.display(), %error, "could not remove the files of a dropped partition");
+            }
+            Ok(_) => self.folders.mark_removed(id),
+            Err(_) => {}
+        }
+    }
+
+    /// Completes an interrupted removal before the partition is created again.
+    pub(super) async fn finish_removal(&self, id: PartitionId) {
+        let folder = self.folder_of(id);
+        let is_removal_pending = fs::exists(&removal_name(&folder)).unwrap_or(false);
+        if is_removal_pending && !fs::exists(&folder).unwrap_or(true) {
+            self.remove_log_and_folder(id).await;
         }
     }
 }

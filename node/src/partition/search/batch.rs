@@ -57,7 +57,7 @@ impl Replica {
             } else if !self.uses_cache(&cache_key, &view_search) {
                 add_to_pass(None)
             } else {
-                match self.query_cache.find(&cache_key, &view_search.cached_state()) {
+                match self.shared.query_cache.find(&cache_key, &view_search.cached_state()) {
                     CacheLookup::Hit(result) => ResultSource::Cache(result),
                     CacheLookup::Pending(pending) => ResultSource::EqualSearch(pending),
                     CacheLookup::Miss(in_flight) => add_to_pass(in_flight),

@@ -23,12 +23,12 @@ async fn memory_pressure_rejects_writes_but_not_deletes() {
     let (found, _) =
         replica.get(vec![Key::Number(4)], RecordParts::default(), linearizable_terms()).await.unwrap();
     assert_eq!(found.len(), 1);
-    assert!(replica.growing_bytes() > 0);
+    assert!(replica.store.growing_bytes() > 0);
     assert!(replica.usage().of(MemoryPurpose::Vectors) >= 30 * 2 * 4);
-    replica.seal_early().await.unwrap();
+    replica.worker.seal_early().await.unwrap();
     let sealed = eventually("the rows are sealed", TEST_TIMEOUT, async || {
         let usage = replica.usage();
-        (replica.growing_bytes() == 0 && usage.of(MemoryPurpose::Vectors) == 0).then_some(())
+        (replica.store.growing_bytes() == 0 && usage.of(MemoryPurpose::Vectors) == 0).then_some(())
     });
     sealed.await.unwrap();
     node.resources.apply_memory_sample(50, 100);
@@ -51,11 +51,12 @@ async fn memory_pressure_stops_graph_builds() {
     let replica = node.replica(1).await.unwrap();
     upsert(&replica, 0..40).await.unwrap();
     node.resources.apply_memory_sample(86, 100);
-    replica.seal_early().await.unwrap();
-    let sealed =
-        eventually("rows are sealed", TEST_TIMEOUT, async || (replica.growing_bytes() == 0).then_some(()));
+    replica.worker.seal_early().await.unwrap();
+    let sealed = eventually("rows are sealed", TEST_TIMEOUT, async || {
+        (replica.store.growing_bytes() == 0).then_some(())
+    });
     sealed.await.unwrap();
-    replica.cancel_builds();
+    replica.worker.cancel_builds();
     let waiting = replica.status().waiting_vectors;
     assert_eq!(waiting, 40, "the vectors are sealed and wait for their graph");
     node.resources.apply_memory_sample(10, 100);

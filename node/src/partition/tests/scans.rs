@@ -43,7 +43,7 @@ async fn scan_continues_in_the_state_before_a_replacement() {
     assert_eq!((again.records.len(), again.at), (1, first.at), "the router returned a part of the page");
     assert_eq!(scan(None, 0, &ownership).await.records.len(), 1, "a new scan shows the new set");
 
-    replica.drop_views(Duration::ZERO, true);
+    replica.views.evict(Duration::ZERO, true);
     let newer = scan(Some(5), first.at, &ownership).await;
     assert!(newer.at > first.at, "the log index reports the newer state");
     assert_eq!(newer.records.len(), 1);

@@ -26,9 +26,9 @@ use rand::{Rng as _, SeedableRng as _};
 use super::super::Ownership;
 use super::super::ownership::OwnershipState;
 use crate::machine::command::{Command, Operation};
-use crate::machine::moves::{ImportBatch, ImportCursor, MoveStep, PublishedState};
+use crate::machine::moves::{ImportCursor, MoveStep, PublishedState};
 use crate::machine::{Machine as _, PartitionMachine, Rejection, Reply, RequestId, WorkerSignals};
-use crate::worker::slot_moves::{MoveContext, MoveSource, MoveTarget, StepResult};
+use crate::worker::slot_moves::{MoveContext, MoveSource, MoveTarget, StepError, StepResult};
 
 pub const COLLECTION: CollectionId = CollectionId::from_u128(77);
 pub const KEYS: u64 = 90;
@@ -362,7 +362,8 @@ impl SimulatedCluster {
                 Reply::Rejected(Rejection::Step(rejection)) => Ok(Err(rejection)),
                 other => panic!("{other:?}"),
             }
-        })
+        })?
+        .map_err(StepError::Rejected)
     }
 }
 
@@ -466,12 +467,7 @@ impl MoveTarget for SimulatedEndpoint {
         let cursor = |partition: &mut SimulatedPartition, _| {
             partition.published_state().moves().incoming.as_ref().map(|i| i.cursor.clone())
         };
-        let result = self.world.step_at(self.at, step, cursor)?;
-        Ok(result.map(|cursor| cursor.expect("the import has begun")))
-    }
-
-    async fn import(&self, import: ImportBatch) -> StepResult<()> {
-        self.world.step_at(self.at, MoveStep::Import(import), |_, _| ())
+        Ok(self.world.step_at(self.at, step, cursor)?.expect("the import has begun"))
     }
 }
 

@@ -15,8 +15,7 @@ async fn run_moves(cluster: &Arc<SimulatedCluster>, limits: MoveLimits, abort_on
         assert!(round < 5_000, "the moves do not complete");
         let index = cluster.random_below(3) as usize;
         let source = Arc::new(SimulatedEndpoint { world: cluster.clone(), at: index });
-        let mover =
-            SlotMover::new(source, Arc::new(SimulatedMoveContext(cluster.clone()))).with_limits(limits);
+        let mover = SlotMover::new(source, Arc::new(SimulatedMoveContext(cluster.clone())), limits);
         let map = cluster.map.lock().clone();
         let moves = {
             let partitions = &mut cluster.partitions.lock();

@@ -48,38 +48,26 @@ impl RequestRates {
     }
 }
 
-/// The nodes that accept replicas, and since when they are the same.
-#[derive(Debug)]
-pub(super) struct AvailableNodes {
-    nodes: BTreeSet<NodeId>,
-    since: Instant,
-}
-
-impl Default for AvailableNodes {
-    fn default() -> AvailableNodes {
-        AvailableNodes { nodes: BTreeSet::new(), since: clock::now() }
-    }
-}
-
 impl MetaController {
     /// Moves the replicas away from failed and leaving nodes, and removes the nodes that have stopped for
     /// good.
     pub(super) async fn heal(&self, state: &mut LeaderState, input: &PlanInput) -> Result<(), ApiError> {
         // `last_heard` is older than the survey, which can have waited seconds for a node that has just
         // failed.
-        let group = self.meta.group();
+        let group = self.node.meta.group();
         let silent = state.last_heard.iter().filter(|(node, _)| !group.is_responsive(**node));
         let silence = silent.map(|(node, at)| (*node, at.elapsed())).collect();
-        let has_operator = self.meta.report().operator_request().is_some();
-        let plan = healing::plan(&self.meta.map(), &silence, self.options.healing.heal_after, has_operator);
+        let has_operator = self.node.meta.report().operator_request().is_some();
+        let plan =
+            healing::plan(&self.node.meta.map(), &silence, self.options.healing.heal_after, has_operator);
         for node in plan.evacuate.difference(&state.evacuated) {
             tracing::warn!(node = node.0, "a node is silent: rebuilding its replicas on other nodes");
         }
         state.evacuated = plan.evacuate;
         let stuck = self.mover.queue_evacuations(&state.evacuated, input).await?;
-        self.meta.report().healing_note = if plan.note.is_empty() { stuck } else { plan.note };
+        self.node.meta.report().healing_note = if plan.note.is_empty() { stuck } else { plan.note };
         for node in plan.remove {
-            self.meta.change(Change::RemoveNode { node }).await?;
+            self.node.meta.change(Change::RemoveNode { node }).await?;
             tracing::info!(node = node.0, "removed a node that has stopped");
         }
         Ok(())
@@ -88,17 +76,19 @@ impl MetaController {
     /// Evens out the replicas, and then the leaders, while the cluster has no other work and no failed node.
     pub(super) async fn balance(&self, state: &mut LeaderState, input: &PlanInput) -> Result<(), ApiError> {
         let Some(balance_after) = self.options.healing.balance_after else { return Ok(()) };
-        let map = self.meta.map();
+        let map = self.node.meta.map();
         let nodes: BTreeSet<NodeId> = input.available_nodes(&map).into_iter().map(|node| node.id).collect();
-        if nodes != state.available.nodes {
-            state.available = AvailableNodes { nodes, since: clock::now() };
+        if nodes != state.available {
+            state.available = nodes;
+            state.available_since = clock::now();
         }
-        let mut others = map.nodes.iter().filter(|node| !state.available.nodes.contains(&node.id));
-        if state.available.nodes.len() < 2
-            || state.available.since.elapsed() < balance_after
-            || self.meta.read_catalogue(|catalogue| {
-                catalogue.moves.is_paused || catalogue.moves.open().next().is_some()
-            })
+        let mut others = map.nodes.iter().filter(|node| !state.available.contains(&node.id));
+        if state.available.len() < 2
+            || state.available_since.elapsed() < balance_after
+            || self
+                .node
+                .meta
+                .read_catalogue(|catalogue| catalogue.moves.is_paused || catalogue.moves.has_open())
             || others.any(|node| scaling::voting_replicas(&map, node.id) > 0)
         {
             return Ok(());
@@ -107,11 +97,11 @@ impl MetaController {
             return Ok(());
         }
         // The next plan waits again, because planning costs time in a large cluster.
-        state.available.since = clock::now();
+        state.available_since = clock::now();
         let leaders = balance::preferred_leaders(&map, input);
         if !leaders.is_empty() {
             let partitions = leaders.len();
-            self.meta.change(Change::SetPreferredLeaders(leaders)).await?;
+            self.node.meta.change(Change::SetPreferredLeaders(leaders)).await?;
             tracing::info!(partitions, "moving leaders to even out the nodes");
         }
         Ok(())

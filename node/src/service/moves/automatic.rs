@@ -24,7 +24,7 @@ impl MovePlanner {
         failed: &BTreeSet<NodeId>,
         input: &PlanInput,
     ) -> Result<String, ApiError> {
-        let leaving = self.meta.read_catalogue(|catalogue| catalogue.scaling.leaving.clone());
+        let leaving = self.node.meta.read_catalogue(|catalogue| catalogue.scaling.leaving.clone());
         let mut obstacle = String::new();
         for node in failed.union(&leaving) {
             let (epoch, mut planned) = self.plan_replicas(&Goal::Drain(*node), input)?;
@@ -44,13 +44,13 @@ impl MovePlanner {
     /// Queues the additions of missing replicas, and the removals of those above the replication factor.
     pub async fn queue_replication(&self, input: &PlanInput) -> Result<(), ApiError> {
         let moving = self.partitions_with_open_moves();
-        let map = self.meta.map();
+        let map = self.node.meta.map();
         let mut moves = replication::missing_replicas(&map, input, &moving);
         let missing = moves.len();
         moves.extend(replication::surplus_replicas(&map, input, &moving));
         if !moves.is_empty() {
             let surplus = moves.len() - missing;
-            self.meta.change(Change::QueueMoves { epoch: map.epoch, moves }).await?;
+            self.node.meta.change(Change::QueueMoves { epoch: map.epoch, moves }).await?;
             tracing::info!(missing, surplus, "adjusting the number of replicas");
         }
         Ok(())
@@ -58,7 +58,7 @@ impl MovePlanner {
 
     /// Queues moves that even out the nodes. Returns whether there are any.
     pub async fn queue_balancing(&self, input: &PlanInput) -> Result<bool, ApiError> {
-        let map = self.meta.map();
+        let map = self.node.meta.map();
         let planned = plan::plan(&map, &Goal::Balance(BALANCING_MOVES_MAX), input)?;
         self.queue_as(BALANCE_REASON, map.epoch, planned.moves).await
     }
@@ -73,7 +73,7 @@ impl MovePlanner {
         let replicas = moves.len();
         if replicas > 0 {
             moves.iter_mut().for_each(|planned| reason.clone_into(&mut planned.reason));
-            self.meta.change(Change::QueueMoves { epoch, moves }).await?;
+            self.node.meta.change(Change::QueueMoves { epoch, moves }).await?;
             tracing::info!(replicas, reason, "moving replicas");
         }
         Ok(replicas > 0)
@@ -81,7 +81,7 @@ impl MovePlanner {
 
     /// Returns the partitions with queued or running moves of replicas.
     fn partitions_with_open_moves(&self) -> BTreeSet<PartitionId> {
-        self.meta.read_catalogue(|catalogue| {
+        self.node.meta.read_catalogue(|catalogue| {
             let partitions = catalogue.moves.open().filter_map(|m| match m.planned.kind {
                 MoveKind::Replica { partition, .. } => Some(partition),
                 MoveKind::Slots { .. } => None,

@@ -30,7 +30,7 @@ pub(super) fn describe(registry: &Registry, request: &shard::ReportRequest) -> B
     for replica in registry.serving().iter().filter(|replica| requested.contains(&replica.id().0)) {
         let mut detail = describe_replica(replica);
         if request.with_segments {
-            let segments = replica.segment_summaries().into_iter().take(SEGMENTS_MAX);
+            let segments = replica.store.segment_summaries().into_iter().take(SEGMENTS_MAX);
             detail.segments = segments.map(segment_to_wire).collect();
         }
         details.insert(replica.id().0, detail);
@@ -46,7 +46,8 @@ pub(super) fn describe(registry: &Registry, request: &shard::ReportRequest) -> B
 
 fn describe_replica(replica: &Replica) -> ReplicaDetail {
     let status = replica.status();
-    let ((term, log_index, _), applied_index) = replica.log_positions();
+    let (term, log_index, _) = replica.group().log_metrics();
+    let applied_index = replica.group().applied();
     let group = replica.group();
     let role = if group.is_active_leader() { ReplicaRole::Leader } else { ReplicaRole::Unspecified };
     let state = if group.is_hibernating() { ReplicaState::Idle } else { ReplicaState::Active };

@@ -6,25 +6,14 @@ use std::sync::Arc;
 use flotilla_model::ids::{Epoch, LogIndex};
 use flotilla_model::key_set::KeySet;
 use flotilla_model::placement::CollectionPlacement;
-use flotilla_proto::api_error::ApiError;
 use flotilla_storage::row::StoredRow;
 
-use super::{MoveContext, MoveSource, MoveTarget, SlotMover, StepResult, rows};
+use super::{MoveContext, MoveSource, MoveTarget, SlotMover, StepError, StepResult, rows};
 use crate::machine::moves::{ImportBatch, ImportCursor, MoveStep, OutgoingMove, StepRejection};
 
 /// Number of rounds after which the area is frozen in any case, because clients write faster than the rounds
 /// can send.
 const ROUNDS_MAX: usize = 32;
-enum AttemptError {
-    Rejected(StepRejection),
-    Refused(ApiError),
-}
-
-impl From<ApiError> for AttemptError {
-    fn from(error: ApiError) -> AttemptError {
-        AttemptError::Refused(error)
-    }
-}
 
 /// A move in progress, with its fence and sequence number.
 struct MoveAttempt<'a, H, R: MoveContext> {
@@ -39,38 +28,24 @@ struct MoveAttempt<'a, H, R: MoveContext> {
 impl<H: MoveSource, R: MoveContext> SlotMover<H, R> {
     /// Drives the move in the placement map up to its commit.
     pub(super) async fn run_move(&self, placement: &CollectionPlacement, epoch: Epoch) -> StepResult<()> {
-        match self.attempt(placement, epoch).await {
-            Ok(()) => Ok(Ok(())),
-            Err(AttemptError::Rejected(rejection)) => Ok(Err(rejection)),
-            Err(AttemptError::Refused(error)) => Err(error),
-        }
-    }
-
-    async fn attempt(&self, placement: &CollectionPlacement, epoch: Epoch) -> Result<(), AttemptError> {
         let Some(slot_move) = &placement.slot_move else { return Ok(()) };
         let id = slot_move.id;
         let to = slot_move.to;
         let area = placement.moving_keys();
-        let begin =
-            MoveStep::Begin { id, to, area: area.clone(), epoch, touched_max: self.limits.touched_max };
-        let fence = flatten_step_result(self.source.step(begin).await)?;
+        let begin = MoveStep::Begin { id, to, area, epoch, touched_max: self.limits.touched_max };
+        let fence = self.source.step(begin).await?;
         let Some(outgoing) = self.outgoing(id) else { return Ok(()) };
         let target = self.context.target(placement, to);
-        let import = MoveStep::BeginImport {
-            id,
-            from: self.source.id(),
-            area: outgoing.area.clone(),
-            epoch,
-            begun: outgoing.begun,
-            fence,
-        };
-        let cursor = flatten_step_result(target.step(import).await)?;
-        let area = Arc::new(outgoing.area);
+        let OutgoingMove { area, begun, .. } = outgoing;
+        let from = self.source.id();
+        let import = MoveStep::BeginImport { id, from, area: area.clone(), epoch, begun, fence };
+        let cursor = target.step(import).await?;
+        let area = Arc::new(area);
         let mut attempt = MoveAttempt { mover: self, target, id, area, fence, sequence: 0 };
         self.report_progress(id, "copy", 0.0, 0);
-        attempt.send_all(cursor, outgoing.begun).await?;
+        attempt.send_all(cursor, begun).await?;
         self.report_progress(id, "commit", 1.0, 0);
-        flatten_step_result(self.source.step(MoveStep::HandOver { id }).await)?;
+        self.source.step(MoveStep::HandOver { id }).await?;
         self.context.commit(placement, id).await?;
         tracing::info!(partition = self.source.id().0, to = to.0, id, "moved slots to another partition");
         Ok(())
@@ -91,13 +66,9 @@ impl<H: MoveSource, R: MoveContext> SlotMover<H, R> {
     }
 }
 
-fn flatten_step_result<T>(result: StepResult<T>) -> Result<T, AttemptError> {
-    result?.map_err(AttemptError::Rejected)
-}
-
 impl<H: MoveSource, R: MoveContext> MoveAttempt<'_, H, R> {
     /// Sends all data that the target does not have yet.
-    async fn send_all(&mut self, cursor: ImportCursor, start_index: LogIndex) -> Result<(), AttemptError> {
+    async fn send_all(&mut self, cursor: ImportCursor, start_index: LogIndex) -> StepResult<()> {
         let sent_index = match cursor {
             ImportCursor::Complete => return Ok(()),
             ImportCursor::Copy(after) => {
@@ -109,7 +80,7 @@ impl<H: MoveSource, R: MoveContext> MoveAttempt<'_, H, R> {
         let sent_index = self.send_touched_keys(sent_index).await?;
         // A target with an older version rejects this step, and must do so before writes wait for it.
         self.raise_versions(sent_index).await?;
-        let frozen_at = flatten_step_result(self.mover.source.step(MoveStep::Freeze { id: self.id }).await)?;
+        let frozen_at = self.mover.source.step(MoveStep::Freeze { id: self.id }).await?;
         self.raise_versions(frozen_at).await?;
         self.mover.report_progress(self.id, "last round", 0.99, 0);
         self.send_round(sent_index).await?;
@@ -117,14 +88,13 @@ impl<H: MoveSource, R: MoveContext> MoveAttempt<'_, H, R> {
     }
 
     /// Makes the target's new versions higher than those of the source up to this log index.
-    async fn raise_versions(&self, index: LogIndex) -> Result<(), AttemptError> {
+    async fn raise_versions(&self, index: LogIndex) -> StepResult<()> {
         let version_max = index.saturating_add(self.mover.source.published_state().moves().version_offset);
-        flatten_step_result(self.target.step(MoveStep::RaiseVersions { id: self.id, version_max }).await)
-            .map(drop)
+        self.target.step(MoveStep::RaiseVersions { id: self.id, version_max }).await.map(drop)
     }
 
     /// Copies the current rows. Rows that change later are stored as touched keys.
-    async fn copy_rows(&mut self, after: Vec<u8>, start_index: LogIndex) -> Result<(), AttemptError> {
+    async fn copy_rows(&mut self, after: Vec<u8>, start_index: LogIndex) -> StepResult<()> {
         let mut after = (!after.is_empty()).then_some(after);
         let mut scanned = 0;
         let limits = self.mover.limits;
@@ -152,30 +122,21 @@ impl<H: MoveSource, R: MoveContext> MoveAttempt<'_, H, R> {
     }
 
     /// Returns the state of the move, or an error if the move cannot continue.
-    fn check_move(&self) -> Result<OutgoingMove, AttemptError> {
+    fn check_move(&self) -> StepResult<OutgoingMove> {
         match self.mover.outgoing(self.id) {
-            None => Err(AttemptError::Rejected(StepRejection::Ended)),
-            Some(outgoing) if outgoing.is_overflowed => {
-                Err(AttemptError::Rejected(StepRejection::Overflowed))
-            }
+            None => Err(StepError::Rejected(StepRejection::Ended)),
+            Some(outgoing) if outgoing.is_overflowed => Err(StepError::Rejected(StepRejection::Overflowed)),
             Some(outgoing) => Ok(outgoing),
         }
     }
 
     /// Sends the touched keys in rounds, until few are left. Returns the log index up to which the target has
     /// all changes.
-    async fn send_touched_keys(&mut self, mut sent_index: LogIndex) -> Result<LogIndex, AttemptError> {
+    async fn send_touched_keys(&mut self, mut sent_index: LogIndex) -> StepResult<LogIndex> {
         for _ in 0..ROUNDS_MAX {
             let outgoing = self.check_move()?;
-            let remaining = self
-                .mover
-                .source
-                .published_state()
-                .touched
-                .lock()
-                .values()
-                .filter(|index| **index > sent_index)
-                .count();
+            let state = self.mover.source.published_state();
+            let remaining = state.touched.lock().values().filter(|index| **index > sent_index).count();
             if outgoing.frozen.is_some() || remaining < self.mover.limits.tail_min {
                 break;
             }
@@ -186,7 +147,7 @@ impl<H: MoveSource, R: MoveContext> MoveAttempt<'_, H, R> {
     }
 
     /// Sends the current state of every key touched after `sent_index`. Returns the log index of that state.
-    async fn send_round(&mut self, sent_index: LogIndex) -> Result<LogIndex, AttemptError> {
+    async fn send_round(&mut self, sent_index: LogIndex) -> StepResult<LogIndex> {
         // Get the view first: the published state then contains all keys touched up to its log index.
         let view = self.mover.source.state();
         let upto = view.at;
@@ -209,7 +170,7 @@ impl<H: MoveSource, R: MoveContext> MoveAttempt<'_, H, R> {
             }
             after = examined.checked_sub(1).and_then(|last| keys.get(last).cloned());
         }
-        flatten_step_result(self.mover.source.step(MoveStep::Shipped { id: self.id, upto }).await)?;
+        self.mover.source.step(MoveStep::Shipped { id: self.id, upto }).await?;
         Ok(upto)
     }
 
@@ -225,7 +186,7 @@ impl<H: MoveSource, R: MoveContext> MoveAttempt<'_, H, R> {
 
     /// Sends the replies to client requests, so that the target can recognize repeated requests. This
     /// completes the import.
-    async fn send_replies(&mut self) -> Result<(), AttemptError> {
+    async fn send_replies(&mut self) -> StepResult<()> {
         let published_state = self.mover.source.published_state();
         let replies = published_state.export_replies(&self.area).into_iter();
         let reply_batches =
@@ -236,23 +197,17 @@ impl<H: MoveSource, R: MoveContext> MoveAttempt<'_, H, R> {
         let batches: Vec<ImportBatch> = reply_batches.chain(rejection_batches).collect();
         let last = batches.len().saturating_sub(1);
         for (n, batch) in batches.into_iter().enumerate() {
-            let cursor = if n == last { ImportCursor::Complete } else { self.import_cursor() };
+            let frozen =
+                self.mover.outgoing(self.id).and_then(|outgoing| outgoing.frozen).unwrap_or(self.fence);
+            let cursor = if n == last { ImportCursor::Complete } else { ImportCursor::Tail(frozen) };
             self.import(ImportBatch { cursor, ..batch }).await?;
         }
         Ok(())
     }
 
-    /// Returns the cursor of an incomplete import. If another slot mover continues the move, it repeats the
-    /// last round.
-    fn import_cursor(&self) -> ImportCursor {
-        ImportCursor::Tail(
-            self.mover.outgoing(self.id).and_then(|outgoing| outgoing.frozen).unwrap_or(self.fence),
-        )
-    }
-
-    async fn import(&mut self, import: ImportBatch) -> Result<(), AttemptError> {
+    async fn import(&mut self, import: ImportBatch) -> StepResult<()> {
         self.sequence += 1;
         let import = ImportBatch { id: self.id, fence: self.fence, sequence: self.sequence, ..import };
-        flatten_step_result(self.target.import(import).await)
+        self.target.step(MoveStep::Import(import)).await.map(drop)
     }
 }

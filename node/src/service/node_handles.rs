@@ -1,4 +1,4 @@
-//! Finds the Raft group of a call from another node.
+//! The components of a node that its services and background tasks share.
 
 use std::sync::Arc;
 
@@ -35,17 +35,18 @@ pub(super) fn check_target(peers: &Peers, to: Option<&peer::To>) -> Result<Parti
     Ok(PartitionId(to.group))
 }
 
-/// The Raft groups of this node.
-pub(super) struct RaftGroups {
+/// The replicas of a node, its member of the meta group, and its connections to other nodes.
+#[derive(Clone)]
+pub(crate) struct NodeHandles {
     pub registry: Arc<Registry>,
     pub meta: Arc<MetaGroup>,
     pub peers: Arc<Peers>,
 }
 
-impl RaftGroups {
+impl NodeHandles {
     pub fn group(&self, group: PartitionId) -> Result<Arc<dyn RaftHandler>, ApiError> {
         match group {
-            META_GROUP => Ok(self.meta.raft_handler()),
+            META_GROUP => Ok(self.meta.group()),
             group => self.registry.raft_handler(group),
         }
     }

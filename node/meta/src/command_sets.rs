@@ -1,0 +1,80 @@
+//! The command sets of the catalogue: the versions that can apply a change, and the means that keep it from
+//! older ones. The sets share their numbers with those of partitions, in `node/src/machine/log_format.rs`.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use flotilla_model::schema::{CollectionChange, CollectionSpec, FieldType};
+
+use crate::catalogue::encoding::Extended as _;
+use crate::catalogue::{Change, restore};
+
+/// The first command set with the current text rules, and with text settings.
+pub(crate) const TEXT_COMMAND_SET: u32 = 5;
+const ANNOTATIONS_COMMAND_SET: u32 = 6;
+const EMBEDDINGS_COMMAND_SET: u32 = 7;
+
+/// The formats of the file `CATALOGUE`. All have the same layout.
+pub(crate) const COMPATIBLE_FORMAT: u32 = 8;
+pub(crate) const FORMAT: u32 = 11;
+
+/// Protects the changes of a command set from older versions, which would skip them or apply only a part.
+pub(crate) struct SetGuard {
+    command_set: u32,
+    /// Precedes a forwarded change. An older leader would append it unchecked; with the prefix, no node can
+    /// decode it, and all of them reject it.
+    pub prefix: u8,
+    /// The format of the file `CATALOGUE` after the first such change, which older versions do not open.
+    pub format: u32,
+}
+
+const GUARDS: [SetGuard; 3] = [
+    SetGuard { command_set: TEXT_COMMAND_SET, prefix: 0xff, format: 9 },
+    SetGuard { command_set: ANNOTATIONS_COMMAND_SET, prefix: 0xfe, format: 10 },
+    SetGuard { command_set: EMBEDDINGS_COMMAND_SET, prefix: 0xfd, format: FORMAT },
+];
+
+impl Change {
+    /// Returns the first command set that applies the whole change.
+    pub fn command_set(&self) -> u32 {
+        let (target_recalls, text_settings, annotations, embeddings) = self.extension();
+        match self {
+            Change::RestoreOver(..) | Change::CompleteFill(..) => EMBEDDINGS_COMMAND_SET,
+            _ if !embeddings.is_empty() => EMBEDDINGS_COMMAND_SET,
+            _ if !annotations.is_empty() => ANNOTATIONS_COMMAND_SET,
+            _ if !text_settings.is_empty() => TEXT_COMMAND_SET,
+            Change::Create { spec: CollectionSpec { fields, .. }, .. }
+            | Change::Restore(restore::RestoredCollection { spec: CollectionSpec { fields, .. }, .. })
+            | Change::Update { change: CollectionChange { add_fields: fields, .. }, .. }
+                if has_current_text_rules(fields) =>
+            {
+                TEXT_COMMAND_SET
+            }
+            Change::SetReplicationFactor { .. } | Change::SetPreferredLeaders(_) => 3,
+            _ if target_recalls.is_empty() => 0,
+            _ => 2,
+        }
+    }
+
+    pub(crate) fn guard(&self) -> Option<SetGuard> {
+        let command_set = self.command_set();
+        GUARDS.into_iter().rfind(|guard| command_set >= guard.command_set)
+    }
+}
+
+/// Removes the prefix of a forwarded change.
+pub(crate) fn without_prefix(command: &Bytes) -> Bytes {
+    command.slice(usize::from(GUARDS.iter().any(|guard| command.first() == Some(&guard.prefix)))..)
+}
+
+/// Whether the collection proves that all nodes had the command set when it was created or changed.
+pub(crate) fn is_proven_by(spec: &CollectionSpec, command_set: u32) -> bool {
+    let has_text_options = has_current_text_rules(&spec.fields) || !spec.text_settings.is_empty();
+    !spec.embeddings.is_empty()
+        || (!spec.annotations.is_empty() && command_set <= ANNOTATIONS_COMMAND_SET)
+        || (has_text_options && command_set <= TEXT_COMMAND_SET)
+}
+
+fn has_current_text_rules(fields: &BTreeMap<String, FieldType>) -> bool {
+    fields.values().any(|kind| !kind.analyzer().is_legacy())
+}
