@@ -7,32 +7,34 @@
 
 use bytes::Bytes;
 use flotilla_model::Violation;
+use flotilla_model::action::Change;
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::convert::record_hash;
-use crate::shard::write_request::Command;
+use crate::convert::{borrowed_patch_to_wire, record_hash};
 use crate::v1;
 
-/// Returns the hash of a command that is not yet split by partition. Returns an error if a record is invalid.
-pub fn content_hash(command: &Command) -> Result<u64, Violation> {
-    let (kind, content) = match command {
-        Command::Upsert(batch) => (1, hash_records(&batch.records)?),
-        Command::UpsertIf(batch) | Command::UpsertMatching(batch) => {
-            let options = xxh3_64_with_seed(&batch.mode.to_le_bytes(), batch.ttl_ms);
-            let condition = batch.condition.as_ref().map_or(0, hash_message);
-            (2, hash_records(&batch.records)?.wrapping_add(options).wrapping_add(condition))
+/// Returns the hash of a whole write. Returns an error if a record is invalid.
+///
+/// Keys, filters and changes of payloads count in the notation of the request, which decoding does not keep.
+/// `sent_hash` is the sum of their [`hash_message`]. `is_plain` is whether an upsert has no condition, mode
+/// or expiry time.
+pub fn content_hash(change: &Change, sent_hash: u64, is_plain: bool) -> Result<u64, Violation> {
+    let (kind, content) = match change {
+        Change::Upsert { records, .. } if is_plain => (1, hash_records(records)?),
+        Change::Upsert { records, mode, ttl_ms } => {
+            let options = xxh3_64_with_seed(&(*mode as i32).to_le_bytes(), *ttl_ms);
+            (2, hash_records(records)?.wrapping_add(options))
         }
-        Command::Delete(list) => (3, list.keys.iter().map(hash_message).fold(0, u64::wrapping_add)),
-        Command::DeleteFilter(filter) => (4, hash_message(filter)),
-        Command::Patch(list) | Command::Change(list) => {
-            let options = list.condition.iter().map(hash_message).chain(list.change.iter().map(hash_message));
-            (5, list.patches.iter().map(hash_message).chain(options).fold(0, u64::wrapping_add))
+        Change::Delete(_) => (3, 0),
+        Change::DeleteMatching => (4, 0),
+        Change::Patch(batch) => {
+            let hashes = batch.patches.iter().map(|patch| hash_message(&borrowed_patch_to_wire(patch)));
+            (5, hashes.fold(0, u64::wrapping_add))
         }
-        Command::PatchMatching(matching) => (6, hash_message(matching)),
-        Command::Replace(step) => (7, hash_message(step)),
+        Change::PatchMatching(_) => (6, 0),
     };
-    Ok(xxh3_64_with_seed(&content.to_le_bytes(), kind))
+    Ok(xxh3_64_with_seed(&content.wrapping_add(sent_hash).to_le_bytes(), kind))
 }
 
 /// The hash of a replacement. Its records arrive in several messages.
@@ -67,7 +69,7 @@ pub fn reused_id_error(client: u64, serial: u64, effect: &str) -> Violation {
 }
 
 /// Hashes a decoded message. Its maps are sorted, so equal messages have equal bytes.
-fn hash_message(message: &impl Message) -> u64 {
+pub fn hash_message(message: &impl Message) -> u64 {
     xxh3_64_with_seed(&message.encode_to_vec(), 0)
 }
 
@@ -77,33 +79,30 @@ fn hash_records(records: &[Bytes]) -> Result<u64, Violation> {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_model::action::WriteMode;
     use flotilla_model::filter::Filter;
     use flotilla_model::record::Record;
 
     use super::*;
     use crate::convert::{filter_to_wire, key_to_wire, record_to_encoded};
-    use crate::shard;
 
-    fn upsert(records: &[Record]) -> Command {
+    fn upsert_with(records: &[Record], mode: WriteMode, ttl_ms: u64) -> u64 {
         let records = records.iter().map(|record| record_to_encoded(record).into()).collect();
-        Command::Upsert(shard::Records { records })
+        content_hash(&Change::Upsert { records, mode, ttl_ms }, 0, mode == WriteMode::Upsert).unwrap()
     }
 
-    fn hash(command: &Command) -> u64 {
-        content_hash(command).unwrap()
+    fn upsert(records: &[Record]) -> u64 {
+        upsert_with(records, WriteMode::Upsert, 0)
     }
 
     #[test]
     fn different_writes_have_different_hashes() {
         let record = |key: u64, n: i64| Record::new(key).field("n", n);
         let delete = |key: u64| {
-            let keys = vec![key_to_wire(&key.into())];
-            Command::Delete(v1::KeyList { keys })
+            content_hash(&Change::Delete(vec![key.into()]), hash_message(&key_to_wire(&key.into())), false)
+                .unwrap()
         };
-        let conditional = |mode: i32, ttl_ms: u64| {
-            let Command::Upsert(shard::Records { records }) = upsert(&[record(1, 1)]) else { panic!() };
-            Command::UpsertIf(shard::RecordsIf { records, mode, indexes: vec![0], ttl_ms, condition: None })
-        };
+        let conditional = |mode, ttl_ms| upsert_with(&[record(1, 1)], mode, ttl_ms);
         let writes = [
             upsert(&[record(1, 1)]),
             upsert(&[record(2, 1)]),
@@ -114,11 +113,11 @@ mod tests {
             upsert(&[record(1, 1), record(2, 1)]),
             delete(1),
             delete(2),
-            conditional(1, 0),
-            conditional(2, 0),
-            conditional(1, 5),
+            conditional(WriteMode::InsertOnly, 0),
+            conditional(WriteMode::UpdateOnly, 0),
+            conditional(WriteMode::InsertOnly, 5),
         ];
-        let hashes: std::collections::BTreeSet<u64> = writes.iter().map(hash).collect();
+        let hashes: std::collections::BTreeSet<u64> = writes.into();
         assert_eq!(hashes.len(), writes.len());
     }
 
@@ -127,7 +126,7 @@ mod tests {
         let record = |key: u64| Bytes::from(record_to_encoded(&Record::new(key).field("n", 1)));
         let upsert = |keys: &[u64]| {
             let records = keys.iter().map(|key| record(*key)).collect();
-            hash(&Command::Upsert(shard::Records { records }))
+            content_hash(&Change::Upsert { records, mode: WriteMode::Upsert, ttl_ms: 0 }, 0, true).unwrap()
         };
         assert_eq!(upsert(&[1, 2]), upsert(&[2, 1]));
         let replacement = |filter: &v1::Filter, messages: &[&[u64]]| {

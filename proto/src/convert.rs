@@ -18,11 +18,8 @@ mod order;
 mod patch;
 mod placement;
 mod query;
-mod query_source;
 mod record;
 mod record_hash;
-mod rerank;
-mod search;
 mod tenant;
 mod term_query;
 
@@ -43,21 +40,20 @@ pub use encoder::{FieldEncoder, ItemEncoder, ValueEncoder};
 pub use fields::{WireFields, fields_to_wire};
 pub use filter::{check_expression_bytes, expression_bytes, filter_from_wire, filter_to_wire};
 pub use fulltext::text_query_from_wire;
-pub use order::scan_order_from_wire;
+pub use order::{scan_order_from_wire, scan_to_wire};
 pub use patch::{
-    change_to_wire, edit_from_wire, edit_to_wire, patch_from_wire, patch_options_from_wire, patch_to_wire,
+    borrowed_patch_to_wire, change_from_wire, change_to_wire, edit_from_wire, edit_to_wire, patch_from_wire,
+    patch_options_from_wire, patch_to_wire,
 };
 pub use placement::{
     map_from_wire, map_to_wire, node_from_wire, node_to_wire, placement_from_wire, placement_to_wire,
 };
-pub use query::query_from_wire;
-pub use query_source::check_model_query;
+pub use query::{QueryDraft, StageDraft, check_model_query, check_search_effort, in_statistics_filter};
 pub use record::{
     key_from_wire, key_to_wire, record_from_wire, record_to_wire, value_from_wire, value_to_wire,
     vector_from_wire, vector_to_wire, write_mode_from_wire,
 };
 pub use record_hash::record_hash;
-pub use search::{check_search_effort, query_from_search};
 pub use tenant::{limits_from_wire, limits_to_wire, tenancy_from_wire, tenancy_to_wire};
 pub use term_query::{
     expansion_to_wire, expansions_from_wire, term_query_from_wire, term_query_to_wire, word_to_wire,

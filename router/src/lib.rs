@@ -4,7 +4,7 @@
 //! **Layers**, top to bottom. Each is a folder, and imports only those below it. A test checks this.
 //!
 //! ```text
-//! service    the port and the public services: thin handlers, one file per service
+//! service    the port and the public services: decodes each request, one file per service
 //! query      searches and aggregations
 //! records    reads, writes, patches and replacements
 //! admin      collections, backups, usage and the cluster
@@ -13,12 +13,14 @@
 //! ```
 //!
 //! Invariants:
+//! - Below `service`, a read or a write is a [`RecordRequest`], and no code depends on the API that was
+//!   called.
 //! - A request uses one pinned placement, so it covers each slot once. If a node reports that the placement
 //!   is stale, the request restarts with a newer placement.
 //! - The router checks a whole batch before it sends any part of it.
 //! - Every response contains its coverage: the partitions that answered and those that did not.
 //! - A cancelled call stops its work, because a request runs inside its caller's future, or on a task that
-//!   the future aborts. The one exception is the task that closes an abandoned [`records::replace`].
+//!   the future aborts. The one exception is the task that closes an abandoned replacement.
 //!
 //! The router stores no data and makes no placement decisions. It can be killed at any time without loss.
 
@@ -28,15 +30,19 @@ pub mod fuzz;
 pub mod nodes;
 #[cfg(feature = "sim")]
 pub mod planted_bug;
-pub mod query;
+mod query;
 pub mod records;
 pub mod request;
 mod service;
 
+pub use query::aggregate::Aggregate;
+pub use records::write::{Write, WriteOutcome};
+pub use request::record_request::RecordRequest;
 pub use request::router::{Options, Router};
 pub use request::server_files::ServerFiles;
 pub use request::steps::RequestSteps;
 pub use request::tenant::TenantSettings;
+pub use service::decode::{QueryMessage, SearchMessage};
 pub use service::documents::{DeriveRequest, DerivedRecords, EmbedRequest, EmbedResponse};
 pub use service::{PublicApi, server};
 

@@ -1,8 +1,7 @@
 //! Searches and aggregations: requests that rank or summarize the records of all partitions.
 
-pub mod aggregate;
+pub(crate) mod aggregate;
 mod execute;
-mod model_results;
-pub mod search;
-pub(crate) mod search_batch;
-mod shared_calls;
+pub(crate) mod model_results;
+pub(crate) mod search;
+pub(crate) mod shared_calls;

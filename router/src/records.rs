@@ -3,9 +3,7 @@
 pub(crate) mod derived_vectors;
 mod duplicates;
 pub mod fill;
-pub mod patch;
-pub mod read;
-pub mod replace;
+pub(crate) mod read;
+pub(crate) mod replace;
 pub(crate) mod verify;
-pub mod write;
-mod write_filter;
+pub(crate) mod write;

@@ -4,9 +4,9 @@
 pub mod admission;
 pub(crate) mod datetime_warning;
 pub(crate) mod embedding;
-pub(crate) mod expressions;
 pub(crate) mod pattern_warning;
 pub(crate) mod read_context;
+pub(crate) mod record_request;
 pub(crate) mod request_ids;
 pub(crate) mod router;
 pub(crate) mod scope;
@@ -15,4 +15,3 @@ pub(crate) mod slow_queries;
 pub(crate) mod steps;
 pub(crate) mod tenant;
 pub(crate) mod unknown_fields;
-pub mod write_origin;

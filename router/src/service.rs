@@ -1,22 +1,31 @@
-//! The public gRPC services, one file each. Every method passes its request on to the module of its
-//! operation.
+//! The public gRPC services, one file each. Every method [decodes](decode) its request, and passes it to the
+//! module of its operation.
 
 mod backups;
 mod cluster;
 mod collections;
+pub(crate) mod decode;
 pub mod documents;
 mod pipeline;
 mod records;
 mod search;
+mod search_batch;
 pub mod server;
 
 use std::sync::Arc;
 
 use flotilla_proto::v1;
-use tonic::{Request, Status};
+use tonic::{Request, Response, Status};
 
+use self::decode::{Decode, accept};
 use crate::Router;
+use crate::nodes::deadline::Deadline;
 use crate::nodes::placement::PinnedPlacement;
+use crate::request::record_request::{Action, RecordRequest};
+use crate::request::router::Operation;
+use crate::request::scope::ScopedResponse;
+
+type Reply<T> = Result<Response<T>, Status>;
 
 /// Implements the public services.
 ///
@@ -28,6 +37,24 @@ use crate::nodes::placement::PinnedPlacement;
 pub struct PublicApi(pub(crate) Arc<Router>);
 
 impl PublicApi {
+    /// Decodes and runs a read or a write of records.
+    async fn serve<'a, A: Action, T: ScopedResponse, F>(
+        &'a self,
+        operation: Operation,
+        request: Request<impl Decode<A>>,
+        work: impl FnOnce(&'a Router, RecordRequest<A>, Deadline) -> F + Send,
+    ) -> Reply<T>
+    where
+        F: Future<Output = Result<T, Status>> + Send,
+    {
+        let deadline = self.0.deadline(request.metadata());
+        let scope = self.0.identify(operation, request.extensions()).await?;
+        self.0
+            .run_as(operation, &scope, request.into_inner(), deadline, accept, work)
+            .await
+            .map(Response::new)
+    }
+
     /// Returns the highest memory use among the nodes with replicas of a collection, in percent of the node's
     /// limit. Ignores nodes that do not answer.
     pub async fn memory_percent(&self, collection: &PinnedPlacement) -> u64 {

@@ -182,7 +182,7 @@ fn empty_status(partition: u64) -> shard::StatusResponse {
 /// Converts the order and the first position of a page.
 fn start_from_wire(request: shard::ScanRequest, spec: &CollectionSpec) -> Result<ScanStart, Violation> {
     let shard::ScanRequest { order_by, descending, order_from, then_by, after, key_prefix, .. } = request;
-    let Some(order) = scan_order_from_wire(&order_by, descending, order_from, &then_by, spec)? else {
+    let Some(order) = scan_order_from_wire(&order_by, descending, order_from, &then_by)?.check(spec)? else {
         let after = after.map(|key| key_from_wire("after", Some(key))).transpose()?;
         let prefix = Some(key_prefix).filter(|prefix| !prefix.is_empty());
         prefix.iter().try_for_each(|prefix| check_key_prefix("key_prefix", prefix))?;

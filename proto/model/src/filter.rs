@@ -33,6 +33,7 @@ mod predicate;
 mod selector;
 mod structure;
 pub mod text;
+mod traversal;
 mod value_list;
 
 use serde::{Deserialize, Serialize};
@@ -150,19 +151,6 @@ pub enum Filter {
     /// One of the selected values satisfies the filter. The filter uses dotted paths, as in
     /// [`Filter::Element`].
     ValueAt(ValueSelector, #[serde(deserialize_with = "crate::nesting::deeper")] Box<Filter>),
-}
-
-impl Filter {
-    /// Returns the conditions directly within this one.
-    pub fn parts(&self) -> &[Filter] {
-        match self {
-            Filter::All(parts) | Filter::Any(parts) | Filter::AtLeast(_, parts) => parts,
-            Filter::Not(part) | Filter::Element { filter: part, .. } | Filter::ValueAt(_, part) => {
-                std::slice::from_ref(part)
-            }
-            _ => &[],
-        }
-    }
 }
 
 /// The bounds of a range.

@@ -4,6 +4,7 @@
 //! Pure: no I/O, no async runtime, no clock, and no wire format. Code belongs here if two processes that
 //! disagree on it would lose data or return different results.
 
+pub mod action;
 pub mod aggregate;
 mod analyzer;
 pub mod backup;

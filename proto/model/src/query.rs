@@ -21,11 +21,13 @@ use self::formula::Formula;
 use self::fuse::{Fusion, FusionMethod};
 use self::rerank::Reranker;
 use self::text::TextQuery;
+use crate::Violation;
 use crate::filter::Filter;
 use crate::group::GroupBy;
 use crate::limits::{DIVERSIFIED_HITS_MAX, LIMIT_MAX, QUERY_HITS_MAX, RERANKED_HITS_MAX};
+use crate::order::OrderBy;
 use crate::record::{Key, Value, Vector};
-use crate::schema::VectorSpec;
+use crate::schema::{CollectionSpec, VectorSpec};
 
 /// A query that is valid for its collection.
 #[derive(Debug)]
@@ -38,6 +40,8 @@ pub struct Query {
     pub highlighted: Vec<Text>,
     /// Sentences about the parts of the request that the query ignores.
     pub warnings: Vec<String>,
+    /// The dotted paths that the request names for its stages and groups, outside of filters.
+    pub named_fields: Vec<String>,
 }
 
 /// The form of a result.
@@ -199,7 +203,51 @@ impl Query {
             let rerank_factor = (RERANKED_HITS_MAX / root.reranked_hits().max(1)).min(grouping.size);
             root.widen_inputs(grouping.size, rerank_factor, root.stage_count());
         }
-        Query { root, page, highlighted: Vec::new(), warnings: Vec::new() }
+        Query { root, page, highlighted: Vec::new(), warnings: Vec::new(), named_fields: Vec::new() }
+    }
+}
+
+impl Operation {
+    /// Whether it ranks all hits of its inputs, in an order that does not depend on the number of requested
+    /// hits.
+    pub fn ranks_all_inputs(&self) -> bool {
+        match self {
+            Operation::Fuse(_) | Operation::Formula(_) | Operation::Rerank(_) => true,
+            Operation::Source(_) | Operation::Rescore(..) | Operation::Diversify(_) => false,
+        }
+    }
+}
+
+impl ScanOrder {
+    /// Whether it is the ascending order of keys. In each other order, the nodes return sort positions.
+    pub fn is_by_key(&self) -> bool {
+        self.field.is_empty() && !self.is_descending
+    }
+
+    /// Returns the dotted paths. An empty one means the key.
+    pub fn fields(&self) -> impl Iterator<Item = &String> {
+        self.then_by.iter().map(|(field, _)| field).chain([&self.field])
+    }
+
+    /// Checks the order against the collection. Returns `None` for the ascending order of keys.
+    pub fn check(&self, spec: &CollectionSpec) -> Result<Option<OrderBy>, Violation> {
+        if self.field.is_empty() && !self.then_by.is_empty() {
+            return Err(Violation::new("then_by", "requires order_by"));
+        }
+        let Some(mut order) = OrderBy::of_scan(&self.field, self.is_descending, self.start.as_ref(), spec)?
+        else {
+            return Ok(None);
+        };
+        for (n, (field, descending)) in self.then_by.iter().enumerate() {
+            order.then_by.push(if field.is_empty() {
+                OrderBy::by_key(*descending)
+            } else {
+                OrderBy::new(field, *descending, spec).map_err(|violation| {
+                    Violation::new(format!("then_by[{n}].field"), violation.description)
+                })?
+            });
+        }
+        Ok(Some(order))
     }
 }
 
@@ -231,9 +279,7 @@ impl Stage {
     pub fn source(&self) -> Option<&Source> {
         match &self.operation {
             Operation::Source(source) | Operation::Rescore(source, _) => Some(source),
-            Operation::Fuse(_) | Operation::Formula(_) | Operation::Rerank(_) | Operation::Diversify(_) => {
-                None
-            }
+            _ => None,
         }
     }
 

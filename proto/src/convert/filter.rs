@@ -3,6 +3,7 @@
 use flotilla_model::Violation;
 use flotilla_model::filter::{Bounds, Filter, KeySlice, ValueSelector, ValueType, text};
 use flotilla_model::limits::{FILTER_DEPTH_MAX, FILTER_TEXT_BYTES_MAX, FILTER_VALUES_MAX};
+use flotilla_model::record::Value;
 use flotilla_model::schema::check_max;
 
 use super::record::{key_from_wire, key_to_wire, value_from_wire, value_to_wire};
@@ -43,24 +44,16 @@ fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
             let parsed = text::parse(&expression)
                 .map_err(|error| Violation::new("filter.expression", error.to_string()))?;
             // The parser does not count the levels above the expression.
-            nested(filter_to_wire(&parsed), depth)?
+            check_depth(&parsed, depth)?;
+            parsed
         }
         Some(Kind::All(list)) => Filter::All(parts_from_wire(list.filters, depth)?),
         Some(Kind::Any(list)) => Filter::Any(parts_from_wire(list.filters, depth)?),
         Some(Kind::Not(part)) => Filter::Not(Box::new(nested(*part, depth + 1)?)),
-        Some(Kind::Equal(e)) => {
-            let wanted = operand(&e.field, e.value)?;
-            Filter::Equal(e.field, wanted)
-        }
-        Some(Kind::In(i)) => {
-            let wanted =
-                i.values.into_iter().map(|v| operand(&i.field, Some(v))).collect::<Result<_, _>>()?;
-            Filter::In(i.field, wanted)
-        }
+        Some(Kind::Equal(e)) => operand(&e.field, e.value).map(|value| Filter::Equal(e.field, value))?,
+        Some(Kind::In(i)) => operands(&i.field, i.values).map(|values| Filter::In(i.field, values))?,
         Some(Kind::Except(e)) => {
-            let excluded =
-                e.values.into_iter().map(|v| operand(&e.field, Some(v))).collect::<Result<_, _>>()?;
-            Filter::Except(e.field, excluded)
+            operands(&e.field, e.values).map(|values| Filter::Except(e.field, values))?
         }
         Some(Kind::Range(r)) => Filter::Range(r.field.clone(), bounds_from_wire(r)?),
         Some(Kind::DatetimeRange(r)) => Filter::DatetimeRange(r.field.clone(), bounds_from_wire(r)?),
@@ -108,12 +101,22 @@ fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
     })
 }
 
+fn check_depth(filter: &Filter, depth: usize) -> Result<(), Violation> {
+    check_max("filter", "levels", FILTER_DEPTH_MAX, depth)?;
+    filter.parts().iter().try_for_each(|part| check_depth(part, depth + 1))
+}
+
 fn parts_from_wire(parts: Vec<v1::Filter>, depth: usize) -> Result<Vec<Filter>, Violation> {
     parts.into_iter().map(|part| nested(part, depth + 1)).collect()
 }
 
-fn operand(field: &str, value: Option<v1::Value>) -> Result<flotilla_model::record::Value, Violation> {
-    value_from_wire(&format!("filter.{field}"), value.unwrap_or_default())
+fn operand(field: &str, value: Option<v1::Value>) -> Result<Value, Violation> {
+    value_from_wire("", value.unwrap_or_default())
+        .map_err(|error| error.with_prefix(format!("filter.{field}")))
+}
+
+fn operands(field: &str, values: Vec<v1::Value>) -> Result<Vec<Value>, Violation> {
+    values.into_iter().map(|value| operand(field, Some(value))).collect()
 }
 
 fn bounds_from_wire(range: v1::filter::Range) -> Result<Bounds, Violation> {

@@ -50,6 +50,19 @@ pub fn patch_to_wire(patch: Patch) -> v1::Patch {
     v1::Patch { key: Some(key_to_wire(&key)), set, unset, vectors, unset_vectors, if_version }
 }
 
+/// Like [`patch_to_wire`], for a patch that the caller keeps.
+pub fn borrowed_patch_to_wire(patch: &Patch) -> v1::Patch {
+    let vectors = patch.vectors.iter().map(|(name, vector)| (name.clone(), vector_to_wire(vector.clone())));
+    v1::Patch {
+        key: Some(key_to_wire(&patch.key)),
+        set: map_to_wire(&patch.edit.set).fields,
+        unset: patch.edit.unset.clone(),
+        vectors: vectors.collect(),
+        unset_vectors: patch.unset_vectors.clone(),
+        if_version: patch.if_version,
+    }
+}
+
 /// Converts changes of a payload to message fields: the values to set and the paths to remove.
 pub fn edit_to_wire(edit: PayloadEdit) -> (std::collections::BTreeMap<String, v1::Value>, Vec<String>) {
     (edit.set.iter().map(|(path, value)| (path.clone(), value_to_wire(value))).collect(), edit.unset)
@@ -66,7 +79,8 @@ pub fn patch_options_from_wire(
     })
 }
 
-fn change_from_wire(change: v1::PayloadChange) -> Result<PayloadChange, Violation> {
+/// Converts a change of a payload.
+pub fn change_from_wire(change: v1::PayloadChange) -> Result<PayloadChange, Violation> {
     match change.kind {
         None => Err(Violation::new("change", "is empty: set replace, merge or remove")),
         Some(Kind::Replace(payload)) => Ok(PayloadChange::Replace(map_from_wire("change.replace", payload)?)),

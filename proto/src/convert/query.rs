@@ -1,4 +1,9 @@
-//! Converts a `QueryRequest` to the query tree, and checks it against its collection.
+//! Checks the stages of a query against its collection, and converts them to the query tree.
+
+mod draft;
+mod rerank;
+mod search;
+mod source;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,23 +24,28 @@ use flotilla_model::schema::{CollectionSpec, check_max};
 use flotilla_model::{Violation, formula};
 use prost::Message as _;
 
-use super::filter::filter_from_wire;
+pub use self::draft::{QueryDraft, StageDraft};
+use self::rerank::{complete_reranker, full_texts, reranker_from_wire};
+pub use self::search::check_search_effort;
+pub use self::source::check_model_query;
+use self::source::{examples_from_wire, nearest_from_wire, scan_from_wire, stored_vector_name};
+use super::filter::filter_to_wire;
 use super::fulltext::text_query_from_wire;
-use super::query_source::{examples_from_wire, nearest_from_wire, scan_from_wire, stored_vector_name};
 use super::record::value_from_wire;
-use super::rerank::{complete_reranker, full_texts, reranker_from_wire};
 use crate::v1;
 use crate::v1::fuse::Method;
 use crate::v1::query_stage::Kind;
 
-/// Converts a query.
-///
-/// # Errors
-/// A violation with the path of the offending stage.
-pub fn query_from_wire(request: &v1::QueryRequest, spec: &CollectionSpec) -> Result<Query, Violation> {
-    let stage = request.stage.as_ref().ok_or_else(|| Violation::new("stage", "is missing"))?;
+/// `filter` replaces that of the last stage.
+fn query_from_stages(
+    request: &v1::QueryRequest,
+    stage: &StageDraft,
+    filter: Option<&Arc<Filter>>,
+    spec: &CollectionSpec,
+) -> Result<Query, Violation> {
+    debug_assert!(stage.filter.is_none(), "the filter of the last stage is that of the request");
     let mut reader = QueryReader { sums_squares: request.sum_squares, ..QueryReader::new(spec) };
-    let root = reader.stage(stage, "stage".to_owned(), &Ancestors::default())?;
+    let root = reader.stage(stage, filter, "stage".to_owned(), &Ancestors::default())?;
     check_max("stage", "hits in the inputs of all rerank stages", RERANKED_HITS_MAX, root.reranked_hits())?;
     let page = match &request.page {
         None => Page::Offset(0),
@@ -53,40 +63,49 @@ pub fn query_from_wire(request: &v1::QueryRequest, spec: &CollectionSpec) -> Res
     reader.finish(root, page, request.highlight.as_ref())
 }
 
-impl v1::QueryStage {
-    /// Returns the stages whose hits this one consumes.
-    pub fn inputs(&self) -> &[v1::QueryStage] {
-        match &self.kind {
-            Some(
-                Kind::Fuse(v1::Fuse { inputs, .. })
-                | Kind::Formula(v1::Formula { inputs, .. })
-                | Kind::Rescore(v1::Rescore { inputs, .. })
-                | Kind::Rerank(v1::Rerank { inputs, .. }),
-            ) => inputs,
-            Some(Kind::Diversify(diversify)) => diversify.input.as_deref().map_or(&[], std::slice::from_ref),
-            Some(Kind::Source(_)) | None => &[],
+impl Kind {
+    /// Removes the stages whose hits this one consumes.
+    pub fn take_inputs(&mut self) -> Vec<v1::QueryStage> {
+        match self {
+            Kind::Fuse(v1::Fuse { inputs, .. })
+            | Kind::Formula(v1::Formula { inputs, .. })
+            | Kind::Rescore(v1::Rescore { inputs, .. })
+            | Kind::Rerank(v1::Rerank { inputs, .. }) => std::mem::take(inputs),
+            Kind::Diversify(diversify) => diversify.input.take().map(|input| *input).into_iter().collect(),
+            Kind::Source(_) => Vec::new(),
         }
     }
 
-    /// See [`v1::QueryStage::inputs`].
-    pub fn inputs_mut(&mut self) -> &mut [v1::QueryStage] {
-        match &mut self.kind {
-            Some(
-                Kind::Fuse(v1::Fuse { inputs, .. })
-                | Kind::Formula(v1::Formula { inputs, .. })
-                | Kind::Rescore(v1::Rescore { inputs, .. })
-                | Kind::Rerank(v1::Rerank { inputs, .. }),
-            ) => inputs,
-            Some(Kind::Diversify(diversify)) => {
-                diversify.input.as_deref_mut().map_or(&mut [], std::slice::from_mut)
-            }
-            Some(Kind::Source(_)) | None => &mut [],
+    /// Returns the path of an input in the request. `path` is that of this stage.
+    pub fn input_path(&self, path: &str, index: usize) -> String {
+        match self {
+            Kind::Diversify(_) => format!("{path}.{}", self.inputs_field()),
+            _ => format!("{path}.{}[{index}]", self.inputs_field()),
+        }
+    }
+
+    fn inputs_field(&self) -> &'static str {
+        match self {
+            Kind::Source(_) => "",
+            Kind::Fuse(_) => "fuse.inputs",
+            Kind::Formula(_) => "formula.inputs",
+            Kind::Rescore(_) => "rescore.inputs",
+            Kind::Rerank(_) => "rerank.inputs",
+            Kind::Diversify(_) => "diversify.input",
+        }
+    }
+
+    fn check_input_count(&self, count: usize) -> Result<(), Violation> {
+        match (self, count) {
+            (Kind::Source(_), _) | (_, 1..=STAGE_INPUTS_MAX) => Ok(()),
+            (Kind::Diversify(_), _) => Err(Violation::new(self.inputs_field(), "is missing")),
+            _ => Err(Violation::range(self.inputs_field(), 1, format!("{STAGE_INPUTS_MAX} stages"), count)),
         }
     }
 }
 
 /// Converts the stages of one query, and limits their total size.
-pub(super) struct QueryReader<'a> {
+struct QueryReader<'a> {
     spec: &'a CollectionSpec,
     stages: usize,
     /// The sum of the limits of all inputs.
@@ -98,6 +117,8 @@ pub(super) struct QueryReader<'a> {
     has_text: bool,
     sums_squares: bool,
     warnings: Vec<String>,
+    /// See [`Query::named_fields`].
+    named_fields: Vec<String>,
 }
 
 /// The stages that consume the hits of a stage, directly or indirectly.
@@ -110,7 +131,7 @@ struct Ancestors {
 }
 
 impl<'a> QueryReader<'a> {
-    pub(super) fn new(spec: &'a CollectionSpec) -> QueryReader<'a> {
+    fn new(spec: &'a CollectionSpec) -> QueryReader<'a> {
         QueryReader {
             spec,
             stages: 0,
@@ -120,11 +141,12 @@ impl<'a> QueryReader<'a> {
             has_text: false,
             sums_squares: false,
             warnings: Vec::new(),
+            named_fields: Vec::new(),
         }
     }
 
     /// Returns the query, with the words to highlight and the warnings.
-    pub(super) fn finish(
+    fn finish(
         mut self,
         root: Stage,
         page: Page,
@@ -141,37 +163,45 @@ impl<'a> QueryReader<'a> {
                 self.text(text).map_err(|violation| violation.with_prefix("highlight"))?;
             }
         }
-        Ok(Query { highlighted: self.texts, warnings: self.warnings, ..Query::new(root, page) })
+        if let Page::Groups(grouping) = &page {
+            self.named_fields.push(grouping.field.clone());
+        }
+        let QueryReader { texts, warnings, named_fields, .. } = self;
+        Ok(Query { highlighted: texts, warnings, named_fields, ..Query::new(root, page) })
     }
 
     fn stage(
         &mut self,
-        wire: &v1::QueryStage,
+        draft: &StageDraft,
+        filter: Option<&Arc<Filter>>,
         path: String,
         ancestors: &Ancestors,
     ) -> Result<Stage, Violation> {
         let (limit, mut lineage) =
-            self.common_fields(wire, ancestors).map_err(|violation| violation.with_prefix(&path))?;
-        let kind = wire
+            self.common_fields(draft, filter, ancestors).map_err(|violation| violation.with_prefix(&path))?;
+        let kind = draft
             .kind
             .as_ref()
             .ok_or_else(|| Violation::new(&path, "is empty: set a source or another kind"))?;
-        let mut operation =
-            self.operation(kind, &path, ancestors).map_err(|violation| violation.with_prefix(&path))?;
-        self.limit_statistics(wire.statistics_filter.as_ref(), [&mut operation])
+        let mut operation = self
+            .operation(draft, kind, &path, ancestors)
+            .map_err(|violation| violation.with_prefix(&path))?;
+        self.limit_statistics(draft.statistics_filter.as_ref(), [&mut operation])
             .map_err(|violation| violation.with_prefix(&path))?;
         if let Operation::Rescore(source, _) = &operation {
             // The examples must not take places in the inputs.
             lineage.filters.extend(without_examples(source));
         }
+        kind.check_input_count(draft.inputs.len()).map_err(|violation| violation.with_prefix(&path))?;
         let mut inputs = Vec::new();
-        for (name, input) in inputs_of(kind).map_err(|violation| violation.with_prefix(&path))? {
-            inputs.push(self.stage(input, format!("{path}.{name}"), &lineage)?);
+        for (index, input) in draft.inputs.iter().enumerate() {
+            inputs.push(self.stage(input, input.filter.as_ref(), kind.input_path(&path, index), &lineage)?);
         }
         match &mut operation {
             Operation::Diversify(diversity) => adapt_to_input(diversity, &inputs[0])?,
             Operation::Rerank(reranker) => {
-                complete_reranker(reranker, &inputs, full_texts(wire.inputs()), self.spec)
+                self.named_fields.extend_from_slice(&reranker.fields);
+                complete_reranker(reranker, &inputs, full_texts(&draft.inputs), self.spec)
                     .map_err(|violation| violation.with_prefix(format!("{path}.rerank.by")))?
             }
             // Each filter is valid, but together they can be too large.
@@ -187,7 +217,7 @@ impl<'a> QueryReader<'a> {
             inputs,
             filters: lineage.filters,
             limit,
-            threshold: wire.score_threshold,
+            threshold: draft.score_threshold,
         };
         self.hits +=
             (stage.lists_per_hit() - 1) * stage.inputs.iter().map(|input| input.limit).sum::<usize>();
@@ -199,16 +229,17 @@ impl<'a> QueryReader<'a> {
     /// inputs.
     fn common_fields(
         &mut self,
-        wire: &v1::QueryStage,
+        draft: &StageDraft,
+        filter: Option<&Arc<Filter>>,
         ancestors: &Ancestors,
     ) -> Result<(usize, Ancestors), Violation> {
         self.stages += 1;
         check_max("", "stages in the query", QUERY_STAGES_MAX, self.stages)?;
         check_max("", "levels of stages", QUERY_DEPTH_MAX, ancestors.count + 1)?;
-        check_threshold(wire.score_threshold)?;
+        check_threshold(draft.score_threshold)?;
         let is_input = ancestors.count > 0;
         let limit =
-            checked_limit(wire.limit.unwrap_or(if is_input { INPUT_LIMIT_DEFAULT } else { LIMIT_DEFAULT }))?;
+            checked_limit(draft.limit.unwrap_or(if is_input { INPUT_LIMIT_DEFAULT } else { LIMIT_DEFAULT }))?;
         self.hits += if is_input { limit } else { 0 };
         check_max("limit", "hits of all inputs", QUERY_HITS_MAX, self.hits)?;
         self.inherited_bytes += ancestors.filter_bytes;
@@ -219,14 +250,20 @@ impl<'a> QueryReader<'a> {
             self.inherited_bytes,
         )?;
         let mut lineage = Ancestors { count: ancestors.count + 1, ..ancestors.clone() };
-        if let Some(filter) = &wire.filter {
-            lineage.filters.push(Arc::new(self.filter(filter)?));
-            lineage.filter_bytes += filter.encoded_len();
+        lineage.filters.extend(self.filter(filter)?);
+        if let Some(filter) = filter.filter(|_| !draft.inputs.is_empty()) {
+            lineage.filter_bytes += filter_to_wire(filter).encoded_len();
         }
         Ok((limit, lineage))
     }
 
-    fn operation(&mut self, kind: &Kind, path: &str, ancestors: &Ancestors) -> Result<Operation, Violation> {
+    fn operation(
+        &mut self,
+        draft: &StageDraft,
+        kind: &Kind,
+        path: &str,
+        ancestors: &Ancestors,
+    ) -> Result<Operation, Violation> {
         Ok(match kind {
             Kind::Source(v1::Source { kind: Some(v1::source::Kind::Text(text)) }) if ancestors.count > 0 => {
                 return self
@@ -236,8 +273,7 @@ impl<'a> QueryReader<'a> {
             }
             Kind::Source(source) => Operation::Source(self.source(Some(source), path, "source")?),
             Kind::Rescore(rescore) => {
-                let filter =
-                    rescore.filter.as_ref().map(|filter| self.filter(filter).map(Arc::new)).transpose();
+                let filter = self.filter(draft.late_filter.as_ref());
                 let filter = filter.map_err(|violation| violation.with_prefix("rescore"))?;
                 Operation::Rescore(self.source(rescore.by.as_ref(), path, "rescore.by")?, filter)
             }
@@ -245,8 +281,10 @@ impl<'a> QueryReader<'a> {
                 let reranker = reranker_from_wire(rerank.by.as_ref());
                 Operation::Rerank(reranker.map_err(|violation| violation.with_prefix("rerank.by"))?)
             }
-            Kind::Fuse(fuse) => Operation::Fuse(fusion_from_wire(fuse)?),
-            Kind::Formula(formula) => Operation::Formula(Arc::new(formula_from_wire(formula, self.spec)?)),
+            Kind::Fuse(fuse) => Operation::Fuse(fusion_from_wire(fuse, &draft.inputs)?),
+            Kind::Formula(formula) => {
+                Operation::Formula(Arc::new(formula_from_wire(formula, draft, self.spec)?))
+            }
             Kind::Diversify(diversify) => {
                 let diversity = diversity_from_wire(diversify, self.spec);
                 Operation::Diversify(diversity.map_err(|violation| violation.with_prefix("diversify"))?)
@@ -273,29 +311,26 @@ impl<'a> QueryReader<'a> {
             }
         };
         let mut source = source.map_err(|violation| violation.with_prefix(name))?;
+        if let Source::Scan(order) = &source {
+            self.named_fields.extend(order.fields().cloned());
+        }
         if let Source::Nearest(field, _) | Source::Examples(field, _) = &mut source {
             field.sums_squares = self.sums_squares && field.spec.can_sum_squares();
         }
         Ok(source)
     }
 
-    pub(super) fn filter(&self, wire: &v1::Filter) -> Result<Filter, Violation> {
-        let filter = filter_from_wire(wire.clone())?;
-        CompiledFilter::new(&filter, self.spec)?;
-        Ok(filter)
+    fn filter(&self, filter: Option<&Arc<Filter>>) -> Result<Option<Arc<Filter>>, Violation> {
+        filter.map(|filter| CompiledFilter::new(filter, self.spec).map(|_| filter.clone())).transpose()
     }
 
     /// Sets the filter for the statistics of the operations. At least one of them must use statistics.
-    pub(super) fn limit_statistics<'o>(
+    fn limit_statistics<'o>(
         &self,
-        wire: Option<&v1::Filter>,
+        filter: Option<&Arc<Filter>>,
         operations: impl IntoIterator<Item = &'o mut Operation>,
     ) -> Result<(), Violation> {
-        let Some(wire) = wire else { return Ok(()) };
-        let filter = Arc::new(self.filter(wire).map_err(|violation| Violation {
-            field: violation.field.replacen("filter", "statistics_filter", 1),
-            ..violation
-        })?);
+        let Some(filter) = self.filter(filter).map_err(in_statistics_filter)? else { return Ok(()) };
         let mut is_used = false;
         for operation in operations {
             let (Operation::Source(source) | Operation::Rescore(source, _)) = operation else { continue };
@@ -316,13 +351,13 @@ impl<'a> QueryReader<'a> {
     }
 
     /// Converts a full-text query, and adds warnings about the words that it ignores.
-    pub(super) fn text(&mut self, wire: &v1::TextQuery) -> Result<Source, Violation> {
+    fn text(&mut self, wire: &v1::TextQuery) -> Result<Source, Violation> {
         Ok(self.add_text(text_query_from_wire(wire, self.spec, false)?))
     }
 
     /// Like [`QueryReader::text`], for an input of another stage. A text without words finds no records
     /// instead of failing the query, because it is usually the input of a user.
-    pub(super) fn text_input(&mut self, wire: &v1::TextQuery) -> Result<Source, Violation> {
+    fn text_input(&mut self, wire: &v1::TextQuery) -> Result<Source, Violation> {
         Ok(self.add_text(text_query_from_wire(wire, self.spec, true)?))
     }
 
@@ -340,47 +375,32 @@ impl<'a> QueryReader<'a> {
     }
 }
 
-/// Returns the inputs of a stage, each with its path below the stage.
-fn inputs_of(kind: &Kind) -> Result<Vec<(String, &v1::QueryStage)>, Violation> {
-    let (name, inputs) = match kind {
-        Kind::Source(_) => return Ok(Vec::new()),
-        Kind::Diversify(diversify) => {
-            let input =
-                diversify.input.as_deref().ok_or_else(|| Violation::new("diversify.input", "is missing"))?;
-            return Ok(vec![("diversify.input".to_owned(), input)]);
-        }
-        Kind::Fuse(fuse) => ("fuse.inputs", &fuse.inputs),
-        Kind::Formula(formula) => ("formula.inputs", &formula.inputs),
-        Kind::Rescore(rescore) => ("rescore.inputs", &rescore.inputs),
-        Kind::Rerank(rerank) => ("rerank.inputs", &rerank.inputs),
-    };
-    if !(1..=STAGE_INPUTS_MAX).contains(&inputs.len()) {
-        return Err(Violation::range(name, 1, format!("{STAGE_INPUTS_MAX} stages"), inputs.len()));
-    }
-    Ok(inputs.iter().enumerate().map(|(index, input)| (format!("{name}[{index}]"), input)).collect())
+/// Converts the path in the violation of a filter to that of the field `statistics_filter`.
+pub fn in_statistics_filter(violation: Violation) -> Violation {
+    Violation { field: violation.field.replacen("filter", "statistics_filter", 1), ..violation }
 }
 
 /// Returns the filter that excludes the examples of a source, if it has any.
-pub(super) fn without_examples(source: &Source) -> Option<Arc<Filter>> {
+fn without_examples(source: &Source) -> Option<Arc<Filter>> {
     let keys = source.excluded();
     (!keys.is_empty()).then(|| Arc::new(Filter::Not(Box::new(Filter::Keys(keys)))))
 }
 
-pub(super) fn checked_limit(limit: u32) -> Result<usize, Violation> {
+fn checked_limit(limit: u32) -> Result<usize, Violation> {
     match limit {
         1..=LIMIT_MAX => Ok(limit as usize),
         _ => Err(Violation::range("limit", 1, LIMIT_MAX, limit)),
     }
 }
 
-pub(super) fn check_threshold(threshold: Option<f32>) -> Result<(), Violation> {
+fn check_threshold(threshold: Option<f32>) -> Result<(), Violation> {
     if threshold.is_some_and(f32::is_nan) {
         return Err(Violation::new("score_threshold", "is NaN, but must be a number"));
     }
     Ok(())
 }
 
-pub(super) fn offset_page(offset: u32, limit: usize) -> Result<Page, Violation> {
+fn offset_page(offset: u32, limit: usize) -> Result<Page, Violation> {
     let end = u64::from(offset) + limit as u64;
     if end > u64::from(LIMIT_MAX) {
         return Err(Violation::range("offset + limit", 1, LIMIT_MAX, end));
@@ -388,11 +408,7 @@ pub(super) fn offset_page(offset: u32, limit: usize) -> Result<Page, Violation> 
     Ok(Page::Offset(offset as usize))
 }
 
-pub(super) fn grouped_page(
-    wire: &v1::Grouping,
-    limit: usize,
-    spec: &CollectionSpec,
-) -> Result<Page, Violation> {
+fn grouped_page(wire: &v1::Grouping, limit: usize, spec: &CollectionSpec) -> Result<Page, Violation> {
     let by = GroupBy::new(&wire.field, spec)?;
     let size = group_size(wire.size, limit as u32)?;
     let hits = (u64::from(wire.offset) + limit as u64) * u64::from(size);
@@ -408,7 +424,7 @@ pub(super) fn grouped_page(
     }))
 }
 
-fn fusion_from_wire(fuse: &v1::Fuse) -> Result<Fusion, Violation> {
+fn fusion_from_wire(fuse: &v1::Fuse, inputs: &[StageDraft]) -> Result<Fusion, Violation> {
     let (method, location, weights) = match &fuse.method {
         None => (FusionMethod::Rank(RANK_CONSTANT_DEFAULT), "", &[][..]),
         Some(Method::Distribution(_)) => (FusionMethod::Distribution, "", &[][..]),
@@ -421,7 +437,7 @@ fn fusion_from_wire(fuse: &v1::Fuse) -> Result<Fusion, Violation> {
             (FusionMethod::Weighted, "fuse.weighted.weights", &weighted.weights[..])
         }
     };
-    let count = fuse.inputs.len();
+    let count = inputs.len();
     if !weights.is_empty() && weights.len() != count {
         let reason = format!("must contain one weight for each of {count} inputs, got {}", weights.len());
         return Err(Violation::new(location, reason));
@@ -438,24 +454,28 @@ fn fusion_from_wire(fuse: &v1::Fuse) -> Result<Fusion, Violation> {
     let weights =
         (0..count).map(|index| weights.get(index).map_or(1.0, |weight| f64::from(*weight))).collect();
     let can_grow =
-        fuse.inputs.iter().all(|input| input.limit.is_none() && matches!(input.kind, Some(Kind::Source(_))));
+        inputs.iter().all(|input| input.limit.is_none() && matches!(input.kind, Some(Kind::Source(_))));
     Ok(Fusion { method, weights, can_grow })
 }
 
-fn formula_from_wire(wire: &v1::Formula, spec: &CollectionSpec) -> Result<Formula, Violation> {
-    check_max("formula.conditions", "conditions", FORMULA_CONDITIONS_MAX, wire.conditions.len())?;
+fn formula_from_wire(
+    wire: &v1::Formula,
+    draft: &StageDraft,
+    spec: &CollectionSpec,
+) -> Result<Formula, Violation> {
+    check_max("formula.conditions", "conditions", FORMULA_CONDITIONS_MAX, draft.conditions.len())?;
     let mut conditions = BTreeMap::new();
-    for (name, filter) in &wire.conditions {
+    for (name, filter) in &draft.conditions {
         let location = format!("formula.conditions[{name}]");
-        let filter = filter_from_wire(filter.clone()).and_then(|filter| CompiledFilter::new(&filter, spec));
-        let filter = filter.map_err(|violation| violation.with_prefix(&location))?;
+        let filter =
+            CompiledFilter::new(filter, spec).map_err(|violation| violation.with_prefix(&location))?;
         conditions.insert(name.clone(), Arc::new(filter));
     }
     let mut defaults = BTreeMap::new();
     for (name, value) in &wire.defaults {
         defaults.insert(name.clone(), value_from_wire("formula.defaults", value.clone())?);
     }
-    Ok(Formula { parsed: formula::parse(&wire.expression, wire.inputs.len(), &conditions)?, defaults })
+    Ok(Formula { parsed: formula::parse(&wire.expression, draft.inputs.len(), &conditions)?, defaults })
 }
 
 fn diversity_from_wire(wire: &v1::Diversify, spec: &CollectionSpec) -> Result<Diversity, Violation> {

@@ -6,17 +6,20 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue};
+use flotilla_model::action::{Change, Count, Scan};
+use flotilla_model::filter::Filter;
 use flotilla_model::record::Vector;
 use flotilla_proto::access::{Authenticator, AuthorizedCall, Caller, Right, Rights, check_port};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::passed::records_server::Records;
-use flotilla_proto::passed::search_server::Search;
 use flotilla_proto::v1::cluster_server::Cluster;
 use flotilla_proto::v1::collections_server::Collections;
 use flotilla_proto::{call_timeout, passed, v1};
 use flotilla_router::nodes::placement::PinnedPlacement;
-use flotilla_router::request::write_origin::WriteOrigin;
-use flotilla_router::{DeriveRequest, DerivedRecords, EmbedRequest, PublicApi, RequestSteps};
+use flotilla_router::{
+    Aggregate, DeriveRequest, DerivedRecords, EmbedRequest, PublicApi, QueryMessage, RecordRequest,
+    RequestSteps, SearchMessage, Write, WriteOutcome,
+};
 use tokio::time::Instant;
 use tonic::{Request, Status};
 
@@ -126,18 +129,15 @@ impl_calls! {
     summary = Cluster::summary, "flotilla.v1.Cluster/Summary", v1::SummaryRequest => v1::SummaryResponse;
     partitions = Cluster::partitions, "flotilla.v1.Cluster/Partitions", v1::PartitionsRequest => v1::PartitionsResponse;
     derive = PublicApi::derive, "flotilla.v1.Records/Upsert", DeriveRequest => DerivedRecords;
-    upsert = Records::upsert, "flotilla.v1.Records/Upsert", passed::UpsertRequest => v1::UpsertResponse, coverage;
     get = Records::get, "flotilla.v1.Records/Get", v1::GetRequest => passed::GetResponse, coverage;
-    delete = Records::delete, "flotilla.v1.Records/Delete", v1::DeleteRequest => v1::DeleteResponse, coverage;
-    patch = Records::patch, "flotilla.v1.Records/Patch", v1::PatchRequest => v1::PatchResponse, coverage;
-    scan = Records::scan, "flotilla.v1.Records/Scan", v1::ScanRequest => passed::ScanResponse, coverage;
-    count = Records::count, "flotilla.v1.Records/Count", v1::CountRequest => v1::CountResponse, coverage;
-    aggregate = Records::aggregate, "flotilla.v1.Records/Aggregate",
-        v1::AggregateRequest => v1::AggregateResponse, coverage;
-    search = Search::search, "flotilla.v1.Search/Search", v1::SearchRequest => passed::SearchResponse, coverage;
-    query = Search::query, "flotilla.v1.Search/Query", v1::QueryRequest => passed::SearchResponse, coverage;
-    search_batch = Search::search_batch, "flotilla.v1.Search/SearchBatch",
-        v1::SearchBatchRequest => passed::SearchBatchResponse;
+    scan = PublicApi::run_scan, "flotilla.v1.Records/Scan", RecordRequest<Scan> => passed::ScanResponse, coverage;
+    count = PublicApi::run_count, "flotilla.v1.Records/Count", RecordRequest<Count> => v1::CountResponse, coverage;
+    aggregate = PublicApi::run_aggregate, "flotilla.v1.Records/Aggregate",
+        RecordRequest<Aggregate> => v1::AggregateResponse, coverage;
+    search = PublicApi::run_search, "flotilla.v1.Search/Search", SearchMessage => passed::SearchResponse, coverage;
+    query = PublicApi::run_query, "flotilla.v1.Search/Query", QueryMessage => passed::SearchResponse, coverage;
+    search_batch = PublicApi::run_batch, "flotilla.v1.Search/SearchBatch",
+        Vec<SearchMessage> => passed::SearchBatchResponse;
 }
 
 impl Backend {
@@ -152,20 +152,22 @@ impl Backend {
 
     /// Sends one of the writes of a request. After the first one, retries while the nodes are behind, because
     /// the request would otherwise stop halfway. All these writes are idempotent.
-    pub(crate) async fn write<'a, M: Clone, T, F>(
-        &'a self,
-        message: M,
-        send: impl Fn(&'a Backend, M) -> F,
-    ) -> Result<T, Failure>
-    where
-        F: Future<Output = Result<T, Failure>>,
-    {
+    pub(crate) async fn write(
+        &self,
+        collection: &str,
+        filter: Option<Arc<Filter>>,
+        change: Change,
+    ) -> Result<WriteOutcome, Failure> {
+        // Qdrant stores zero vectors, and the request has computed its vectors before its first write.
+        let write = Write { allows_zero_vectors: true, has_computed_vectors: true, ..Write::new(change) };
+        let message =
+            RecordRequest::new(collection, filter, Write { embed_until: self.embed_until(), ..write });
         if self.first_write.get().is_none() {
-            return send(self, message).await.inspect(|_| _ = self.first_write.set(Instant::now()));
+            return self.write_once(message).await.inspect(|_| _ = self.first_write.set(Instant::now()));
         }
         let mut retries = 0;
         loop {
-            let mut failure = match send(self, message.clone()).await {
+            let mut failure = match self.write_once(message.clone()).await {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
@@ -181,6 +183,26 @@ impl Backend {
             }
             retries += 1;
         }
+    }
+
+    async fn write_once(&self, message: RecordRequest<Write>) -> Result<WriteOutcome, Failure> {
+        let method = match message.action.change {
+            Change::Upsert { .. } => "flotilla.v1.Records/Upsert",
+            Change::Delete(_) | Change::DeleteMatching => "flotilla.v1.Records/Delete",
+            Change::Patch(_) | Change::PatchMatching(_) => "flotilla.v1.Records/Patch",
+        };
+        let outcome = self.api.run_write(self.request(method, message)?).await?.into_inner();
+        self.coverage.set(outcome.coverage.as_ref());
+        Ok(outcome)
+    }
+
+    /// Returns the number of records that match.
+    pub(crate) async fn count_matches(
+        &self,
+        collection: &str,
+        filter: Option<Arc<Filter>>,
+    ) -> Result<u64, Failure> {
+        Ok(self.count(RecordRequest::new(collection, filter, Count)).await?.count)
     }
 
     /// Computes the vectors of texts. Requires the right for the search or the write that uses them.
@@ -239,7 +261,6 @@ impl Backend {
             request.extensions_mut().insert(call);
         }
         request.extensions_mut().insert(self.steps.clone());
-        request.extensions_mut().insert(WriteOrigin::QdrantApi { embed_until: self.embed_until() });
         Ok(request)
     }
 }

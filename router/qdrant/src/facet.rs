@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use flotilla_model::limits::TERMS_MAX;
 use flotilla_proto::v1;
 use flotilla_proto::v1::{aggregation, aggregation_result, value};
+use flotilla_router::{Aggregate, RecordRequest};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -55,20 +56,10 @@ pub(crate) async fn facet(mut call: RestCall) -> Result<Answer, Failure> {
             kind: Some(aggregation::Kind::Terms(terms)),
             ..Default::default()
         };
-        let aggregate = v1::AggregateRequest {
-            collection: collection.name.clone(),
-            filter: filter.clone(),
-            aggregations: BTreeMap::from([(VALUES.to_owned(), values)]),
-            read: None,
-        };
-        let buckets = match call
-            .backend
-            .aggregate(aggregate)
-            .await?
-            .results
-            .remove(VALUES)
-            .and_then(|result| result.kind)
-        {
+        let aggregate = Aggregate(BTreeMap::from([(VALUES.to_owned(), values)]));
+        let request = RecordRequest::new(&collection.name, filter.clone(), aggregate);
+        let result = call.backend.aggregate(request).await?.results.remove(VALUES);
+        let buckets = match result.and_then(|result| result.kind) {
             Some(aggregation_result::Kind::Buckets(buckets)) => buckets.buckets,
             _ => Vec::new(),
         };

@@ -17,12 +17,13 @@ mod indexed_paths;
 use std::fmt;
 use std::marker::PhantomData;
 use std::num::NonZeroU32;
+use std::sync::Arc;
 
+use flotilla_model::filter::{Filter, KeySlice};
 use flotilla_model::limits::FILTER_VALUES_MAX;
 use flotilla_model::parse_memory;
+use flotilla_model::record::Key;
 use flotilla_model::schema::CollectionSpec;
-use flotilla_proto::v1;
-use flotilla_proto::v1::filter::Kind;
 use serde::de::value::{MapAccessDeserializer, StrDeserializer};
 use serde::de::{DeserializeSeed, Error as _, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
@@ -120,18 +121,18 @@ impl ConditionScope<'_> {
 
 impl FilterJson {
     /// Converts the filter. Returns `None` if it is always true.
-    pub(crate) fn convert(self, spec: &CollectionSpec) -> Result<Option<v1::Filter>, Failure> {
+    pub(crate) fn convert(self, spec: &CollectionSpec) -> Result<Option<Arc<Filter>>, Failure> {
         let _memory = ListMemory::limit();
         let parts = self.parts(ConditionScope { spec, list: None, is_negated: false })?;
-        Ok(if parts.is_empty() { None } else { Some(all(parts)) })
+        Ok(if parts.is_empty() { None } else { Some(all(parts).into()) })
     }
 
-    fn parts(self, scope: ConditionScope<'_>) -> Result<Vec<v1::Filter>, Failure> {
+    fn parts(self, scope: ConditionScope<'_>) -> Result<Vec<Filter>, Failure> {
         let mut parts = Vec::new();
         for condition in convert_all(scope, self.must)? {
-            match condition.kind {
-                Some(Kind::All(list)) if !list.filters.is_empty() => parts.extend(list.filters),
-                kind => parts.push(v1::Filter { kind }),
+            match condition {
+                Filter::All(inner) if !inner.is_empty() => parts.extend(inner),
+                other => parts.push(other),
             }
         }
         let should = merge_alternatives(convert_all(scope, self.should)?, scope.spec);
@@ -143,8 +144,7 @@ impl FilterJson {
         if let Some(MinShould { conditions, min_count }) = self.min_should {
             let count =
                 u32::try_from(at_least("filter.min_should.min_count", min_count, 1)?).unwrap_or(u32::MAX);
-            let filters = convert_all(scope, Some(conditions))?;
-            parts.push(filter(Kind::AtLeast(v1::filter::AtLeast { count, filters })));
+            parts.push(Filter::AtLeast(count, convert_all(scope, Some(conditions))?));
         }
         Ok(parts)
     }
@@ -153,7 +153,7 @@ impl FilterJson {
 fn convert_all(
     scope: ConditionScope<'_>,
     conditions: Option<OneOrMany<Condition>>,
-) -> Result<Vec<v1::Filter>, Failure> {
+) -> Result<Vec<Filter>, Failure> {
     let conditions = conditions.map_or_else(Vec::new, |conditions| conditions.0);
     conditions.into_iter().map(|condition| condition.convert(scope)).collect()
 }
@@ -237,15 +237,18 @@ impl Condition {
         ]
     }
 
-    fn convert(self, scope: ConditionScope<'_>) -> Result<v1::Filter, Failure> {
+    fn convert(self, scope: ConditionScope<'_>) -> Result<Filter, Failure> {
         // All kinds but one would be ignored.
         if has_several(&self.kinds()) {
             let reason = "an object in a filter has one kind of condition: use one object for each of them";
             return Err(Failure::bad_input(reason));
         }
         if let Some(ids) = self.has_id {
-            let stored: Vec<v1::Key> = ids.0.iter().map(PointId::to_wire).collect();
-            return Ok(any(stored.chunks(FILTER_VALUES_MAX).map(|chunk| keys(chunk.to_vec())).collect()));
+            let stored: Vec<Key> = ids.0.into_iter().map(|id| id.0).collect();
+            return Ok(any(stored
+                .chunks(FILTER_VALUES_MAX)
+                .map(|chunk| Filter::Keys(chunk.to_vec()))
+                .collect()));
         }
         if let Some(nested) = self.nested {
             return nested.convert(scope);
@@ -253,11 +256,11 @@ impl Condition {
         if let Some(name) = self.has_vector {
             let name = stored_vector(&name).into_owned();
             let exists = scope.spec.vectors.contains_key(&name);
-            return Ok(if exists { has_vector(name) } else { any(Vec::new()) });
+            return Ok(if exists { Filter::HasVector(name) } else { any(Vec::new()) });
         }
         if let Some(IdSlice { index, total }) = self.slice {
             in_range("filter.slice.index", index, 0, total.get() - 1)?;
-            return Ok(filter(Kind::Slice(v1::filter::Slice { index, total: total.get() })));
+            return Ok(Filter::Slice(KeySlice { index, total: total.get() }));
         }
         let tests = FieldTests {
             r#match: self.r#match.map(MeteredBox::into_inner),
@@ -283,16 +286,11 @@ impl Condition {
 }
 
 impl Nested {
-    fn convert(self, scope: ConditionScope<'_>) -> Result<v1::Filter, Failure> {
+    fn convert(self, scope: ConditionScope<'_>) -> Result<Filter, Failure> {
         let path = ExactPath::new(scope.list, &self.key)?;
         let parts = self.filter.parts(ConditionScope { list: Some(&path.dotted), ..scope })?;
         Ok(path.any_object(all(parts)))
     }
-}
-
-/// The record has the vector with this stored name.
-pub(crate) fn has_vector(name: String) -> v1::Filter {
-    filter(Kind::HasVector(v1::filter::HasVector { name }))
 }
 
 /// Whether more than one of the members is present.
@@ -300,55 +298,32 @@ fn has_several(is_present: &[bool]) -> bool {
     is_present.iter().filter(|is_present| **is_present).count() > 1
 }
 
-fn filter(kind: Kind) -> v1::Filter {
-    v1::Filter { kind: Some(kind) }
-}
-
 /// All conditions hold.
-pub(crate) fn all(mut filters: Vec<v1::Filter>) -> v1::Filter {
-    match filters.len() {
-        1 => filters.remove(0),
-        _ => filter(Kind::All(v1::filter::List { filters })),
-    }
+pub(crate) fn all(mut filters: Vec<Filter>) -> Filter {
+    if filters.len() == 1 { filters.remove(0) } else { Filter::All(filters) }
 }
 
 /// Adds a condition to a filter.
-pub(crate) fn restricted(filter: Option<v1::Filter>, condition: v1::Filter) -> Option<v1::Filter> {
-    Some(all(filter.into_iter().chain([condition]).collect()))
-}
-
-/// The key is one of these, at most [`FILTER_VALUES_MAX`].
-pub(crate) fn keys(keys: Vec<v1::Key>) -> v1::Filter {
-    filter(Kind::Keys(v1::filter::Keys { keys }))
+pub(crate) fn restricted(filter: Option<Arc<Filter>>, condition: Filter) -> Option<Arc<Filter>> {
+    Some(all(filter.map(Arc::unwrap_or_clone).into_iter().chain([condition]).collect()).into())
 }
 
 /// One of the conditions holds. False for an empty list.
-pub(crate) fn any(mut filters: Vec<v1::Filter>) -> v1::Filter {
-    match filters.len() {
-        1 => filters.remove(0),
-        _ => filter(Kind::Any(v1::filter::List { filters })),
-    }
+pub(crate) fn any(mut filters: Vec<Filter>) -> Filter {
+    if filters.len() == 1 { filters.remove(0) } else { Filter::Any(filters) }
 }
 
 /// Returns the number of conditions that the filter combines, at all levels.
-pub(crate) fn condition_count(filter: &v1::Filter) -> usize {
-    match &filter.kind {
-        Some(Kind::All(list) | Kind::Any(list)) => list.filters.iter().map(count_with_parts).sum(),
-        Some(Kind::AtLeast(at_least)) => at_least.filters.iter().map(count_with_parts).sum(),
-        Some(Kind::Element(element)) => element.filter.as_deref().map_or(0, count_with_parts),
-        Some(Kind::ValueAt(test)) => test.filter.as_deref().map_or(0, condition_count),
-        Some(Kind::Not(part)) => count_with_parts(part),
-        _ => 0,
+pub(crate) fn condition_count(filter: &Filter) -> usize {
+    match filter {
+        Filter::ValueAt(_, test) => condition_count(test),
+        _ => filter.parts().iter().map(|part| 1 + condition_count(part)).sum(),
     }
 }
 
-fn count_with_parts(part: &v1::Filter) -> usize {
-    1 + condition_count(part)
-}
-
 /// The condition does not hold.
-pub(crate) fn not(condition: v1::Filter) -> v1::Filter {
-    filter(Kind::Not(Box::new(condition)))
+pub(crate) fn not(condition: Filter) -> Filter {
+    Filter::Not(Box::new(condition))
 }
 
 /// A value, or a list of values.

@@ -2,8 +2,10 @@
 //! size takes little memory.
 
 use bytes::Bytes;
+use flotilla_model::action::Scan;
 use flotilla_proto::convert::decode_key;
-use flotilla_proto::{passed, v1};
+use flotilla_proto::passed;
+use flotilla_router::RecordRequest;
 
 use crate::answer::{Answer, ResultWriter, check_result_size};
 use crate::backend::Backend;
@@ -19,23 +21,23 @@ const PAGE_RECORDS: usize = 1_000;
 /// The pages of a scan.
 pub(crate) struct RecordPages {
     backend: Backend,
-    request: v1::ScanRequest,
+    request: RecordRequest<Scan>,
     /// Whether the last page was read.
     pub(crate) is_finished: bool,
 }
 
 impl RecordPages {
     /// Starts at the position in `request`.
-    pub(crate) fn new(backend: Backend, request: v1::ScanRequest) -> RecordPages {
+    pub(crate) fn new(backend: Backend, request: RecordRequest<Scan>) -> RecordPages {
         RecordPages { backend, request, is_finished: false }
     }
 
     /// Returns the next records, `wanted` at most. A page can have fewer records although others follow.
     pub(crate) async fn next(&mut self, wanted: usize) -> Result<Vec<Bytes>, Failure> {
-        self.request.limit = u32::try_from(wanted.clamp(1, PAGE_RECORDS)).unwrap_or(1);
+        self.request.action.limit = u32::try_from(wanted.clamp(1, PAGE_RECORDS)).unwrap_or(1);
         let page = self.backend.scan(self.request.clone()).await?;
         self.is_finished = page.next.is_empty();
-        self.request.next = page.next;
+        self.request.action.next = page.next;
         Ok(page.records)
     }
 }

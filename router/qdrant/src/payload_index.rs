@@ -4,11 +4,14 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_model::action::Count;
 use flotilla_model::filter::{Bounds, Filter};
 use flotilla_model::fulltext::QdrantRules;
 use flotilla_model::schema::{AnnotationSubject, CollectionSpec, FieldType};
-use flotilla_proto::convert::{fields_to_wire, filter_to_wire};
+use flotilla_proto::convert::fields_to_wire;
 use flotilla_proto::v1;
+use flotilla_router::RecordRequest;
+use flotilla_router::nodes::read_options::ReadOptions;
 use futures::future::try_join_all;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -130,14 +133,13 @@ pub(crate) async fn describe_all(
         if let Some(backend) = backend.filter(|_| points > 0) {
             for (path, kind) in fields {
                 // Like the status, the counts need no quorum.
-                let read =
-                    Some(v1::ReadOptions { consistency: v1::Consistency::Any.into(), ..Default::default() });
-                let filter = Some(filter_to_wire(&indexed_points((*path).clone(), kind, points)));
-                calls.push(backend.count(v1::CountRequest {
-                    collection: collection.name.clone(),
-                    filter,
-                    read,
-                }));
+                let mut read = ReadOptions::best_effort();
+                read.allows_partial = false;
+                let filter = Some(indexed_points((*path).clone(), kind, points).into());
+                calls.push(
+                    backend
+                        .count(RecordRequest { read, ..RecordRequest::new(&collection.name, filter, Count) }),
+                );
             }
         }
         let mut counts = try_join_all(calls).await?.into_iter();

@@ -102,7 +102,6 @@ pub(crate) async fn count(mut call: RestCall) -> Result<Answer, Failure> {
     let request: CountRequest = call.json().await?;
     call.admit_read(&collection, request.filter.as_ref(), None)?;
     let filter = request.filter.unwrap_or_default().convert(&collection)?;
-    let request = v1::CountRequest { collection: collection.name.clone(), filter, read: None };
-    let count = call.backend.count(request).await?.count;
+    let count = call.backend.count_matches(&collection.name, filter).await?;
     Answer::json(&json!({"count": count}))
 }

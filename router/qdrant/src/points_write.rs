@@ -8,7 +8,6 @@ mod operation;
 use std::marker::PhantomData;
 
 use flotilla_model::payload_change::PayloadChange;
-use flotilla_proto::v1;
 use serde::de::DeserializeOwned;
 
 use self::encoder::UpsertSeed;
@@ -116,10 +115,8 @@ async fn admit(call: &RestCall, collection: &TargetCollection, writes: &[PointWr
                 Target::Ids(ids) => ids.len(),
                 Target::Filter(_) if collection.strict_mode.write_rate_limit.is_none() => 1,
                 Target::Filter(filter) => {
-                    let filter = Some(filter.clone());
-                    let request =
-                        v1::CountRequest { collection: collection.name.clone(), filter, read: None };
-                    Box::pin(call.backend.count(request)).await?.count.max(1) as usize
+                    Box::pin(call.backend.count_matches(&collection.name, Some(filter.clone()))).await?.max(1)
+                        as usize
                 }
             },
         };

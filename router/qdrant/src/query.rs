@@ -252,7 +252,7 @@ async fn run_group(
             searches.push(std::mem::take(&mut **request));
         }
     }
-    let responses = reader.backend.search_batch(v1::SearchBatchRequest { searches }).await?.responses;
+    let responses = reader.backend.search_batch(searches).await?.responses;
     let results = plans.into_iter().zip(responses).map(|(plan, mut response)| {
         response
             .coverage
@@ -272,7 +272,7 @@ fn split_queries(plans: Vec<QueryPlan<'_>>) -> Vec<Vec<QueryPlan<'_>>> {
     let mut hits: u32 = 0;
     for plan in plans {
         let limit = match &plan.call {
-            PlannedCall::Search(request) => request.limit.unwrap_or(0),
+            PlannedCall::Search(request) => request.options.limit.unwrap_or(0),
             _ => u32::MAX,
         };
         hits = hits.saturating_add(limit);

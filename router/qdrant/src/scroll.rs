@@ -1,10 +1,14 @@
 //! Scrolls: points by id, or by the value of a field.
 
+use std::sync::Arc;
+
+use flotilla_model::action::{RecordContent, Scan};
 use flotilla_model::aggregate::time_value;
+use flotilla_model::filter::{Bounds, Filter};
+use flotilla_model::query::ScanOrder;
 use flotilla_model::record::Value;
 use flotilla_model::schema::{FieldType, datetime_text_micros};
-use flotilla_proto::convert::value_to_wire;
-use flotilla_proto::v1;
+use flotilla_router::RecordRequest;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
@@ -75,7 +79,7 @@ pub(crate) async fn scroll(mut call: RestCall) -> Result<Answer, Failure> {
         return PointList::new(RecordPages::new(call.backend, scan), selection, options).answer().await;
     }
     let mut scan = scan_request(&collection, filter, &selection)?;
-    scan.from_key = request.offset.as_ref().map(PointId::to_wire);
+    scan.action.from_key = request.offset.map(|id| id.0);
     let options = ListOptions { limit, next_offset: NextOffset::Id, ..ListOptions::default() };
     PointList::new(RecordPages::new(call.backend, scan), selection, options).answer().await
 }
@@ -83,27 +87,21 @@ pub(crate) async fn scroll(mut call: RestCall) -> Result<Answer, Failure> {
 /// Returns the request for the selected parts of all records that match, by key.
 pub(crate) fn scan_request(
     collection: &TargetCollection,
-    filter: Option<v1::Filter>,
+    filter: Option<Arc<Filter>>,
     selection: &Selection,
-) -> Result<v1::ScanRequest, Failure> {
+) -> Result<RecordRequest<Scan>, Failure> {
     let (with_payload, fields) = selection.payload_request()?;
-    Ok(v1::ScanRequest {
-        collection: collection.name.clone(),
-        filter,
-        with_payload,
-        fields,
-        with_vectors: selection.needs_vectors(),
-        ..Default::default()
-    })
+    let content = RecordContent { with_payload, with_vectors: selection.needs_vectors(), fields };
+    Ok(RecordRequest::new(&collection.name, filter, Scan { content, ..Scan::default() }))
 }
 
 /// Returns the request for the records that match and have a number or a datetime in the field, sorted by it.
 pub(crate) fn ordered_scan(
     collection: &TargetCollection,
-    filter: Option<v1::Filter>,
+    filter: Option<Arc<Filter>>,
     selection: Selection,
     order_by: OrderBy,
-) -> Result<(v1::ScanRequest, Selection), Failure> {
+) -> Result<(RecordRequest<Scan>, Selection), Failure> {
     let (key, direction, start_from) = match order_by {
         OrderBy::Key(key) => (key, None, None),
         OrderBy::Directed { key, direction, start_from } => (key, direction, start_from),
@@ -126,20 +124,16 @@ pub(crate) fn ordered_scan(
     let order = OrderField { path: path.clone(), is_descending, has_datetimes, start: None };
     let start = start_from.map(|start| start_value(&order, &start)).transpose()?;
     let with_value = match &start {
-        Some(start) => Some(from_start(&order, start)),
+        Some(start) => Some(from_start(&order, start).into()),
         None => with_any_value(collection, &key, has_datetimes)?,
     };
-    let filters = filter.into_iter().chain(with_value).collect();
+    let filters = filter.into_iter().chain(with_value).map(Arc::unwrap_or_clone).collect();
     // Booleans and texts in a list must not determine its position among numbers.
     let first_number = if is_descending { f64::MAX } else { f64::MIN };
     let order_from = start.clone().or_else(|| (!has_datetimes).then_some(Value::Float(first_number)));
     let selection = selection.ordered_by(OrderField { start, ..order });
-    let scan = v1::ScanRequest {
-        order_by: path,
-        descending: is_descending,
-        order_from: order_from.as_ref().map(value_to_wire),
-        ..scan_request(collection, Some(all(filters)), &selection)?
-    };
+    let mut scan = scan_request(collection, Some(all(filters).into()), &selection)?;
+    scan.action.order = ScanOrder { field: path, is_descending, start: order_from, then_by: Vec::new() };
     Ok((scan, selection))
 }
 
@@ -148,7 +142,7 @@ fn with_any_value(
     collection: &TargetCollection,
     key: &JsonPath,
     has_datetimes: bool,
-) -> Result<Option<v1::Filter>, Failure> {
+) -> Result<Option<Arc<Filter>>, Failure> {
     let number = json!({"key": key.to_string(), "range": {}});
     let datetime = json!({"key": key.to_string(), "range": {"gte": "0001-01-01T00:00:00Z"}});
     let conditions = if has_datetimes { vec![datetime] } else { vec![number, datetime] };
@@ -156,10 +150,10 @@ fn with_any_value(
 }
 
 /// Returns the condition that the field has a value from `start` on.
-fn from_start(order: &OrderField, start: &Value) -> v1::Filter {
-    let mut range = v1::filter::Range { field: order.path.clone(), ..Default::default() };
-    *(if order.is_descending { &mut range.lte } else { &mut range.gte }) = Some(value_to_wire(start));
-    v1::Filter { kind: Some(v1::filter::Kind::Range(range)) }
+fn from_start(order: &OrderField, start: &Value) -> Filter {
+    let mut range = Bounds::default();
+    *(if order.is_descending { &mut range.lte } else { &mut range.gte }) = Some(start.clone());
+    Filter::Range(order.path.clone(), range)
 }
 
 /// Converts `start_from` to a value of the field.

@@ -3,6 +3,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use flotilla_model::filter::Filter;
 use flotilla_proto::access::Right;
 use flotilla_proto::v1;
 use prost_types::Timestamp;
@@ -92,10 +93,8 @@ async fn collection_report(backend: &Backend, listed: v1::Collection, level: u64
 async fn count_vectors(backend: &Backend, collection: &TargetCollection) -> Result<u64, Failure> {
     let mut count = 0;
     for name in collection.vectors.keys() {
-        let kind = v1::filter::Kind::HasVector(v1::filter::HasVector { name: name.clone() });
-        let filter = Some(v1::Filter { kind: Some(kind) });
-        let request = v1::CountRequest { collection: collection.name.clone(), filter, read: None };
-        count += backend.count(request).await?.count;
+        count +=
+            backend.count_matches(&collection.name, Some(Filter::HasVector(name.clone()).into())).await?;
     }
     Ok(count)
 }

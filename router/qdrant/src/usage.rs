@@ -82,8 +82,7 @@ impl UsageTracker {
         if bytes_max.or(mode.max_points_count).is_none() {
             return Ok(());
         }
-        let request = v1::CountRequest { collection: collection.name.clone(), ..Default::default() };
-        let points = backend.count(request).await?.count;
+        let points = backend.count_matches(&collection.name, None).await?;
         if let Some(max) = mode.max_points_count.filter(|max| points >= *max) {
             return Err(Failure::bad_request(&format!("Max points count limit of {max} reached!")));
         }
@@ -132,7 +131,7 @@ impl UsageTracker {
             with_vectors: true,
             ..Default::default()
         };
-        let hits = backend.search(request).await?.hits;
+        let hits = backend.search(request.into()).await?.hits;
         let mut size = PointSize::default();
         for hit in &hits {
             let record =

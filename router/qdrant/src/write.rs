@@ -5,15 +5,18 @@
 //! undo each other's changes.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use flotilla_model::action::{Change, PatchBatch, Scan, WriteMode};
+use flotilla_model::filter::Filter;
 use flotilla_model::limits::BATCH_MAX;
+use flotilla_model::patch::Patch;
 use flotilla_model::payload_change::{CONDITION_FAILED, PayloadChange};
-use flotilla_proto::convert::{
-    change_to_wire, decode_key, key_from_wire, key_to_wire, record_from_encoded, record_to_encoded,
-};
-use flotilla_proto::v1::{delete_request, patch_request};
-use flotilla_proto::{passed, v1};
+use flotilla_model::record::{Key, Vector};
+use flotilla_proto::convert::{decode_key, key_from_wire, record_from_encoded, record_to_encoded};
+use flotilla_proto::v1;
+use flotilla_router::RecordRequest;
 
 use crate::backend::Backend;
 use crate::failure::Failure;
@@ -34,7 +37,7 @@ const CHANGED_BYTES_MAX: usize = 8 << 20;
 pub(crate) enum Target {
     /// All must exist, unless they are deleted.
     Ids(Vec<PointId>),
-    Filter(v1::Filter),
+    Filter(Arc<Filter>),
 }
 
 /// A vector of a write that a model has yet to compute.
@@ -51,12 +54,12 @@ pub(crate) struct PointDocument {
 #[derive(Debug)]
 pub(crate) enum PointWrite {
     Upsert {
-        mode: v1::WriteMode,
+        mode: WriteMode,
         batches: Vec<RecordBatch>,
         /// In the order of the points.
         documents: Vec<PointDocument>,
         /// Existing points are only replaced if they match.
-        condition: Option<v1::Filter>,
+        condition: Option<Arc<Filter>>,
     },
     Delete(Target),
     ChangePayload {
@@ -66,10 +69,10 @@ pub(crate) enum PointWrite {
         batch_max: usize,
     },
     UpdateVectors {
-        patches: Vec<v1::Patch>,
+        patches: Vec<Patch>,
         documents: Vec<PointDocument>,
         /// Only the points that match are changed.
-        condition: Option<v1::Filter>,
+        condition: Option<Arc<Filter>>,
     },
     DeleteVectors {
         target: Target,
@@ -136,27 +139,21 @@ impl PointWrite {
                     backend.warn(warning);
                 }
                 for batch in batches {
-                    let request = passed::UpsertRequest {
-                        collection: collection.name.clone(),
-                        records: writer.without_dropped_vectors(batch.into_records()).await?,
-                        mode: mode.into(),
-                        condition: condition.clone(),
-                        ..Default::default()
-                    };
-                    backend.write(request, Backend::upsert).await?;
+                    let records = writer.without_dropped_vectors(batch.into_records()).await?;
+                    let change = Change::Upsert { records, mode, ttl_ms: 0 };
+                    backend.write(&collection.name, condition.clone(), change).await?;
                 }
                 Ok(())
             }
             PointWrite::Delete(target) => writer.delete(target).await,
             PointWrite::ChangePayload { target, change, batch_max } => {
-                let change =
-                    PointChange { payload: Some(change_to_wire(&change)), unset_vectors: Vec::new() };
+                let change = PointChange { payload: Some(change), unset_vectors: Vec::new() };
                 writer.change(target, &change, batch_max).await
             }
             PointWrite::UpdateVectors { patches, condition, .. } => {
                 for patches in split_patches(patches) {
-                    let list = v1::PatchList { patches, condition: condition.clone(), change: None };
-                    writer.patch(list).await?.into_iter().try_for_each(check_conflict)?;
+                    let batch = PatchBatch { patches, ..PatchBatch::default() };
+                    writer.patch(batch, condition.clone()).await?.into_iter().try_for_each(check_conflict)?;
                 }
                 Ok(())
             }
@@ -170,18 +167,14 @@ impl PointWrite {
 
 /// The same change for each point.
 struct PointChange {
-    payload: Option<v1::PayloadChange>,
+    payload: Option<PayloadChange>,
     unset_vectors: Vec<String>,
 }
 
 impl PointChange {
-    fn patches(&self, keys: impl Iterator<Item = v1::Key>, condition: Option<v1::Filter>) -> v1::PatchList {
-        let patches = keys.map(|key| v1::Patch {
-            key: Some(key),
-            unset_vectors: self.unset_vectors.clone(),
-            ..Default::default()
-        });
-        v1::PatchList { patches: patches.collect(), condition, change: self.payload.clone() }
+    fn patches(&self, keys: impl Iterator<Item = Key>) -> PatchBatch {
+        let patches = keys.map(|key| Patch { unset_vectors: self.unset_vectors.clone(), ..Patch::new(key) });
+        PatchBatch { patches: patches.collect(), change: self.payload.clone(), ..PatchBatch::default() }
     }
 }
 
@@ -211,20 +204,19 @@ impl PointWriter<'_> {
     }
 
     async fn delete(self, target: Target) -> Result<(), Failure> {
-        let targets = match target {
-            Target::Filter(filter) => vec![delete_request::Target::Filter(filter)],
-            Target::Ids(ids) => {
-                let lists = ids.chunks(BATCH_MAX).map(|ids| ids.iter().map(PointId::to_wire).collect());
-                lists.map(|keys| delete_request::Target::Keys(v1::KeyList { keys })).collect()
+        let name = &self.collection.name;
+        match target {
+            Target::Filter(filter) => {
+                self.backend.write(name, Some(filter), Change::DeleteMatching).await.map(drop)
             }
-        };
-        for target in targets {
-            let collection = self.collection.name.clone();
-            self.backend
-                .write(v1::DeleteRequest { collection, target: Some(target), request: None }, Backend::delete)
-                .await?;
+            Target::Ids(ids) => {
+                for ids in ids.chunks(BATCH_MAX) {
+                    let keys = ids.iter().map(|id| id.0.clone()).collect();
+                    self.backend.write(name, None, Change::Delete(keys)).await?;
+                }
+                Ok(())
+            }
         }
-        Ok(())
     }
 
     /// Changes the points, `batch_max` in each call.
@@ -232,23 +224,22 @@ impl PointWriter<'_> {
         match target {
             Target::Ids(ids) => {
                 for ids in ids.chunks(batch_max) {
-                    let list = change.patches(ids.iter().map(PointId::to_wire), None);
-                    self.patch(list).await?.into_iter().try_for_each(check_conflict)?;
+                    let list = change.patches(ids.iter().map(|id| id.0.clone()));
+                    self.patch(list, None).await?.into_iter().try_for_each(check_conflict)?;
                 }
             }
             // A patch by filter has a limited number of matches. The condition skips the points that no
             // longer match.
             Target::Filter(filter) => {
-                let collection = self.collection.name.clone();
-                let scan = v1::ScanRequest { collection, filter: Some(filter.clone()), ..Default::default() };
+                let scan = RecordRequest::new(&self.collection.name, Some(filter.clone()), Scan::default());
                 let mut pages = RecordPages::new(self.backend.clone(), scan);
                 while !pages.is_finished {
                     let records = pages.next(batch_max).await?;
                     let keys = records.iter().map(|record| decode_key("record", record));
                     let keys = keys.collect::<Result<Vec<_>, _>>().map_err(Failure::internal)?;
                     if !keys.is_empty() {
-                        let list = change.patches(keys.iter().map(key_to_wire), Some(filter.clone()));
-                        let conflicts = self.patch(list).await?;
+                        let conflicts =
+                            self.patch(change.patches(keys.into_iter()), Some(filter.clone())).await?;
                         conflicts
                             .into_iter()
                             .filter(|conflict| conflict.version != 0)
@@ -260,10 +251,12 @@ impl PointWriter<'_> {
         Ok(())
     }
 
-    async fn patch(self, list: v1::PatchList) -> Result<Vec<v1::Conflict>, Failure> {
-        let target = Some(patch_request::Target::Patches(list));
-        let request = v1::PatchRequest { collection: self.collection.name.clone(), target, request: None };
-        Ok(self.backend.write(request, Backend::patch).await?.conflicts)
+    async fn patch(
+        self,
+        batch: PatchBatch,
+        condition: Option<Arc<Filter>>,
+    ) -> Result<Vec<v1::Conflict>, Failure> {
+        Ok(self.backend.write(&self.collection.name, condition, Change::Patch(batch)).await?.conflicts)
     }
 }
 
@@ -278,11 +271,11 @@ fn check_conflict(conflict: v1::Conflict) -> Result<(), Failure> {
 }
 
 /// Splits patches with vectors into batches that fit into one message each.
-fn split_patches(patches: Vec<v1::Patch>) -> Vec<Vec<v1::Patch>> {
-    let mut batches: Vec<Vec<v1::Patch>> = Vec::new();
+fn split_patches(patches: Vec<Patch>) -> Vec<Vec<Patch>> {
+    let mut batches: Vec<Vec<Patch>> = Vec::new();
     let mut values = 0;
     for patch in patches {
-        let size: usize = patch.vectors.values().map(value_count).sum();
+        let size: usize = patch.vectors.values().map(Vector::value_count).sum();
         values += size;
         match batches.last_mut() {
             Some(batch) if batch.len() < BATCH_MAX && values <= MESSAGE_VALUES_MAX => batch.push(patch),
@@ -293,10 +286,6 @@ fn split_patches(patches: Vec<v1::Patch>) -> Vec<Vec<v1::Patch>> {
         }
     }
     batches
-}
-
-fn value_count(vector: &v1::Vector) -> usize {
-    vector.values.len() + vector.members.iter().map(|member| member.values.len()).sum::<usize>()
 }
 
 #[cfg(test)]
@@ -318,11 +307,11 @@ mod tests {
     #[test]
     fn patches_are_split_by_count_and_size() {
         let patch = |size: usize| {
-            let vector = v1::Vector { values: vec![1.0; size], ..Default::default() };
-            v1::Patch { vectors: BTreeMap::from([("v".to_owned(), vector)]), ..Default::default() }
+            let vector = Vector::Dense(vec![1.0; size]);
+            Patch { vectors: BTreeMap::from([("v".to_owned(), vector)]), ..Patch::new(1) }
         };
         let sizes =
-            |patches: Vec<v1::Patch>| -> Vec<usize> { split_patches(patches).iter().map(Vec::len).collect() };
+            |patches: Vec<Patch>| -> Vec<usize> { split_patches(patches).iter().map(Vec::len).collect() };
         assert_eq!(sizes(Vec::new()), Vec::<usize>::new());
         assert_eq!(sizes(vec![patch(1); BATCH_MAX + 1]), [BATCH_MAX, 1]);
         let half = MESSAGE_VALUES_MAX / 2;

@@ -1,6 +1,8 @@
 //! Aggregations over the records that match a filter. Each partition aggregates its own records, and the
 //! router merges the results.
 
+use std::collections::BTreeMap;
+
 use flotilla_model::aggregate::{NamedAggregation, PartialResult, ignored_values};
 use flotilla_port::budget::RequestAccount;
 use flotilla_proto::api_error::{ApiError, invalid};
@@ -13,35 +15,40 @@ use crate::Router;
 use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
 use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::CallError;
-use crate::nodes::read_options::ReadOptions;
 use crate::nodes::task::TimeSlice;
-use crate::records::read::check_filter;
+use crate::records::read::keys;
 use crate::request::read_context::ReadContext;
+use crate::request::record_request::{Action, RecordRequest};
 use crate::request::unknown_fields::RequestFields;
 
 /// A partial result, its decoded form and its part of the response together take about this multiple of its
 /// encoded size.
 pub(super) const RESULT_FACTOR: usize = 4;
 
+/// Aggregations by name. Their meaning depends on the schema, and the nodes receive them in this form.
+#[derive(Debug)]
+pub struct Aggregate(pub BTreeMap<String, v1::Aggregation>);
+
+impl Action for Aggregate {}
+
 /// Computes the aggregations of a request.
 pub async fn aggregate(
     router: &Router,
-    mut request: v1::AggregateRequest,
+    mut request: RecordRequest<Aggregate>,
     deadline: Deadline,
 ) -> Result<v1::AggregateResponse, Status> {
-    let options = ReadOptions::new(request.read.as_ref()).map_err(invalid)?;
-    crate::records::read::keys::convert_read(router, &mut request, &options, deadline).await?;
+    keys::convert_read(router, &mut request, deadline).await?;
     let mut placements = router.placement.sequence(&request.collection, deadline);
     loop {
         let placement = placements.next().await?;
-        check_filter(&placement, request.filter.as_ref())?;
+        request.check_filter(&placement.spec)?;
         let aggregations =
-            aggregations_from_wire(request.aggregations.clone(), &placement.spec).map_err(invalid)?;
-        let context = ReadContext { router, placement: &placement, options: &options, deadline };
+            aggregations_from_wire(request.action.0.clone(), &placement.spec).map_err(invalid)?;
+        let context = ReadContext { router, placement: &placement, options: &request.read, deadline };
         match attempt(context, &request, &aggregations).await {
             Ok(mut response) => {
-                let fields = RequestFields::of_filter(request.filter.as_ref());
-                let fields = fields.and_aggregations(&request.aggregations);
+                let fields = RequestFields::of_filter(request.filter.as_deref());
+                let fields = fields.and_aggregations(&request.action.0);
                 context.add_warnings(&mut response.coverage, fields).await;
                 return Ok(response);
             }
@@ -54,7 +61,7 @@ pub async fn aggregate(
 /// Makes one attempt, with one pinned placement.
 async fn attempt(
     context: ReadContext<'_>,
-    request: &v1::AggregateRequest,
+    request: &RecordRequest<Aggregate>,
     aggregations: &[NamedAggregation],
 ) -> Result<v1::AggregateResponse, CallError> {
     let partitions = &context.placement.partitions;
@@ -63,8 +70,8 @@ async fn attempt(
             context.call("aggregate", partition.id, |mut shard, call| {
                 let message = call.request(shard::AggregateRequest {
                     target: call.target(),
-                    filter: request.filter.clone(),
-                    aggregations: request.aggregations.clone(),
+                    filter: request.node_filter(),
+                    aggregations: request.action.0.clone(),
                     view: 0,
                 });
                 async move { shard.aggregate(message).await }

@@ -11,12 +11,9 @@
 //! the same record. If a hit has changed in the meantime, the attempt fails. The router never drops a hit
 //! silently.
 
-mod diversify;
 mod embed;
 mod examples;
 mod execution;
-mod formula;
-mod fuse;
 mod groups;
 mod highlights;
 mod node_search;
@@ -24,7 +21,6 @@ mod output;
 mod page;
 mod ranking;
 mod records;
-mod rerank;
 mod scan;
 mod stage;
 mod summary;
@@ -35,6 +31,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
+use flotilla_model::projection::Projection;
 use flotilla_model::query::{Candidate, Page};
 use flotilla_model::record::Key;
 use flotilla_model::schema::check_max;
@@ -47,6 +44,7 @@ use tonic::Status;
 pub(super) use self::execution::Attempt;
 use self::execution::Execution;
 use self::groups::HitGroup;
+pub(crate) use self::highlights::HighlightOptions;
 use self::highlights::Highlighter;
 pub(crate) use self::output::Output;
 pub(super) use self::views::Interruption;
@@ -143,6 +141,7 @@ async fn add_highlights(execution: &mut Execution<'_>) -> Result<(), Interruptio
     for text in &execution.query.highlighted {
         queries.push(execution.expanded_words(text).await?);
     }
+    let projection = Projection::new(&execution.output.content.fields)?;
     let highlighter = Highlighter::new(&options, &queries);
     let passed::SearchResponse { hits, groups, .. } = &mut execution.response;
     let mut all_hits: Vec<&mut passed::Hit> = hits.iter_mut().collect();
@@ -159,7 +158,7 @@ async fn add_highlights(execution: &mut Execution<'_>) -> Result<(), Interruptio
         check_max("highlight", "bytes of passages", MESSAGE_BYTES_MAX, total_bytes)?;
         // The response contains a copy.
         RequestAccount::reserve_for_response(2 * bytes).map_err(Status::from)?;
-        record.payload = execution.output.visible_payload(record.payload);
+        record.payload = execution.output.visible_payload(projection.as_ref(), record.payload);
         hit.record = record.encode_to_vec().into();
     }
     Ok(())

@@ -4,8 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::ids::CollectionId;
-use flotilla_model::query::rerank::Reranker;
-use flotilla_model::record::Key;
 use flotilla_models::{Output, Priority};
 use flotilla_port::budget::RequestAccount;
 use futures::FutureExt as _;
@@ -25,7 +23,7 @@ type EmbeddedTexts = Result<BTreeMap<String, Result<Output<Vec<f32>>, String>>, 
 #[derive(Debug, Default)]
 pub(crate) struct QueryVectors {
     /// The first search that is authorized and valid embeds all these texts together.
-    pub(super) batch_texts: Vec<String>,
+    pub(crate) batch_texts: Vec<String>,
     /// By column, because the name of a vector can refer to another model later.
     known: tokio::sync::Mutex<BTreeMap<(CollectionId, String), EmbeddedTexts>>,
 }
@@ -69,36 +67,6 @@ impl QueryVectors {
     }
 }
 
-/// The scores of the rerank stages of a query, by the path of the stage.
+/// The scores that models have computed for texts, by the path of the stage.
 #[derive(Debug, Default)]
-pub(crate) struct RerankScores(tokio::sync::Mutex<BTreeMap<String, OutputsByText<f32>>>);
-
-impl RerankScores {
-    /// Returns the score of each text. The model reads equal texts once. `keys` contains the record of each
-    /// text.
-    pub(super) async fn score(
-        &self,
-        context: ReadContext<'_>,
-        path: &str,
-        reranker: &Reranker,
-        keys: &[&Key],
-        texts: &[String],
-    ) -> Result<Vec<Output<f32>>, Status> {
-        let ReadContext { router, deadline, .. } = context;
-        let mut stages = self.0.lock().await;
-        let scores = stages.entry(path.to_owned()).or_default();
-        let missing: BTreeMap<&String, &&Key> =
-            texts.iter().zip(keys).filter(|(text, _)| !scores.contains_key(*text)).collect();
-        // The caller, the model and this cache each have a copy.
-        RequestAccount::reserve_for_response(3 * missing.keys().map(|text| text.len()).sum::<usize>())?;
-        let copies = missing.keys().copied().cloned().collect();
-        let outcome = embedding::call_model(router, deadline, |deadline| {
-            router.models.rerank(&reranker.model, &reranker.query, copies, deadline)
-        });
-        let missing_keys: Vec<_> = missing.values().copied().collect();
-        let outputs = outcome.await?.into_outputs(|position| format!("record `{}`", missing_keys[position]));
-        let outputs = outputs.map_err(embedding::model_status)?;
-        scores.extend(missing.into_keys().cloned().zip(outputs));
-        Ok(texts.iter().map(|text| scores[text].clone()).collect())
-    }
-}
+pub(crate) struct TextScores(pub(super) tokio::sync::Mutex<BTreeMap<String, OutputsByText<f32>>>);

@@ -7,24 +7,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use flotilla_model::limits::MESSAGE_BYTES_MAX;
+use flotilla_model::action::{Change, Get, PatchBatch, RecordContent};
+use flotilla_model::patch::{Patch, PayloadEdit};
 use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Record, Vector};
-use flotilla_model::schema::{CollectionSpec, Embedding, check_max, squared_length, text_hash};
+use flotilla_model::schema::{CollectionSpec, Embedding, squared_length, text_hash};
 use flotilla_models::Priority;
 use flotilla_port::budget::Reservation;
 use flotilla_proto::api_error::{ApiError, invalid};
-use flotilla_proto::convert::{
-    key_to_wire, patch_from_wire, patch_options_from_wire, record_from_encoded, record_to_encoded,
-    vector_to_wire,
-};
-use flotilla_proto::shard::write_request::Command;
-use flotilla_proto::{shard, v1};
+use flotilla_proto::convert::{record_from_encoded, record_to_encoded};
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::nodes::fanout::CallError;
-use crate::records::read::get_once;
+use crate::records::read::get_for_step;
 use crate::request::embedding;
 use crate::request::read_context::ReadContext;
 
@@ -92,25 +87,6 @@ impl Derivation {
         }
     }
 
-    /// Requires the stored form of the keys.
-    pub(crate) async fn add_to_command(
-        &mut self,
-        context: ReadContext<'_>,
-        command: &mut Command,
-    ) -> Result<(), Status> {
-        match command {
-            Command::Upsert(shard::Records { records })
-            | Command::UpsertIf(shard::RecordsIf { records, .. })
-            | Command::UpsertMatching(shard::RecordsIf { records, .. }) => {
-                self.add_to_records(context, records).await?
-            }
-            Command::Patch(list) | Command::Change(list) => self.add_to_patches(context, list).await?,
-            _ => return Ok(()),
-        }
-        check_max("request", "bytes with its derived vectors", MESSAGE_BYTES_MAX, command.encoded_len())
-            .map_err(invalid)
-    }
-
     /// Requires checked records.
     pub(crate) async fn add_to_records(
         &mut self,
@@ -165,25 +141,23 @@ impl Derivation {
         Ok(())
     }
 
-    async fn add_to_patches(
+    /// Requires the stored form of the keys. `positions` are those of the patches in the request.
+    pub(crate) async fn add_to_patches(
         &mut self,
         context: ReadContext<'_>,
-        list: &mut shard::Patches,
+        batch: &mut PatchBatch,
+        positions: &[u32],
     ) -> Result<(), Status> {
         let spec = &context.placement.spec;
-        let change = patch_options_from_wire(None, list.change.clone()).map_err(invalid)?.change;
-        let mut patches = Vec::new();
-        for (position, patch) in list.patches.iter().enumerate() {
-            if change.is_some()
-                || spec.embeddings.values().any(|embedding| is_affected(embedding, &patch.set, &patch.unset))
-            {
-                patches.push((position, patch_from_wire("patches", patch.clone()).map_err(invalid)?));
-            }
-        }
-        let mut stored =
-            self.read_stored(context, patches.iter().map(|(_, patch)| patch.key.clone()).collect()).await?;
+        let PatchBatch { patches, change, text_hashes, .. } = batch;
+        let mut affecting: Vec<(usize, &mut Patch)> = patches.iter_mut().enumerate().collect();
+        affecting.retain(|(_, patch)| {
+            change.is_some() || spec.embeddings.values().any(|embedding| is_affected(embedding, &patch.edit))
+        });
+        let keys = affecting.iter().map(|(_, patch)| patch.key.clone()).collect();
+        let mut stored = self.read_stored(context, keys).await?;
         let mut new_texts: BTreeMap<&String, Vec<NewText>> = BTreeMap::new();
-        for (position, patch) in patches {
+        for (position, patch) in affecting {
             // The partition reports missing records and impossible changes as conflicts.
             let Some(record) = stored.get_mut(&patch.key) else { continue };
             let mut payload = record.payload.clone();
@@ -194,14 +168,10 @@ impl Derivation {
             }
             for (name, embedding) in &spec.embeddings {
                 let text = embedding.text(&payload);
-                let sent = &mut list.patches[position];
-                if !self.has_computed_vectors
-                    && (change.is_some() || is_affected(embedding, &sent.set, &sent.unset))
-                {
-                    self.warn_if_ignored(name, patch.vectors.get(name), record);
-                    sent.vectors.remove(name);
+                if !self.has_computed_vectors && (change.is_some() || is_affected(embedding, &patch.edit)) {
+                    self.warn_if_ignored(name, patch.vectors.remove(name).as_ref(), record);
                 }
-                if sent.vectors.contains_key(name)
+                if patch.vectors.contains_key(name)
                     || patch.unset_vectors.contains(name)
                     || text == embedding.text(&record.payload)
                 {
@@ -222,9 +192,11 @@ impl Derivation {
         }
         for (name, new_texts) in new_texts {
             for (new, vector) in new_texts.iter().zip(self.embed_or_defer(context, name, &new_texts).await?) {
-                list.patches[new.position].vectors.insert(name.clone(), vector_to_wire(vector));
-                let hashes = list.text_hashes.entry(list.indexes[new.position]).or_default();
-                hashes.by_vector.insert(name.clone(), text_hash(&new.text));
+                patches[new.position].vectors.insert(name.clone(), vector);
+                text_hashes
+                    .entry(positions[new.position])
+                    .or_default()
+                    .insert(name.clone(), text_hash(&new.text));
             }
         }
         Ok(())
@@ -237,29 +209,17 @@ impl Derivation {
         keys: BTreeSet<Key>,
     ) -> Result<BTreeMap<Key, Record>, Status> {
         let spec = &context.placement.spec;
-        let mut placements = context.router.placement.sequence_after(context.placement, context.deadline);
         let mut placement = context.placement.clone();
-        let mut request = v1::GetRequest {
-            with_payload: true,
-            with_vectors: true,
-            fields: source_fields(spec),
-            ..Default::default()
-        };
+        let content = RecordContent { with_payload: true, with_vectors: true, fields: source_fields(spec) };
         let mut stored = BTreeMap::new();
         for keys in Vec::from_iter(keys).chunks(RECORDS_PER_READ) {
-            request.keys = keys.iter().map(key_to_wire).collect();
-            let response = loop {
-                match get_once(ReadContext { placement: &placement, ..context }, &request, keys).await {
-                    Ok(response) => break response,
-                    Err(CallError::StalePlacement) => placement = placements.next().await?,
-                    Err(CallError::Failed(status)) => return Err(status),
-                }
-            };
+            let get = Get { keys: keys.to_vec(), content: content.clone() };
+            let records = get_for_step(context, &mut placement, &get).await?;
             if placement.id != context.placement.id {
                 let reason = format!("collection `{}` was deleted and recreated during the write", spec.name);
                 return Err(ApiError::Aborted(reason).into());
             }
-            for bytes in response.records {
+            for bytes in records {
                 self.memory.grow_for_records(bytes.len())?;
                 let mut record = decode(&bytes)?;
                 record.vectors.retain(|name, _| spec.embeddings.contains_key(name));
@@ -337,9 +297,8 @@ impl Derivation {
 }
 
 /// Returns a warning for each vector that a patch by filter leaves to the background fill.
-pub(crate) fn filter_patch_warnings(spec: &CollectionSpec, patch: &v1::PatchMatching) -> Vec<String> {
-    let affected =
-        spec.embeddings.iter().filter(|(_, embedding)| is_affected(embedding, &patch.set, &patch.unset));
+pub(crate) fn filter_patch_warnings(spec: &CollectionSpec, edit: &PayloadEdit) -> Vec<String> {
+    let affected = spec.embeddings.iter().filter(|(_, embedding)| is_affected(embedding, edit));
     affected.map(|(name, _)| format!("records with a changed text lack vector `{name}` until the cluster has embedded them in the background")).collect()
 }
 
@@ -352,18 +311,16 @@ pub(crate) fn dropped<'a>(old: &'a CollectionSpec, new: &CollectionSpec) -> Vec<
 }
 
 /// Removes a vector that was dropped during the write.
-pub(crate) fn remove(command: &mut Command, name: &str) -> Result<(), Status> {
-    match command {
-        Command::Upsert(shard::Records { records })
-        | Command::UpsertIf(shard::RecordsIf { records, .. })
-        | Command::UpsertMatching(shard::RecordsIf { records, .. }) => {
+pub(crate) fn remove(change: &mut Change, name: &str) -> Result<(), Status> {
+    match change {
+        Change::Upsert { records, .. } => {
             for bytes in records {
                 let mut record = decode(bytes)?;
                 record.vectors.remove(name);
                 *bytes = record_to_encoded(&record).into();
             }
         }
-        Command::Patch(list) | Command::Change(list) => {
+        Change::Patch(list) => {
             for patch in &mut list.patches {
                 patch.vectors.remove(name);
             }
@@ -387,8 +344,8 @@ fn source_fields(spec: &CollectionSpec) -> Vec<String> {
 }
 
 /// Whether a path of an edit is one of the fields, contains one, or lies within one.
-fn is_affected(embedding: &Embedding, set: &BTreeMap<String, v1::Value>, unset: &[String]) -> bool {
-    let mut paths = set.keys().chain(unset);
+fn is_affected(embedding: &Embedding, edit: &PayloadEdit) -> bool {
+    let mut paths = edit.set.keys().chain(&edit.unset);
     paths.any(|path| {
         embedding.fields.iter().any(|field| path.split('.').zip(field.split('.')).all(|(a, b)| a == b))
     })

@@ -1,10 +1,11 @@
 //! Finds UUIDs that have several records, each in another notation.
 
+use flotilla_model::action::Scan;
 use flotilla_model::ids::KeyRule;
 use flotilla_model::limits::{BATCH_MAX, CONFLICTS_MAX};
 use flotilla_model::record::Key;
 use flotilla_proto::api_error::invalid;
-use flotilla_proto::convert::{decode_key, key_to_wire};
+use flotilla_proto::convert::decode_key;
 use flotilla_proto::v1;
 use tonic::Status;
 
@@ -15,6 +16,7 @@ use crate::nodes::deadline::Deadline;
 use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
 use crate::request::read_context::ReadContext;
+use crate::request::record_request::RecordRequest;
 
 /// Adds the UUIDs with several records to `response`. Reads all text keys of a collection with
 /// [`KeyRule::AnyNotation`].
@@ -28,13 +30,9 @@ pub(crate) async fn find_duplicates(
         return Ok(());
     }
     let context = ReadContext { router, placement, options: &ReadOptions::default(), deadline };
-    let mut request = v1::ScanRequest {
-        collection: placement.spec.name.clone(),
-        limit: BATCH_MAX as u32,
-        // All notations sort after this character.
-        from_key: Some(key_to_wire(&"/".into())),
-        ..Default::default()
-    };
+    // All notations sort after this character.
+    let text_keys = Scan { limit: BATCH_MAX as u32, from_key: Some("/".into()), ..Scan::default() };
+    let mut request = RecordRequest::new(&placement.spec.name, None, text_keys);
     loop {
         let page = scan::scan(router, request.clone(), deadline).await?;
         let keys = page.records.iter().map(|record| decode_key("record", record));
@@ -55,6 +53,6 @@ pub(crate) async fn find_duplicates(
         if page.next.is_empty() {
             return Ok(());
         }
-        request.next = page.next;
+        request.action.next = page.next;
     }
 }

@@ -10,14 +10,14 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use flotilla_model::Violation;
-use flotilla_model::filter::CompiledFilter;
+use flotilla_model::action::{Count, Get};
 use flotilla_model::ids::PartitionId;
 use flotilla_model::limits::{BATCH_MAX, MESSAGE_BYTES_MAX};
 use flotilla_model::projection::Projection;
 use flotilla_model::record::Key;
-use flotilla_model::schema::{VectorSpec, check_key, check_max};
+use flotilla_model::schema::VectorSpec;
 use flotilla_proto::api_error::invalid;
-use flotilla_proto::convert::{decode_key, filter_from_wire, key_from_wire};
+use flotilla_proto::convert::{decode_key, key_to_wire};
 use flotilla_proto::{passed, shard, v1};
 use futures::future::BoxFuture;
 use tonic::Status;
@@ -27,8 +27,8 @@ use crate::nodes::coverage::CoverageBuilder;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::CallError;
 use crate::nodes::placement::PinnedPlacement;
-use crate::nodes::read_options::ReadOptions;
 use crate::request::read_context::ReadContext;
+use crate::request::record_request::RecordRequest;
 use crate::request::unknown_fields::RequestFields;
 
 /// Returns how many records to request from a node at once, so that they fit into one message with their
@@ -44,23 +44,17 @@ pub(crate) fn records_per_call(placement: &PinnedPlacement, with_vectors: bool) 
 /// Returns the records with these keys, in the requested order.
 pub async fn get(
     router: &Router,
-    mut request: v1::GetRequest,
+    mut request: RecordRequest<Get>,
     deadline: Deadline,
 ) -> Result<passed::GetResponse, Status> {
-    check_max("keys", "keys", BATCH_MAX, request.keys.len()).map_err(invalid)?;
-    let options = ReadOptions::new(request.read.as_ref()).map_err(invalid)?;
-    let warnings = keys::convert_read(router, &mut request, &options, deadline).await?;
-    let keys = request.keys.iter().enumerate().map(|(n, key)| {
-        let key = key_from_wire("", Some(key.clone())).and_then(|key| check_key("", &key).map(|()| key));
-        key.map_err(|violation| violation.with_prefix(format!("keys[{n}]")))
-    });
-    let keys: Vec<Key> = keys.collect::<Result<_, Violation>>().map_err(invalid)?;
-    Projection::new(&request.fields).map_err(invalid)?;
+    debug_assert!(request.filter.is_none(), "nodes apply no filter to a get");
+    let warnings = keys::convert_read(router, &mut request, deadline).await?;
+    Projection::new(&request.action.content.fields).map_err(invalid)?;
     let mut placements = router.placement.sequence(&request.collection, deadline);
     loop {
         let placement = placements.next().await?;
-        let context = ReadContext { router, placement: &placement, options: &options, deadline };
-        match get_once(context, &request, &keys).await {
+        let context = ReadContext { router, placement: &placement, options: &request.read, deadline };
+        match get_once(context, &request.action).await {
             Ok(mut response) => {
                 if let Some(coverage) = &mut response.coverage {
                     coverage.warnings.extend(warnings);
@@ -73,24 +67,36 @@ pub async fn get(
     }
 }
 
-/// Makes one attempt, with one pinned placement. Requires a checked request with checked keys; ignores its
-/// collection name and read options.
-pub(crate) async fn get_once(
+/// Reads records for a step of another request. Replaces `placement` while it is stale.
+pub(crate) async fn get_for_step(
     context: ReadContext<'_>,
-    request: &v1::GetRequest,
-    keys: &[Key],
-) -> Result<passed::GetResponse, CallError> {
-    let chunks = split_keys(context.placement, keys, request)?;
+    placement: &mut PinnedPlacement,
+    get: &Get,
+) -> Result<Vec<Bytes>, Status> {
+    let mut placements = context.router.placement.sequence_after(context.placement, context.deadline);
+    loop {
+        match get_once(ReadContext { placement, ..context }, get).await {
+            Ok(response) => return Ok(response.records),
+            Err(CallError::StalePlacement) => *placement = placements.next().await?,
+            Err(CallError::Failed(status)) => return Err(status),
+        }
+    }
+}
+
+/// Makes one attempt, with one pinned placement.
+async fn get_once(context: ReadContext<'_>, get: &Get) -> Result<passed::GetResponse, CallError> {
+    let Get { keys, content } = get;
+    let chunks = split_keys(context.placement, keys, content.with_vectors)?;
     let partitions: Vec<PartitionId> = chunks.iter().map(|(partition, _)| *partition).collect();
     let calls = chunks.into_iter().map(|(partition, keys)| -> BoxFuture<'_, _> {
         context.call("get", partition, move |mut shard, call| {
             let message = call.request(shard::GetRequest {
                 target: call.target(),
-                keys: keys.clone(),
-                with_payload: request.with_payload,
-                with_vectors: request.with_vectors,
+                keys: keys.iter().copied().map(key_to_wire).collect(),
+                with_payload: content.with_payload,
+                with_vectors: content.with_vectors,
                 view: 0,
-                fields: request.fields.clone(),
+                fields: content.fields.clone(),
             });
             async move { shard.get(message).await }
         })
@@ -112,23 +118,23 @@ pub(crate) async fn get_once(
 }
 
 /// Splits the keys of a request by partition, and into chunks that fit into one message each.
-fn split_keys(
+fn split_keys<'a>(
     placement: &PinnedPlacement,
-    keys: &[Key],
-    request: &v1::GetRequest,
-) -> Result<Vec<(PartitionId, Vec<v1::Key>)>, Status> {
+    keys: &'a [Key],
+    with_vectors: bool,
+) -> Result<Vec<(PartitionId, Vec<&'a Key>)>, Status> {
     if let [key] = keys {
-        return Ok(vec![(placement.owner(key)?, request.keys.clone())]);
+        return Ok(vec![(placement.owner(key)?, vec![key])]);
     }
-    let mut keys_by_partition: BTreeMap<PartitionId, Vec<v1::Key>> = BTreeMap::new();
-    for (key, wire) in keys.iter().zip(&request.keys) {
-        keys_by_partition.entry(placement.owner(key)?).or_default().push(wire.clone());
+    let mut by_partition: BTreeMap<PartitionId, Vec<&Key>> = BTreeMap::new();
+    for key in keys {
+        by_partition.entry(placement.owner(key)?).or_default().push(key);
     }
-    let chunk = records_per_call(placement, request.with_vectors);
-    let chunks = keys_by_partition
+    let chunk = records_per_call(placement, with_vectors);
+    Ok(by_partition
         .iter()
-        .flat_map(|(p, keys)| keys.chunks(chunk).map(move |keys| (*p, keys.to_vec())));
-    Ok(chunks.collect())
+        .flat_map(|(id, keys)| keys.chunks(chunk).map(|keys| (*id, keys.to_vec())))
+        .collect())
 }
 
 /// Returns the records in the order of `keys`.
@@ -141,19 +147,18 @@ fn in_requested_order(keys: &[Key], records: impl Iterator<Item = Bytes>) -> Res
 /// Counts the records that match the filter.
 pub async fn count(
     router: &Router,
-    mut request: v1::CountRequest,
+    mut request: RecordRequest<Count>,
     deadline: Deadline,
 ) -> Result<v1::CountResponse, Status> {
-    let options = ReadOptions::new(request.read.as_ref()).map_err(invalid)?;
-    keys::convert_read(router, &mut request, &options, deadline).await?;
+    keys::convert_read(router, &mut request, deadline).await?;
     let mut placements = router.placement.sequence(&request.collection, deadline);
     loop {
         let placement = placements.next().await?;
-        check_filter(&placement, request.filter.as_ref())?;
-        let context = ReadContext { router, placement: &placement, options: &options, deadline };
+        request.check_filter(&placement.spec)?;
+        let context = ReadContext { router, placement: &placement, options: &request.read, deadline };
         let calls = placement.partitions.iter().map(|partition| -> BoxFuture<'_, _> {
             context.call("count", partition.id, |mut shard, call| {
-                let message = shard::CountRequest { target: call.target(), filter: request.filter.clone() };
+                let message = shard::CountRequest { target: call.target(), filter: request.node_filter() };
                 let message = call.request(message);
                 async move { shard.count(message).await }
             })
@@ -171,16 +176,7 @@ pub async fn count(
             count += response.map_or(0, |response| response.value.count);
         }
         let mut coverage = Some(router.finish_coverage("count", coverage)?);
-        context.add_warnings(&mut coverage, RequestFields::of_filter(request.filter.as_ref())).await;
+        context.add_warnings(&mut coverage, RequestFields::of_filter(request.filter.as_deref())).await;
         return Ok(v1::CountResponse { count, coverage });
     }
-}
-
-/// Rejects a filter that does not fit the collection, before any node is called.
-pub(crate) fn check_filter(placement: &PinnedPlacement, filter: Option<&v1::Filter>) -> Result<(), Status> {
-    if let Some(filter) = filter {
-        CompiledFilter::new(&filter_from_wire(filter.clone()).map_err(invalid)?, &placement.spec)
-            .map_err(invalid)?;
-    }
-    Ok(())
 }

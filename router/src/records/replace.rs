@@ -27,18 +27,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_model::Violation;
-use flotilla_model::filter::CompiledFilter;
+use flotilla_model::filter::{CompiledFilter, Filter};
 use flotilla_model::ids::PartitionId;
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::schema::check_max;
 use flotilla_proto::api_error::{ApiError, invalid, rewrite_status, tenant_limit};
+use flotilla_proto::checked_records::decode_checked;
 use flotilla_proto::content_hash::{ReplacementHash, reused_id_error};
-use flotilla_proto::convert::record_from_encoded;
+use flotilla_proto::convert::filter_to_wire;
 use flotilla_proto::shard::replace_request::Turn;
 use flotilla_proto::shard::replace_step::Step;
 use flotilla_proto::shard::write_request::Command;
-use flotilla_proto::{passed, shard, v1};
-use futures::{FutureExt as _, Stream, StreamExt as _};
+use flotilla_proto::{shard, v1};
+use futures::stream::BoxStream;
+use futures::{FutureExt as _, StreamExt as _};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
@@ -52,12 +54,11 @@ use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
 use crate::records::derived_vectors::{self, Derivation, DerivationWarnings};
 use crate::records::read::keys;
-use crate::records::read::keys::ContainsKeys;
+use crate::records::write::check::{check_directions, compile_filter};
 use crate::records::write::filter_warnings;
-use crate::records::write_filter;
 use crate::request::datetime_warning;
 use crate::request::read_context::ReadContext;
-use crate::request::write_origin::WriteOrigin;
+use crate::request::record_request::{Action, KeyVisitor, RecordRequest};
 
 /// A part is sent when it has reached this size in bytes, even with fewer than [`BATCH_MAX`] records.
 const PART_BYTES: usize = 1 << 20;
@@ -72,6 +73,23 @@ const MESSAGE_TIMEOUT: Duration = Duration::from_secs(300);
 const STALLED_AFTER: Duration = Duration::from_secs(50);
 /// Each such number of records extends the timeout of the last step by one second.
 const SETTLED_RECORDS_PER_SECOND: usize = 20_000;
+
+/// One message of a replacement. Only the first one has a collection, a filter and an id.
+#[derive(Default)]
+pub(crate) struct ReplaceBatch {
+    pub(crate) id: Option<v1::RequestId>,
+    /// The hash of the filter as the client has sent it.
+    pub(crate) hash: Option<ReplacementHash>,
+    pub(crate) records: Vec<Bytes>,
+}
+
+impl Action for ReplaceBatch {
+    fn visit_uuids(&mut self, visit: &mut KeyVisitor<'_>) {
+        keys::visit_records(&mut self.records, visit);
+    }
+}
+
+type ReplaceStream<'a> = BoxStream<'a, Result<RecordRequest<ReplaceBatch>, Status>>;
 
 /// The buffered records of one partition.
 #[derive(Default)]
@@ -96,7 +114,7 @@ struct ReceivedSet {
 struct Replacement {
     registration: Registration,
     placement: PinnedPlacement,
-    filter: v1::Filter,
+    filter: Arc<Filter>,
     /// The hash of the filter as the client has sent it.
     hash: ReplacementHash,
     /// The epoch from which on nodes know the replacement.
@@ -110,22 +128,22 @@ struct Replacement {
 /// # Errors
 /// The error of the first invalid message or record, or of the partition that failed. Nothing has changed
 /// then, unless the status reports an unknown outcome.
-pub async fn replace<S>(router: &Arc<Router>, mut messages: S) -> Result<v1::ReplaceResponse, Status>
-where
-    S: Stream<Item = Result<passed::ReplaceRequest, Status>> + Unpin,
-{
+pub async fn replace(
+    router: &Arc<Router>,
+    mut messages: ReplaceStream<'_>,
+) -> Result<v1::ReplaceResponse, Status> {
     let first = next(&mut messages).await?;
-    let first = first
+    let mut first = first
         .ok_or_else(|| Violation::new("collection", "is missing: the stream has no message"))
         .map_err(invalid)?;
     let placement = router.run_part(|deadline| router.placement.pinned(&first.collection, deadline)).await?;
-    let filter = first.filter.ok_or_else(|| Violation::new("filter", "is missing")).map_err(invalid)?;
-    let hash = ReplacementHash::new(&filter);
-    let filter = with_stored_keys(router, &placement, filter).await?;
-    let condition = write_filter::compile(&filter, &placement.spec).map_err(invalid)?;
+    let ReplaceBatch { id, hash, records } = std::mem::take(&mut first.action);
+    let filter = with_stored_keys(router, &placement, first).await?.filter;
+    let (filter, hash) = filter.zip(hash).ok_or_else(|| invalid(Violation::new("filter", "is missing")))?;
+    let condition = compile_filter(&filter, &placement.spec).map_err(invalid)?;
     let warnings =
         router.run_part(|deadline| filter_warnings(router, &placement, deadline, &filter).map(Ok)).await?;
-    let request = router.ids.acquire(first.request).map_err(invalid)?;
+    let request = router.ids.acquire(id).map_err(invalid)?;
     let attempt = router.ids.acquire(None).map_err(invalid)?;
     let registration = Registration {
         router: router.clone(),
@@ -141,13 +159,13 @@ where
     let count = match committed_hash {
         None => {
             let settled = replacement.begin().await?;
-            let received = replacement.stream(&condition, first.records, messages).await?;
+            let received = replacement.stream(&condition, records, messages).await?;
             replacement.commit(settled, received.hash.value()).await?;
             record_warnings
                 .extend(received.warning.into_iter().chain(received.derivation_warnings.sentences()));
             received.count
         }
-        Some(committed_hash) => replacement.check_retry(committed_hash, first.records, messages).await?,
+        Some(committed_hash) => replacement.check_retry(committed_hash, records, messages).await?,
     };
     let mut response = replacement.settle(committed_hash.is_some(), count).await?;
     let coverage = response.coverage.get_or_insert_default();
@@ -164,11 +182,11 @@ where
 }
 
 /// Returns a filter or records with the keys of the stored records.
-async fn with_stored_keys<M: ContainsKeys>(
+async fn with_stored_keys(
     router: &Router,
     placement: &PinnedPlacement,
-    mut message: M,
-) -> Result<M, Status> {
+    mut message: RecordRequest<ReplaceBatch>,
+) -> Result<RecordRequest<ReplaceBatch>, Status> {
     let deadline = router.admission.within(None);
     let context = ReadContext { router, placement, options: &ReadOptions::default(), deadline };
     deadline.enforce(keys::convert(context, &mut message)).await?;
@@ -176,10 +194,7 @@ async fn with_stored_keys<M: ContainsKeys>(
 }
 
 /// Returns the next message of the client, or an error after [`MESSAGE_TIMEOUT`].
-async fn next<S>(messages: &mut S) -> Result<Option<passed::ReplaceRequest>, Status>
-where
-    S: Stream<Item = Result<passed::ReplaceRequest, Status>> + Unpin,
-{
+async fn next(messages: &mut ReplaceStream<'_>) -> Result<Option<RecordRequest<ReplaceBatch>>, Status> {
     match tokio::time::timeout(MESSAGE_TIMEOUT, messages.next()).await {
         Ok(message) => message.transpose(),
         Err(_) => Err(deadline_exceeded(&format!("no message arrived for {} s", MESSAGE_TIMEOUT.as_secs()))),
@@ -203,21 +218,18 @@ impl Replacement {
 
     /// Reads the stream of a repeated request, and rejects another set than the committed one. Returns the
     /// number of records.
-    async fn check_retry<S>(
+    async fn check_retry(
         &self,
         committed_hash: u64,
         first: Vec<Bytes>,
-        mut messages: S,
-    ) -> Result<usize, Status>
-    where
-        S: Stream<Item = Result<passed::ReplaceRequest, Status>> + Unpin,
-    {
+        mut messages: ReplaceStream<'_>,
+    ) -> Result<usize, Status> {
         let mut hash = self.hash;
         hash.add(&first).map_err(invalid)?;
         let mut count = first.len();
         while let Some(message) = next(&mut messages).await? {
-            hash.add(&message.records).map_err(invalid)?;
-            count += message.records.len();
+            hash.add(&message.action.records).map_err(invalid)?;
+            count += message.action.records.len();
         }
         if hash.value() == committed_hash {
             return Ok(count);
@@ -233,20 +245,18 @@ impl Replacement {
         if placement.id == self.placement.id {
             self.placement = placement;
         }
-        let responses = self.send_step_to_all(Step::Begin(self.filter.clone()), Duration::ZERO).await?;
+        let responses =
+            self.send_step_to_all(Step::Begin(filter_to_wire(&self.filter)), Duration::ZERO).await?;
         Ok(responses.iter().map(|(_, response)| response.value.generation).min().unwrap_or(0))
     }
 
     /// Sends every record to its partition.
-    async fn stream<S>(
+    async fn stream(
         &self,
         condition: &CompiledFilter,
         first: Vec<Bytes>,
-        mut messages: S,
-    ) -> Result<ReceivedSet, Status>
-    where
-        S: Stream<Item = Result<passed::ReplaceRequest, Status>> + Unpin,
-    {
+        mut messages: ReplaceStream<'_>,
+    ) -> Result<ReceivedSet, Status> {
         let mut buffers: BTreeMap<PartitionId, PartitionBuffer> = self
             .placement
             .partitions
@@ -277,11 +287,11 @@ impl Replacement {
                 }
             };
             let Some(message) = message else { break };
-            if message.filter.is_some() || !message.collection.is_empty() || message.request.is_some() {
+            if message.filter.is_some() || !message.collection.is_empty() || message.action.id.is_some() {
                 let reason = "is only allowed in the first message, like `filter` and `request`";
                 return Err(invalid(Violation::new("collection", reason)));
             }
-            self.take(condition, message.records, &mut received, &mut buffers).await?;
+            self.take(condition, message.action.records, &mut received, &mut buffers).await?;
             if Instant::now() >= next_part_at {
                 self.send_all(&mut buffers).await?;
                 next_part_at = Instant::now() + PART_INTERVAL;
@@ -303,19 +313,15 @@ impl Replacement {
         check_max("records", "records", BATCH_MAX, records.len()).map_err(invalid)?;
         let count = received.count;
         received.count += records.len();
+        let batch =
+            RecordRequest::new("", None, ReplaceBatch { records: records.clone(), ..Default::default() });
         let mut stored =
-            with_stored_keys(&self.registration.router, &self.placement, records.clone()).await?;
+            with_stored_keys(&self.registration.router, &self.placement, batch).await?.action.records;
+        let spec = &self.placement.spec;
         let mut owners = Vec::with_capacity(stored.len());
         for (n, encoded) in stored.iter().enumerate() {
-            let record =
-                record_from_encoded(|| format!("records[{}]", count + n), encoded).map_err(invalid)?;
-            self.placement.spec.check_record_at(count + n, &record).map_err(invalid)?;
-            WriteOrigin::OwnApi
-                .check_directions(
-                    format_args!("records[{}]", count + n),
-                    &self.placement.spec,
-                    &record.vectors,
-                )
+            let record = decode_checked(spec, count + n, encoded).map_err(invalid)?;
+            check_directions(format_args!("records[{}]", count + n), spec, &record.vectors)
                 .map_err(invalid)?;
             if received.warning.is_none() {
                 received.warning = datetime_warning::find_in_record(&self.placement.spec, &record);

@@ -3,31 +3,30 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_model::filter::Filter;
 use flotilla_model::payload_change::PayloadChange;
 use flotilla_model::record::{Payload, Record, Value, visit_values};
 use flotilla_model::schema::{CollectionSpec, FieldType, implausible_millis};
-use flotilla_proto::convert::{patch_options_from_wire, value_from_wire};
+use flotilla_proto::convert::value_from_wire;
+use flotilla_proto::v1;
 use flotilla_proto::v1::aggregation::{self, Metric};
-use flotilla_proto::v1::filter::Kind;
-use flotilla_proto::v1::patch_request::Target;
-use flotilla_proto::v1::{self, value};
 
 /// Returns a warning about the first such condition of a checked filter.
-pub(crate) fn find(spec: &CollectionSpec, filter: &v1::Filter) -> Option<String> {
-    match filter.kind.as_ref()? {
-        Kind::All(list) | Kind::Any(list) => list.filters.iter().find_map(|part| find(spec, part)),
-        Kind::Not(part) => find(spec, part),
-        Kind::AtLeast(test) => test.filters.iter().find_map(|part| find(spec, part)),
-        Kind::ValueAt(test) => find(spec, test.filter.as_ref()?),
-        Kind::Element(test) => find(spec, test.filter.as_ref()?),
-        Kind::Equal(test) => find_value(spec, &test.field, &test.value),
-        Kind::In(test) => find_value(spec, &test.field, &test.values),
-        Kind::Except(test) => find_value(spec, &test.field, &test.values),
-        Kind::Range(test) | Kind::DatetimeRange(test) => {
-            find_value(spec, &test.field, [&test.gt, &test.gte, &test.lt, &test.lte].into_iter().flatten())
+pub(crate) fn find(spec: &CollectionSpec, filter: &Filter) -> Option<String> {
+    filter.find_map(&|condition| {
+        let field =
+            condition.field().filter(|field| spec.fields.get(*field) == Some(&FieldType::Datetime))?;
+        match condition {
+            Filter::Equal(_, value) => describe(field, value),
+            Filter::In(_, values) | Filter::Except(_, values) => {
+                values.iter().find_map(|value| describe(field, value))
+            }
+            Filter::Range(_, bounds) | Filter::DatetimeRange(_, bounds) => {
+                bounds.set().find_map(|(_, value)| describe(field, value))
+            }
+            _ => None,
         }
-        _ => None,
-    }
+    })
 }
 
 /// Returns a warning about the first such bound of a range, or condition on groups, in checked aggregations.
@@ -68,40 +67,21 @@ pub(crate) fn find_in_record(spec: &CollectionSpec, record: &Record) -> Option<S
     })
 }
 
-/// Returns a warning about the first such value that a patch sets.
-pub(crate) fn find_in_patch(spec: &CollectionSpec, request: &v1::PatchRequest) -> Option<String> {
-    if !spec.fields.values().any(|kind| *kind == FieldType::Datetime) {
-        return None;
-    }
-    match request.target.as_ref()? {
-        Target::Patches(list) => {
-            let in_patches = list.patches.iter().find_map(|patch| find_in_set(spec, &patch.set));
-            in_patches.or_else(|| find_in_change(spec, list.change.clone()))
+/// Returns a warning about the first such value that a change sets.
+pub(crate) fn find_in_change(spec: &CollectionSpec, change: &PayloadChange) -> Option<String> {
+    match change {
+        PayloadChange::Replace(entries) | PayloadChange::Merge { path: None, entries } => {
+            find_in_payload(spec, entries)
         }
-        Target::Matching(matching) => find_in_set(spec, &matching.set),
-    }
-}
-
-fn find_in_change(spec: &CollectionSpec, change: Option<v1::PayloadChange>) -> Option<String> {
-    let payload = match patch_options_from_wire(None, change).ok()?.change? {
-        PayloadChange::Replace(entries) | PayloadChange::Merge { path: None, entries } => entries,
         PayloadChange::Merge { path: Some(path), entries } => {
-            Payload::from([(path.without_brackets(), Value::Map(entries))])
+            find_in_payload(spec, &Payload::from([(path.without_brackets(), Value::Map(entries.clone()))]))
         }
-        PayloadChange::Remove(_) => return None,
-    };
-    find_in_payload(spec, &payload)
+        PayloadChange::Remove(_) => None,
+    }
 }
 
-fn find_in_set(spec: &CollectionSpec, set: &BTreeMap<String, v1::Value>) -> Option<String> {
-    // A path also reaches a field with dots in its name, so the paths of a patch can serve as names.
-    let fields = set
-        .iter()
-        .filter_map(|(path, value)| Some((path.clone(), value_from_wire("set", value.clone()).ok()?)));
-    find_in_payload(spec, &fields.collect())
-}
-
-fn find_in_payload(spec: &CollectionSpec, payload: &Payload) -> Option<String> {
+/// Also accepts the values that a patch sets, because a path reaches a field with dots in its name.
+pub(crate) fn find_in_payload(spec: &CollectionSpec, payload: &Payload) -> Option<String> {
     let mut warning = None;
     for (field, _) in spec.fields.iter().filter(|(_, kind)| **kind == FieldType::Datetime) {
         let steps: Vec<String>;
@@ -113,9 +93,7 @@ fn find_in_payload(spec: &CollectionSpec, payload: &Payload) -> Option<String> {
             std::slice::from_ref(field)
         };
         let is_found = visit_values(payload, path, &mut |value| {
-            if let Value::Int(integer) = value {
-                warning = describe(field, *integer);
-            }
+            warning = describe(field, value);
             warning.is_some()
         });
         if is_found {
@@ -133,13 +111,11 @@ fn find_value<'a>(
     if spec.fields.get(field) != Some(&FieldType::Datetime) {
         return None;
     }
-    values.into_iter().find_map(|value| {
-        let Some(value::Kind::Integer(integer)) = value.kind else { return None };
-        describe(field, integer)
-    })
+    values.into_iter().find_map(|value| describe(field, &value_from_wire(field, value.clone()).ok()?))
 }
 
-fn describe(field: &str, integer: i64) -> Option<String> {
+fn describe(field: &str, value: &Value) -> Option<String> {
+    let Value::Int(integer) = *value else { return None };
     let problem = implausible_millis(integer)?;
     Some(format!(
         "the datetime {integer} for `{field}` {problem}; write it as text, such as \"2026-01-31 08:00\""

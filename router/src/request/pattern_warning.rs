@@ -1,20 +1,14 @@
 //! Warns about a pattern that is probably written for SQL's `LIKE` or as a regular expression. It is valid,
 //! but matches other texts.
 
-use flotilla_proto::v1;
-use flotilla_proto::v1::filter::Kind;
+use flotilla_model::filter::Filter;
 
 /// Returns a warning about the first such pattern of a checked filter.
-pub(crate) fn find(filter: &v1::Filter) -> Option<String> {
-    match filter.kind.as_ref()? {
-        Kind::All(list) | Kind::Any(list) => list.filters.iter().find_map(find),
-        Kind::Not(part) => find(part),
-        Kind::AtLeast(test) => test.filters.iter().find_map(find),
-        Kind::ValueAt(test) => find(test.filter.as_ref()?),
-        Kind::Element(test) => find(test.filter.as_ref()?),
-        Kind::Glob(test) | Kind::GlobIgnoringCase(test) => describe(&test.field, &test.pattern),
+pub(crate) fn find(filter: &Filter) -> Option<String> {
+    filter.find_map(&|condition| match condition {
+        Filter::Glob(field, pattern) | Filter::GlobIgnoringCase(field, pattern) => describe(field, pattern),
         _ => None,
-    }
+    })
 }
 
 fn describe(field: &str, pattern: &str) -> Option<String> {

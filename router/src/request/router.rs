@@ -1,19 +1,22 @@
 //! The [`Router`]: its options, its components, and the steps that every request passes.
 
 use std::collections::BTreeSet;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_model::ids::CollectionId;
 use flotilla_models::Models;
+use flotilla_port::budget::Reservation;
 use flotilla_port::{PortLimits, Ports};
+use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1::Coverage;
 use flotilla_security::ClusterTrust;
 use flotilla_trace::MetricsPage;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Extensions, Request, Response, Status};
 
 use crate::nodes::cluster_identity::ClusterIdentity;
 use crate::nodes::coverage::CoverageBuilder;
@@ -30,7 +33,6 @@ use crate::nodes::reports::ReportCollector;
 use crate::nodes::summary_cache::SummaryCache;
 use crate::nodes::traffic::Traffic;
 use crate::request::admission::{Admission, Arrival, Class, Limits, Permit};
-use crate::request::expressions;
 use crate::request::request_ids::RequestIds;
 use crate::request::scope::{RequestTarget, Scope, ScopedRequest, ScopedResponse};
 use crate::request::server_files::ServerFiles;
@@ -38,6 +40,9 @@ use crate::request::slow_queries::SlowQueries;
 use crate::request::tenant::tenant_metrics::TenantMetrics;
 use crate::request::tenant::{TenantPermit, TenantSettings, Tenants};
 use crate::request::unknown_fields::{FieldChecker, RequestFields, UncheckedFields};
+
+/// A decoded request, and the memory of its parsed filters. Keep the memory until the request ends.
+pub(crate) type Decoded<R> = Result<(R, Option<Reservation>), Status>;
 
 /// One kind of request: its admission class, its name in metrics, and whether it changes anything.
 #[derive(Clone, Copy, Debug)]
@@ -262,7 +267,7 @@ impl Router {
     /// # Errors
     /// `PERMISSION_DENIED` if the caller needs a tenant and has none.
     pub(crate) fn scope<M>(&self, request: &Request<M>) -> Result<Scope, Status> {
-        Scope::from_request(request, self.tenants.hub())
+        Scope::new(request.extensions(), self.tenants.hub())
     }
 
     /// Counts a request against the rate limit of its tenant and takes a concurrency permit. Returns `None`
@@ -309,13 +314,13 @@ impl Router {
 
     /// Binds a step to the collection that its name had at the start of the request. Does nothing for a
     /// single call.
-    pub(crate) async fn bind<M: ScopedRequest>(
+    pub(crate) async fn bind(
         &self,
         scope: &Scope,
-        message: &mut M,
+        message: &mut dyn ScopedRequest,
         deadline: Deadline,
     ) -> Result<(), Status> {
-        let Some(steps) = scope.steps().filter(|_| M::RESOLVES_ALIAS) else { return Ok(()) };
+        let Some(steps) = scope.steps().filter(|_| message.resolves_alias()) else { return Ok(()) };
         let Some(name) = message.collection_name_mut() else { return Ok(()) };
         match self.placement.map() {
             Some(map) => steps.bind(name, &map),
@@ -387,83 +392,129 @@ impl Router {
         }
     }
 
-    /// Runs one request: checks the caller's rights, waits for admission, enforces the deadline and records
-    /// metrics.
-    pub(crate) async fn run<M: ScopedRequest, T, F>(
-        &self,
+    /// Runs a request that needs no decoding: see [`Router::run_as`].
+    pub(crate) async fn run<'a, M: ScopedRequest, T: ScopedResponse, F>(
+        &'a self,
         operation: Operation,
         request: Request<M>,
-        work: impl FnOnce(M, Deadline) -> F,
+        work: impl FnOnce(&'a Router, M, Deadline) -> F + Send,
     ) -> Result<Response<T>, Status>
     where
-        F: Future<Output = Result<T, Status>>,
-        T: ScopedResponse,
+        F: Future<Output = Result<T, Status>> + Send,
     {
         let deadline = self.deadline(request.metadata());
-        let scope = match self.scope(&request) {
-            Ok(scope) => scope,
-            Err(status) => {
-                return self.metrics.measure(operation.name, std::future::ready(Err(status))).await;
-            }
-        };
-        self.run_as(operation, &scope, request.into_inner(), deadline, work).await.map(Response::new)
+        let scope = self.identify(operation, request.extensions()).await?;
+        let unchanged = |message| Ok((message, None));
+        self.run_as(operation, &scope, request.into_inner(), deadline, unchanged, work)
+            .await
+            .map(Response::new)
     }
 
-    /// Like [`Router::run`], for a caller that is already identified.
-    pub(crate) async fn run_as<M: ScopedRequest, T, F>(
+    /// Like [`Router::scope`], but counts a rejection in the metrics of the operation.
+    pub(crate) async fn identify(
         &self,
-        Operation { class, name, is_write }: Operation,
+        operation: Operation,
+        extensions: &Extensions,
+    ) -> Result<Scope, Status> {
+        match Scope::new(extensions, self.tenants.hub()) {
+            Ok(scope) => Ok(scope),
+            rejection => self.metrics.measure(operation.name, std::future::ready(rejection)).await,
+        }
+    }
+
+    /// Runs one request: checks the caller's rights, waits for admission, decodes the message, enforces the
+    /// deadline and records metrics.
+    pub(crate) async fn run_as<'a, M: ScopedRequest, R: ScopedRequest, T: ScopedResponse, F>(
+        &'a self,
+        operation: Operation,
         scope: &Scope,
         mut message: M,
         deadline: Deadline,
-        work: impl FnOnce(M, Deadline) -> F,
+        decode: fn(M) -> Decoded<R>,
+        work: impl FnOnce(&'a Router, R, Deadline) -> F + Send,
     ) -> Result<T, Status>
     where
-        F: Future<Output = Result<T, Status>>,
-        T: ScopedResponse,
+        F: Future<Output = Result<T, Status>> + Send,
     {
+        let Operation { class, name, is_write } = operation;
         let started = Instant::now();
         let audited_collection = scope.audited_collection(&message);
-        let measured = self.metrics.measure(name, async {
+        let mut response = None;
+        let steps = async {
             scope.authorize(&mut message)?;
-            let mut collection = match (class, message.target()) {
+            let collection = match (class, message.target()) {
                 (Class::Read | Class::Write, RequestTarget::Collection(name)) => Some(name.to_owned()),
                 _ => None,
             };
-            let is_read = matches!(class, Class::Read);
             let _permits = self.admit(scope, class, deadline).await?;
-            let _filter_memory = expressions::parse(&mut message)?;
-            let query = self.slow_queries.observe(name, is_read, &mut message);
-            self.bind(scope, &mut message, deadline).await?;
+            let (mut request, _memory) = decode(message)
+                .map_err(|status| self.rejection(collection.as_deref().filter(|_| is_write), status))?;
+            let query = self.slow_queries.observe(name, class == Class::Read, &mut request);
+            self.bind(scope, &mut request, deadline).await?;
             // Boxed: each future around it would otherwise copy it once or twice.
-            let mut result = deadline.enforce(Box::pin(work(message, deadline))).await;
+            let mut result = deadline.enforce(Box::pin(work(self, request, deadline))).await;
             if let Some(query) = query {
                 self.slow_queries.finish(query, started.elapsed(), &mut result);
             }
-            let response = result.map_err(|s| if is_write { self.write_error(s) } else { s })?;
-            if let Some(collection) = &mut collection {
-                self.metrics.record_collection(collection, class.name(), started.elapsed());
-                // A read restarts by name, so it may have read a new collection with the same name.
-                if is_read
-                    && let Some(steps) = scope.steps()
-                    && let Some(map) = self.placement.map()
-                {
-                    steps.bind(collection, &map)?;
-                }
+            response =
+                Some(result.map_err(|status| if is_write { self.write_error(status) } else { status })?);
+            collection.map_or(Ok(()), |collection| self.finish_on(collection, class, scope, started))
+        };
+        self.record_outcome(operation, scope, started, audited_collection, pin!(steps)).await?;
+        response
+            .map(|response| scope.localize_response(response))
+            .ok_or_else(|| Status::internal("no response"))
+    }
+
+    /// Returns the error for an invalid message. A write reports a missing collection first.
+    fn rejection(&self, written: Option<&str>, status: Status) -> Status {
+        match written.zip(self.placement.map()) {
+            Some((name, map)) if map.resolve(name).is_none() => {
+                ApiError::NotFound("collection", name.to_owned()).into()
             }
-            Ok(response)
-        });
-        let result = measured.await.map_err(|status| self.status_for_caller(scope, status));
-        match class {
+            _ => status,
+        }
+    }
+
+    /// Ends a successful read or write.
+    fn finish_on(
+        &self,
+        mut collection: String,
+        class: Class,
+        scope: &Scope,
+        started: Instant,
+    ) -> Result<(), Status> {
+        self.metrics.record_collection(&collection, class.name(), started.elapsed());
+        // A read restarts by name, so it may have read a new collection with the same name.
+        if class == Class::Read
+            && let Some(steps) = scope.steps()
+            && let Some(map) = self.placement.map()
+        {
+            steps.bind(&mut collection, &map)?;
+        }
+        Ok(())
+    }
+
+    /// Runs a request, and records it in the metrics and in the audit log. Not generic, so that all methods
+    /// share its code.
+    async fn record_outcome(
+        &self,
+        operation: Operation,
+        scope: &Scope,
+        started: Instant,
+        audited_collection: Option<String>,
+        request: Pin<&mut (dyn Future<Output = Result<(), Status>> + Send + '_)>,
+    ) -> Result<(), Status> {
+        let result = self.metrics.measure(operation.name, request).await;
+        let result = result.map_err(|status| self.status_for_caller(scope, status));
+        match operation.class {
             Class::Read => self.traffic.reads.record(started.elapsed(), &result),
             Class::Write => self.traffic.writes.record(started.elapsed(), &result),
             Class::System | Class::Background => {}
         }
-        scope.audit_outcome(
-            audited_collection.as_deref(),
-            result.as_ref().err().map_or(Code::Ok, Status::code),
-        );
-        result.map(|response| scope.localize_response(response))
+        let code = result.as_ref().err().map_or(Code::Ok, Status::code);
+        scope.audit_outcome(audited_collection.as_deref(), code);
+        result
     }
 
     /// Admits and runs one part of a stream, with the default deadline.

@@ -13,11 +13,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_model::Violation;
+use flotilla_model::filter::Filter;
 use flotilla_model::tenant::{SEPARATOR, qualified_name, split_qualified_name};
 use flotilla_proto::access::{AuthorizedCall, Right};
 use flotilla_proto::api_error::{self, ApiError, invalid};
 use flotilla_proto::{passed, v1};
-use tonic::{Code, Request, Status};
+use tonic::{Code, Extensions, Status};
 
 use crate::request::steps::RequestSteps;
 use crate::request::tenant::{TenantIdentity, TenantSettings};
@@ -32,11 +33,11 @@ pub(crate) enum RequestTarget<'a> {
 }
 
 /// A request with a target.
-pub(crate) trait ScopedRequest {
+pub(crate) trait ScopedRequest: Send + Sync {
     /// Whether an alias stands for its collection.
-    const RESOLVES_ALIAS: bool = true;
-    /// Whether the checks of the request report an invalid filter expression themselves, with its path.
-    const LOCATES_FILTER_ERRORS: bool = false;
+    fn resolves_alias(&self) -> bool {
+        true
+    }
 
     fn target(&self) -> RequestTarget<'_>;
 
@@ -45,14 +46,10 @@ pub(crate) trait ScopedRequest {
         None
     }
 
-    /// The filter of the request, if it has one.
-    fn filter(&self) -> Option<&v1::Filter> {
+    /// The filter of a decoded request, if it has one.
+    fn filter(&self) -> Option<&Arc<Filter>> {
         None
     }
-
-    /// Calls `visit` with each filter of the request, including conditions and the filters of nested
-    /// searches.
-    fn visit_filters(&mut self, _visit: &mut dyn FnMut(&mut v1::Filter)) {}
 
     /// The flag that requests the execution plan, in a search.
     fn explain_mut(&mut self) -> Option<&mut bool> {
@@ -61,7 +58,7 @@ pub(crate) trait ScopedRequest {
 }
 
 /// A response that may contain collection names.
-pub(crate) trait ScopedResponse {
+pub(crate) trait ScopedResponse: Send {
     fn collection_names_mut(&mut self) -> Vec<&mut String> {
         Vec::new()
     }
@@ -106,7 +103,7 @@ impl_scoped_response!(
     CommitRestoreResponse, ConsistentCut, KeepCutResponse, PartitionContent, ReadCutResponse, StageResponse,
     AnalyzeResponse, ListModelsResponse, CompactCollectionResponse,
     ApplyResponse, ControlResponse, DeleteCollectionResponse, NodesResponse, PlanResponse, ScaleResponse,
-    StatusResponse, SummaryResponse, UpdateAliasesResponse, UpsertResponse, UsageResponse;
+    StatusResponse, SummaryResponse, UpdateAliasesResponse, UsageResponse;
     CreateCollectionResponse, GetCollectionResponse, UpdateCollectionResponse
 );
 
@@ -125,8 +122,6 @@ macro_rules! impl_record_response {
 impl_record_response!(
     v1::AggregateResponse.count,
     v1::CountResponse.count,
-    v1::DeleteResponse.deleted,
-    v1::PatchResponse.patched,
     passed::GetResponse.records.len(),
     passed::ScanResponse.records.len(),
 );
@@ -182,26 +177,31 @@ impl ScopedResponse for v1::VerifyResponse {
     }
 }
 
+/// Implements the trait for requests: with the field that names their collection, with a field that selects
+/// another target if it is empty, or with a fixed target.
 macro_rules! impl_scoped_request {
-    (in $messages:ident: $($message:ident . $field:ident $(. $filter:ident)? $({ $($methods:tt)* })?),* $(,)?) => {
+    (in $messages:ident: $($message:ident $(. $field:ident)+ $({ $($methods:tt)* })?),* $(,)?) => {
         $(impl ScopedRequest for $messages::$message {
             fn target(&self) -> RequestTarget<'_> {
-                RequestTarget::Collection(&self.$field)
+                RequestTarget::Collection(&self$(.$field)+)
             }
 
             fn collection_name_mut(&mut self) -> Option<&mut String> {
-                Some(&mut self.$field)
+                Some(&mut self$(.$field)+)
             }
-
-            $(fn filter(&self) -> Option<&v1::Filter> {
-                self.$filter.as_ref()
-            }
-
-            fn visit_filters(&mut self, visit: &mut dyn FnMut(&mut v1::Filter)) {
-                self.$filter.iter_mut().for_each(visit);
-            })?
 
             $($($methods)*)?
+        })*
+    };
+    ($about:ident unless $($message:ident . $field:ident),*) => {
+        $(impl ScopedRequest for v1::$message {
+            fn target(&self) -> RequestTarget<'_> {
+                if self.$field.is_empty() { RequestTarget::$about } else { RequestTarget::Collection(&self.$field) }
+            }
+
+            fn collection_name_mut(&mut self) -> Option<&mut String> {
+                Some(&mut self.$field).filter(|name| !name.is_empty())
+            }
         })*
     };
     ($about:ident: $($message:ident),* $(,)?) => {
@@ -216,105 +216,33 @@ pub(crate) use impl_scoped_request;
 
 impl_scoped_request!(
     in v1:
-    AggregateRequest.collection.filter,
-    CountRequest.collection.filter,
+    AggregateRequest.collection,
+    CountRequest.collection,
     DeleteCollectionRequest.name {
-        const RESOLVES_ALIAS: bool = false;
-    },
-    GetCollectionRequest.name,
-    GetRequest.collection,
-    ScanRequest.collection.filter,
-    UpdateCollectionRequest.name,
-);
-impl_scoped_request!(
-    in passed:
-    ReplaceRequest.collection.filter,
-    UpsertRequest.collection {
-        fn visit_filters(&mut self, visit: &mut dyn FnMut(&mut v1::Filter)) {
-            self.condition.iter_mut().for_each(visit);
+        fn resolves_alias(&self) -> bool {
+            false
         }
     },
+    DeleteRequest.collection,
+    GetCollectionRequest.name,
+    GetRequest.collection,
+    PatchRequest.collection,
+    ScanRequest.collection,
+    UpdateCollectionRequest.name,
 );
+impl_scoped_request!(in passed: ReplaceRequest.collection, UpsertRequest.collection);
+impl_scoped_request!(Cluster unless CompactCollectionRequest.name, VerifyRequest.collection);
+impl_scoped_request!(Visible unless AnalyzeRequest.collection, PartitionsRequest.collection);
 impl_scoped_request!(Cluster: ApplyRequest, ControlRequest, OperateRequest, PlanRequest, ScaleRequest);
 impl_scoped_request!(Cluster: BackupJobsRequest, CreateBackupRequest, ListBackupsRequest, RestoreBackupRequest);
 impl_scoped_request!(Cluster: CommitRestoreRequest, CutRequest, DescribeCutRequest, KeepCutRequest, ReadCutRequest, StageRequest);
-impl_scoped_request!(Visible: DescribeRequest, ListCollectionsRequest, MovesRequest, NodesRequest, StatusRequest, SummaryRequest, UpdateAliasesRequest, UsageRequest, WatchRequest);
-
-impl_scoped_request!(
-    in v1:
-    SearchRequest.collection {
-        fn filter(&self) -> Option<&v1::Filter> {
-            self.filter.as_ref()
-        }
-
-        fn visit_filters(&mut self, visit: &mut dyn FnMut(&mut v1::Filter)) {
-            self.filter.iter_mut().chain(&mut self.statistics_filter).for_each(visit);
-        }
-
-        fn explain_mut(&mut self) -> Option<&mut bool> {
-            Some(&mut self.explain)
-        }
-    },
-    QueryRequest.collection {
-        const LOCATES_FILTER_ERRORS: bool = true;
-
-        fn filter(&self) -> Option<&v1::Filter> {
-            self.stage.as_ref()?.filter.as_ref()
-        }
-
-        fn visit_filters(&mut self, visit: &mut dyn FnMut(&mut v1::Filter)) {
-            self.stage.iter_mut().for_each(|stage| visit_stage_filters(stage, visit));
-        }
-
-        fn explain_mut(&mut self) -> Option<&mut bool> {
-            Some(&mut self.explain)
-        }
-    },
-    DeleteRequest.collection {
-        fn filter(&self) -> Option<&v1::Filter> {
-            match &self.target {
-                Some(v1::delete_request::Target::Filter(filter)) => Some(filter),
-                _ => None,
-            }
-        }
-
-        fn visit_filters(&mut self, visit: &mut dyn FnMut(&mut v1::Filter)) {
-            if let Some(v1::delete_request::Target::Filter(filter)) = &mut self.target {
-                visit(filter);
-            }
-        }
-    },
-    PatchRequest.collection {
-        fn filter(&self) -> Option<&v1::Filter> {
-            match &self.target {
-                Some(v1::patch_request::Target::Matching(matching)) => matching.filter.as_ref(),
-                _ => None,
-            }
-        }
-
-        fn visit_filters(&mut self, visit: &mut dyn FnMut(&mut v1::Filter)) {
-            match &mut self.target {
-                Some(v1::patch_request::Target::Matching(matching)) => matching.filter.iter_mut().for_each(visit),
-                Some(v1::patch_request::Target::Patches(list)) => list.condition.iter_mut().for_each(visit),
-                None => {}
-            }
-        }
-    },
-);
-
-fn visit_stage_filters(stage: &mut v1::QueryStage, visit: &mut dyn FnMut(&mut v1::Filter)) {
-    use v1::query_stage::Kind;
-    stage.filter.iter_mut().chain(&mut stage.statistics_filter).for_each(&mut *visit);
-    match &mut stage.kind {
-        Some(Kind::Rescore(rescore)) => rescore.filter.iter_mut().for_each(&mut *visit),
-        Some(Kind::Formula(formula)) => formula.conditions.values_mut().for_each(&mut *visit),
-        _ => {}
-    }
-    stage.inputs_mut().iter_mut().for_each(|input| visit_stage_filters(input, visit));
-}
+impl_scoped_request!(Visible: DescribeRequest, ListCollectionsRequest, ListModelsRequest, MovesRequest);
+impl_scoped_request!(Visible: NodesRequest, StatusRequest, SummaryRequest, UpdateAliasesRequest, UsageRequest, WatchRequest);
 
 impl ScopedRequest for v1::CreateCollectionRequest {
-    const RESOLVES_ALIAS: bool = false;
+    fn resolves_alias(&self) -> bool {
+        false
+    }
 
     fn target(&self) -> RequestTarget<'_> {
         RequestTarget::Collection(self.spec.as_ref().map_or("", |spec| &spec.name))
@@ -322,64 +250,6 @@ impl ScopedRequest for v1::CreateCollectionRequest {
 
     fn collection_name_mut(&mut self) -> Option<&mut String> {
         self.spec.as_mut().map(|spec| &mut spec.name)
-    }
-}
-
-impl ScopedRequest for v1::CompactCollectionRequest {
-    fn target(&self) -> RequestTarget<'_> {
-        if self.name.is_empty() { RequestTarget::Cluster } else { RequestTarget::Collection(&self.name) }
-    }
-
-    fn collection_name_mut(&mut self) -> Option<&mut String> {
-        Some(&mut self.name)
-    }
-}
-
-impl ScopedRequest for v1::ListModelsRequest {
-    fn target(&self) -> RequestTarget<'_> {
-        RequestTarget::Visible
-    }
-}
-
-impl ScopedRequest for v1::AnalyzeRequest {
-    fn target(&self) -> RequestTarget<'_> {
-        if self.collection.is_empty() {
-            RequestTarget::Visible
-        } else {
-            RequestTarget::Collection(&self.collection)
-        }
-    }
-
-    fn collection_name_mut(&mut self) -> Option<&mut String> {
-        Some(&mut self.collection).filter(|name| !name.is_empty())
-    }
-}
-
-impl ScopedRequest for v1::PartitionsRequest {
-    fn target(&self) -> RequestTarget<'_> {
-        if self.collection.is_empty() {
-            RequestTarget::Visible
-        } else {
-            RequestTarget::Collection(&self.collection)
-        }
-    }
-
-    fn collection_name_mut(&mut self) -> Option<&mut String> {
-        Some(&mut self.collection).filter(|name| !name.is_empty())
-    }
-}
-
-impl ScopedRequest for v1::VerifyRequest {
-    fn target(&self) -> RequestTarget<'_> {
-        if self.collection.is_empty() {
-            RequestTarget::Cluster
-        } else {
-            RequestTarget::Collection(&self.collection)
-        }
-    }
-
-    fn collection_name_mut(&mut self) -> Option<&mut String> {
-        Some(&mut self.collection)
     }
 }
 
@@ -397,16 +267,13 @@ impl Scope {
     ///
     /// # Errors
     /// `PERMISSION_DENIED` if the caller has no tenant and is not an administrator of the whole cluster.
-    pub(crate) fn from_request<M>(
-        request: &Request<M>,
-        settings: Option<&TenantSettings>,
-    ) -> Result<Scope, Status> {
-        let call = request.extensions().get::<AuthorizedCall>().cloned();
+    pub(crate) fn new(extensions: &Extensions, settings: Option<&TenantSettings>) -> Result<Scope, Status> {
+        let call = extensions.get::<AuthorizedCall>().cloned();
         let member = match (&call, settings) {
             (Some(call), Some(settings)) => TenantIdentity::from_caller(&call.caller, settings)?,
             _ => None,
         };
-        Ok(Scope { call, member, steps: request.extensions().get().cloned() })
+        Ok(Scope { call, member, steps: extensions.get().cloned() })
     }
 
     /// Returns the scope for the steps of a call. If the call is a step itself, they belong to the same
@@ -436,7 +303,7 @@ impl Scope {
     /// # Errors
     /// `PERMISSION_DENIED` if the caller lacks the right. `INVALID_ARGUMENT` if a tenant's caller uses a name
     /// that already contains a tenant.
-    pub(crate) fn authorize(&self, message: &mut impl ScopedRequest) -> Result<(), Status> {
+    pub(crate) fn authorize(&self, message: &mut dyn ScopedRequest) -> Result<(), Status> {
         self.check(message)?;
         if self.member.is_none() || !matches!(message.target(), RequestTarget::Collection(_)) {
             return Ok(());
@@ -478,7 +345,7 @@ impl Scope {
     ///
     /// # Errors
     /// `PERMISSION_DENIED` if not.
-    fn check(&self, message: &impl ScopedRequest) -> Result<(), Status> {
+    fn check(&self, message: &dyn ScopedRequest) -> Result<(), Status> {
         let Some(call) = &self.call else { return Ok(()) };
         match message.target() {
             RequestTarget::Cluster if self.member.is_some() => {
@@ -537,7 +404,7 @@ impl Scope {
     }
 
     /// The collection name for the audit log, if the call is one that the log contains.
-    pub(crate) fn audited_collection(&self, message: &impl ScopedRequest) -> Option<String> {
+    pub(crate) fn audited_collection(&self, message: &dyn ScopedRequest) -> Option<String> {
         let is_audited = self.call.as_ref().is_some_and(AuthorizedCall::is_audited);
         match message.target() {
             RequestTarget::Collection(name) if is_audited => Some(name.to_owned()),

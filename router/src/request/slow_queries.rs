@@ -9,17 +9,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use flotilla_model::filter::text;
-use flotilla_proto::convert::filter_from_wire;
+use flotilla_model::filter::{Filter, text};
 use flotilla_proto::v1;
 use parking_lot::Mutex;
-use prost::Message as _;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use crate::nodes::deadline::now_ms;
 use crate::nodes::traffic::Traffic;
-use crate::request::scope::{RequestTarget, ScopedRequest, ScopedResponse};
+use crate::request::scope::{Outcome, RequestTarget, ScopedRequest, ScopedResponse};
 
 /// Maximum number of lines in an [`INTERVAL`].
 const LINES_MAX: u32 = 10;
@@ -41,8 +39,7 @@ pub(crate) struct SlowQueries {
 pub(crate) struct ObservedQuery {
     operation: &'static str,
     collection: String,
-    /// The encoded filter. Encoding a long list of values is faster than cloning it.
-    filter: Option<Vec<u8>>,
+    filter: Option<Arc<Filter>>,
     threshold: Duration,
     /// Whether only the log needs the execution plan, and not the caller.
     hides_plan: bool,
@@ -69,7 +66,7 @@ impl SlowQueries {
         &self,
         operation: &'static str,
         is_read: bool,
-        message: &mut impl ScopedRequest,
+        message: &mut dyn ScopedRequest,
     ) -> Option<ObservedQuery> {
         let threshold = Duration::from_millis(self.threshold_ms());
         if threshold.is_zero() || !(is_read || message.filter().is_some()) {
@@ -77,7 +74,7 @@ impl SlowQueries {
         }
         let RequestTarget::Collection(collection) = message.target() else { return None };
         let collection = collection.to_owned();
-        let filter = message.filter().map(v1::Filter::encode_to_vec);
+        let filter = message.filter().cloned();
         let hides_plan = message.explain_mut().is_some_and(|explain| !std::mem::replace(explain, true));
         Some(ObservedQuery { operation, collection, filter, threshold, hides_plan })
     }
@@ -91,7 +88,7 @@ impl SlowQueries {
         result: &mut Result<T, Status>,
     ) {
         if time > query.threshold && self.admit_line() {
-            self.traffic.record_slow_query(query.log(time, result));
+            self.traffic.record_slow_query(query.log(time, result.as_ref().map(T::outcome)));
         }
         if let (true, Ok(response)) = (query.hides_plan, result) {
             response.remove_plan();
@@ -116,10 +113,10 @@ impl SlowQueries {
 
 impl ObservedQuery {
     /// Writes the line, and returns the entry for the summary.
-    fn log<T: ScopedResponse>(&self, time: Duration, result: &Result<T, Status>) -> v1::SlowQuery {
+    fn log(&self, time: Duration, result: Result<Outcome<'_>, &Status>) -> v1::SlowQuery {
         let filter = self.filter.as_deref().map(filter_text);
-        let code = result.as_ref().err().map_or(Code::Ok, Status::code);
-        let outcome = result.as_ref().map(T::outcome).unwrap_or_default();
+        let code = result.err().map_or(Code::Ok, Status::code);
+        let outcome = result.unwrap_or_default();
         let plan = PlanSummary::new(outcome.plans);
         tracing::warn!(
             operation = self.operation,
@@ -182,10 +179,9 @@ fn stage_ms(stages: &[v1::StagePlan], kind: &str) -> Option<u64> {
     stages.iter().filter(|stage| stage.kind == kind).map(|stage| stage.micros / 1_000).max()
 }
 
-/// Formats an encoded filter, shortened to [`FILTER_CHARS_MAX`].
-fn filter_text(encoded: &[u8]) -> String {
-    let filter = v1::Filter::decode(encoded).ok().and_then(|filter| filter_from_wire(filter).ok());
-    let mut text = filter.map_or_else(|| "invalid".to_owned(), |filter| text::print(&filter));
+/// Formats a filter, shortened to [`FILTER_CHARS_MAX`].
+fn filter_text(filter: &Filter) -> String {
+    let mut text = text::print(filter);
     if let Some((end, _)) = text.char_indices().nth(FILTER_CHARS_MAX) {
         text.truncate(end);
         text.push_str("...");
@@ -233,15 +229,22 @@ impl LineCounter {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_model::filter::Filter;
-    use flotilla_proto::convert::filter_to_wire;
+    use flotilla_model::action::Change;
     use flotilla_proto::passed;
 
     use super::*;
+    use crate::Write;
 
-    fn search() -> v1::SearchRequest {
-        let filter = filter_to_wire(&Filter::Equal("owner".into(), "ann".into()));
-        v1::SearchRequest { collection: "docs".into(), filter: Some(filter), ..Default::default() }
+    struct Explain(bool);
+
+    impl Action for Explain {
+        fn explain_mut(&mut self) -> Option<&mut bool> {
+            Some(&mut self.0)
+        }
+    }
+
+    fn search() -> RecordRequest<Explain> {
+        RecordRequest::new("docs", Some(Filter::Equal("owner".into(), "ann".into()).into()), Explain(false))
     }
 
     #[test]
@@ -253,9 +256,9 @@ mod tests {
         assert_eq!((observed.collection.as_str(), observed.operation), ("docs", "search"));
         assert_eq!(observed.filter.as_deref().map(filter_text).unwrap(), "owner = \"ann\"");
         assert!(log.observe("get", true, &mut v1::GetRequest::default()).is_some());
-        let mut delete = v1::DeleteRequest::default();
+        let mut delete = RecordRequest::new("docs", None, Write::new(Change::DeleteMatching));
         assert!(log.observe("delete", false, &mut delete).is_none());
-        delete.target = search().filter.map(v1::delete_request::Target::Filter);
+        delete.filter = search().filter;
         assert!(log.observe("delete", false, &mut delete).is_some());
     }
 
@@ -263,9 +266,9 @@ mod tests {
     fn response_contains_plan_only_on_request() {
         let log = SlowQueries::new(Duration::from_secs(1), Arc::default());
         for explain in [false, true] {
-            let mut request = v1::SearchRequest { explain, ..search() };
+            let mut request = RecordRequest { action: Explain(explain), ..search() };
             let query = log.observe("search", true, &mut request).unwrap();
-            assert!(request.explain);
+            assert!(request.action.0);
             let plans = vec![v1::PartitionPlan::default()];
             let mut result = Ok(passed::SearchResponse { plans, ..Default::default() });
             log.finish(query, Duration::ZERO, &mut result);
@@ -291,8 +294,8 @@ mod tests {
 
     #[test]
     fn long_filter_is_shortened() {
-        let filter = filter_to_wire(&Filter::Equal("a".into(), "ä".repeat(1_000).into()));
-        let text = filter_text(&filter.encode_to_vec());
+        let filter = Filter::Equal("a".into(), "ä".repeat(1_000).into());
+        let text = filter_text(&filter);
         assert_eq!(text.chars().count(), FILTER_CHARS_MAX + 3);
         assert!(text.starts_with("a = \"ää") && text.ends_with("ä..."), "{text}");
     }

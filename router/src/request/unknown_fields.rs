@@ -9,11 +9,11 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
+use flotilla_model::filter::Filter;
 use flotilla_model::ids::CollectionId;
 use flotilla_model::limits::UNKNOWN_FIELDS_MAX;
 use flotilla_model::schema::{CollectionSpec, FieldType, check_path};
 use flotilla_model::similar_names::most_similar;
-use flotilla_proto::v1::filter::Kind;
 use flotilla_proto::{shard, v1};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -41,46 +41,20 @@ const PAUSES_MAX: Duration = Duration::from_secs(20);
 pub(crate) struct RequestFields<'a> {
     /// The paths, and whether a negated condition uses them.
     paths: BTreeMap<&'a str, bool>,
-    filters: Vec<&'a v1::Filter>,
+    filters: Vec<&'a Filter>,
     aggregations: Option<&'a BTreeMap<String, v1::Aggregation>>,
 }
 
 impl<'a> RequestFields<'a> {
     /// Returns the fields of a checked filter.
-    pub(crate) fn of_filter(filter: Option<&'a v1::Filter>) -> RequestFields<'a> {
+    pub(crate) fn of_filter(filter: Option<&'a Filter>) -> RequestFields<'a> {
         filter.into_iter().fold(RequestFields::default(), RequestFields::and_filter)
     }
 
-    pub(crate) fn and_filter(mut self, filter: &'a v1::Filter) -> RequestFields<'a> {
+    pub(crate) fn and_filter(mut self, filter: &'a Filter) -> RequestFields<'a> {
         self.filters.push(filter);
         self.add_filter(filter, false);
         self
-    }
-
-    /// Adds the fields of the checked stages of a query.
-    pub(crate) fn and_stage(mut self, stage: &'a v1::QueryStage) -> RequestFields<'a> {
-        use v1::query_stage::Kind;
-        let (source, late_filter) = match &stage.kind {
-            Some(Kind::Source(source)) => (Some(source), None),
-            Some(Kind::Rescore(rescore)) => (rescore.by.as_ref(), rescore.filter.as_ref()),
-            _ => (None, None),
-        };
-        self = stage
-            .filter
-            .iter()
-            .chain(late_filter)
-            .chain(&stage.statistics_filter)
-            .fold(self, RequestFields::and_filter);
-        if let Some(Kind::Formula(formula)) = &stage.kind {
-            self = formula.conditions.values().fold(self, RequestFields::and_filter);
-        }
-        if let Some(Kind::Rerank(v1::Rerank { by: Some(reranker), .. })) = &stage.kind {
-            self = self.and(&reranker.fields);
-        }
-        if let Some(v1::source::Kind::Scan(scan)) = source.and_then(|source| source.kind.as_ref()) {
-            self = self.and(scan.then_by.iter().map(|sort| &sort.field).chain([&scan.order_by]));
-        }
-        stage.inputs().iter().fold(self, RequestFields::and_stage)
     }
 
     /// Adds these dotted paths; empty ones have no effect.
@@ -118,39 +92,12 @@ impl<'a> RequestFields<'a> {
         }
     }
 
-    fn add_filter(&mut self, filter: &'a v1::Filter, is_negated: bool) {
-        let field = match &filter.kind {
-            // A checked filter contains no expression.
-            None | Some(Kind::Keys(_) | Kind::Slice(_) | Kind::HasVector(_) | Kind::Expression(_)) => return,
-            Some(Kind::AtLeast(test)) => {
-                return test.filters.iter().for_each(|part| self.add_filter(part, is_negated));
-            }
-            Some(Kind::Element(test)) => {
-                return test.filter.iter().for_each(|part| self.add_filter(part, is_negated));
-            }
-            Some(Kind::ValueAt(test)) => {
-                return test.filter.iter().for_each(|part| self.add_filter(part, is_negated));
-            }
-            Some(Kind::Except(test)) => &test.field,
-            Some(Kind::HasNull(test)) => &test.field,
-            Some(Kind::ValueCount(test)) => &test.field,
-            Some(Kind::WithinPolygon(test)) => &test.field,
-            Some(Kind::All(list) | Kind::Any(list)) => {
-                return list.filters.iter().for_each(|part| self.add_filter(part, is_negated));
-            }
-            Some(Kind::Not(part)) => return self.add_filter(part, !is_negated),
-            Some(Kind::Equal(test)) => &test.field,
-            Some(Kind::In(test)) => &test.field,
-            Some(Kind::Range(test) | Kind::DatetimeRange(test)) => &test.field,
-            Some(Kind::Prefix(test)) => &test.field,
-            Some(Kind::Exists(test)) => &test.field,
-            Some(Kind::Glob(test) | Kind::GlobIgnoringCase(test)) => &test.field,
-            Some(Kind::Match(test)) => &test.field,
-            Some(Kind::Phrase(test)) => &test.field,
-            Some(Kind::Within(test)) => &test.field,
-            Some(Kind::WithinBox(test)) => &test.field,
-        };
-        self.add(field, is_negated);
+    fn add_filter(&mut self, filter: &'a Filter, is_negated: bool) {
+        match filter {
+            Filter::Not(part) => self.add_filter(part, !is_negated),
+            leaf if leaf.parts().is_empty() => self.add(leaf.field().unwrap_or_default(), is_negated),
+            _ => filter.parts().iter().for_each(|part| self.add_filter(part, is_negated)),
+        }
     }
 }
 
@@ -347,7 +294,6 @@ fn warning(name: &str, is_negated: bool, similar: Option<&str>) -> String {
 #[cfg(test)]
 mod tests {
     use flotilla_model::filter::text;
-    use flotilla_proto::convert::filter_to_wire;
 
     use super::*;
 
@@ -358,7 +304,6 @@ mod tests {
                 .unwrap();
         let inner = v1::Aggregation { field: "h".into(), ..Default::default() };
         let outer = v1::Aggregation { aggregations: [("x".to_owned(), inner)].into(), ..Default::default() };
-        let filter = filter_to_wire(&filter);
         let aggregations = [("y".to_owned(), outer)].into();
         let paths = ["g", "", "e"].map(str::to_owned);
         let fields = RequestFields::of_filter(Some(&filter)).and(&paths).and_aggregations(&aggregations);

@@ -5,9 +5,9 @@ use flotilla_proto::shard::StartJobRequest;
 use flotilla_proto::shard::start_job_request::Work;
 use flotilla_proto::v1;
 use flotilla_proto::v1::backups_server::Backups;
-use tonic::{Request, Response, Status};
+use tonic::Request;
 
-use super::PublicApi;
+use super::{PublicApi, Reply};
 use crate::admin::backups::{self, jobs};
 use crate::nodes::node_client::rpc;
 use crate::request::router::Operation;
@@ -18,7 +18,7 @@ macro_rules! forward {
     ($api:ident . $method:ident ($request:ident), $name:literal, $node:expr) => {{
         let node = $node;
         $api.0
-            .run(Operation::background($name), $request, |message, deadline| {
+            .run(Operation::background($name), $request, |_, message, deadline| {
                 backups::forward(&$api.0, node, message, deadline, rpc!($method))
             })
             .await
@@ -31,7 +31,7 @@ impl PublicApi {
         mut request: Request<M>,
         is_dry_run: bool,
         work: fn(M) -> Work,
-    ) -> Result<Response<v1::StartBackupJobResponse>, Status> {
+    ) -> Reply<v1::StartBackupJobResponse> {
         let mut caller = String::new();
         if let Some(call) = request.extensions_mut().get_mut::<AuthorizedCall>() {
             caller.clone_from(&call.caller.name);
@@ -42,7 +42,7 @@ impl PublicApi {
         }
         let operation =
             if is_dry_run { Operation::background("backup_plan") } else { Operation::change("backup_start") };
-        let response = self.0.run(operation, request, |message, deadline| {
+        let response = self.0.run(operation, request, |_, message, deadline| {
             jobs::start(&self.0, StartJobRequest { caller, work: Some(work(message)) }, deadline)
         });
         response.await
@@ -51,66 +51,39 @@ impl PublicApi {
 
 #[tonic::async_trait]
 impl Backups for PublicApi {
-    async fn list(
-        &self,
-        request: Request<v1::ListBackupsRequest>,
-    ) -> Result<Response<v1::ListBackupsResponse>, Status> {
-        let response = self.0.run(Operation::background("backup_list"), request, |message, deadline| {
-            jobs::list(&self.0, message, deadline)
-        });
-        response.await
+    async fn list(&self, request: Request<v1::ListBackupsRequest>) -> Reply<v1::ListBackupsResponse> {
+        self.0.run(Operation::background("backup_list"), request, jobs::list).await
     }
 
-    async fn create(
-        &self,
-        request: Request<v1::CreateBackupRequest>,
-    ) -> Result<Response<v1::StartBackupJobResponse>, Status> {
+    async fn create(&self, request: Request<v1::CreateBackupRequest>) -> Reply<v1::StartBackupJobResponse> {
         let is_dry_run = request.get_ref().dry_run;
         self.start_job(request, is_dry_run, Work::Create).await
     }
 
-    async fn restore(
-        &self,
-        request: Request<v1::RestoreBackupRequest>,
-    ) -> Result<Response<v1::StartBackupJobResponse>, Status> {
+    async fn restore(&self, request: Request<v1::RestoreBackupRequest>) -> Reply<v1::StartBackupJobResponse> {
         let is_dry_run = request.get_ref().dry_run;
         self.start_job(request, is_dry_run, Work::Restore).await
     }
 
-    async fn jobs(
-        &self,
-        request: Request<v1::BackupJobsRequest>,
-    ) -> Result<Response<v1::BackupJobsResponse>, Status> {
+    async fn jobs(&self, request: Request<v1::BackupJobsRequest>) -> Reply<v1::BackupJobsResponse> {
         self.0
-            .run(Operation::system("backup_jobs"), request, |_, deadline| jobs::jobs(&self.0, deadline))
+            .run(Operation::system("backup_jobs"), request, |_, _, deadline| jobs::jobs(&self.0, deadline))
             .await
     }
 
-    async fn cut(&self, request: Request<v1::CutRequest>) -> Result<Response<v1::ConsistentCut>, Status> {
-        let response = self.0.run(Operation::system("backup_cut"), request, |message, deadline| {
-            backups::cut(&self.0, message, deadline)
-        });
-        response.await
+    async fn cut(&self, request: Request<v1::CutRequest>) -> Reply<v1::ConsistentCut> {
+        self.0.run(Operation::system("backup_cut"), request, backups::cut).await
     }
 
-    async fn keep(
-        &self,
-        request: Request<v1::KeepCutRequest>,
-    ) -> Result<Response<v1::KeepCutResponse>, Status> {
+    async fn keep(&self, request: Request<v1::KeepCutRequest>) -> Reply<v1::KeepCutResponse> {
         forward!(self.keep(request), "backup_keep", request.get_ref().node)
     }
 
-    async fn describe(
-        &self,
-        request: Request<v1::DescribeCutRequest>,
-    ) -> Result<Response<v1::PartitionContent>, Status> {
+    async fn describe(&self, request: Request<v1::DescribeCutRequest>) -> Reply<v1::PartitionContent> {
         forward!(self.describe(request), "backup_describe", request.get_ref().node)
     }
 
-    async fn read(
-        &self,
-        request: Request<v1::ReadCutRequest>,
-    ) -> Result<Response<v1::ReadCutResponse>, Status> {
+    async fn read(&self, request: Request<v1::ReadCutRequest>) -> Reply<v1::ReadCutResponse> {
         forward!(
             self.read(request),
             "backup_read",
@@ -118,14 +91,14 @@ impl Backups for PublicApi {
         )
     }
 
-    async fn stage(&self, request: Request<v1::StageRequest>) -> Result<Response<v1::StageResponse>, Status> {
+    async fn stage(&self, request: Request<v1::StageRequest>) -> Reply<v1::StageResponse> {
         forward!(self.stage(request), "restore_stage", request.get_ref().node)
     }
 
     async fn commit(
         &self,
         mut request: Request<v1::CommitRestoreRequest>,
-    ) -> Result<Response<v1::CommitRestoreResponse>, Status> {
+    ) -> Reply<v1::CommitRestoreResponse> {
         // The role `backup` must not delete data.
         if !request.get_ref().replaced_id.is_empty()
             && let Some(call) = request.extensions_mut().get_mut::<AuthorizedCall>()
@@ -134,7 +107,7 @@ impl Backups for PublicApi {
         }
         let node = request.get_ref().nodes.first().copied().unwrap_or_default();
         let response =
-            self.0.run(Operation::change("restore_commit"), request, |message, deadline| async move {
+            self.0.run(Operation::change("restore_commit"), request, |_, message, deadline| async move {
                 let response = backups::forward(&self.0, node, message, deadline, rpc!(commit)).await?;
                 // The caller's next request must find the collection.
                 self.0.placement.refresh(deadline).await?;

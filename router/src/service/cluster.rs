@@ -9,19 +9,17 @@ use futures::stream::BoxStream;
 use tokio::sync::watch;
 use tonic::{Code, Request, Response, Status};
 
-use super::PublicApi;
+use super::{PublicApi, Reply};
 use crate::Router;
+use crate::admin::cluster;
 use crate::request::router::Operation;
 use crate::request::scope::Scope;
 
 #[tonic::async_trait]
 impl Cluster for PublicApi {
-    async fn describe(
-        &self,
-        request: Request<v1::DescribeRequest>,
-    ) -> Result<Response<v1::DescribeResponse>, Status> {
+    async fn describe(&self, request: Request<v1::DescribeRequest>) -> Reply<v1::DescribeResponse> {
         let scope = self.0.scope(&request)?;
-        let response = self.0.run(Operation::system("describe"), request, |_, deadline| async move {
+        let response = self.0.run(Operation::system("describe"), request, |_, _, deadline| async move {
             let placement =
                 Some(scope.visible_map(map_to_wire(&*self.0.placement.wait_for_map(deadline).await?)));
             Ok(v1::DescribeResponse { placement, version: env!("CARGO_PKG_VERSION").to_owned() })
@@ -29,111 +27,72 @@ impl Cluster for PublicApi {
         response.await
     }
 
-    async fn identify(
-        &self,
-        request: Request<v1::IdentifyRequest>,
-    ) -> Result<Response<v1::IdentifyResponse>, Status> {
+    async fn identify(&self, request: Request<v1::IdentifyRequest>) -> Reply<v1::IdentifyResponse> {
         // Bypasses the admission, so that a user can sign in to an overloaded server.
         let caller = request.extensions().get::<AuthorizedCall>().map(|call| &*call.caller);
         Ok(Response::new(crate::admin::identity::identify(caller)))
     }
 
-    async fn plan(&self, request: Request<v1::PlanRequest>) -> Result<Response<v1::PlanResponse>, Status> {
-        let response = self.0.run(Operation::system("plan"), request, |plan, deadline| {
-            crate::admin::cluster::plan(&self.0, plan, deadline)
-        });
-        response.await
+    async fn plan(&self, request: Request<v1::PlanRequest>) -> Reply<v1::PlanResponse> {
+        self.0.run(Operation::system("plan"), request, cluster::plan).await
     }
 
-    async fn apply(&self, request: Request<v1::ApplyRequest>) -> Result<Response<v1::ApplyResponse>, Status> {
-        let response = self.0.run(Operation::change("apply"), request, |apply, deadline| {
-            crate::admin::cluster::apply(&self.0, apply, deadline)
-        });
-        response.await
+    async fn apply(&self, request: Request<v1::ApplyRequest>) -> Reply<v1::ApplyResponse> {
+        self.0.run(Operation::change("apply"), request, cluster::apply).await
     }
 
-    async fn moves(&self, request: Request<v1::MovesRequest>) -> Result<Response<v1::MovesResponse>, Status> {
+    async fn moves(&self, request: Request<v1::MovesRequest>) -> Reply<v1::MovesResponse> {
         let scope = self.0.scope(&request)?;
-        let response = self.0.run(Operation::system("moves"), request, |moves, deadline| async move {
-            let mut response = crate::admin::cluster::moves(&self.0, moves, deadline).await?;
+        let response = self.0.run(Operation::system("moves"), request, |_, moves, deadline| async move {
+            let mut response = cluster::moves(&self.0, moves, deadline).await?;
             response.moves.retain(|moved| scope.can_see(&moved.collection));
             Ok(response)
         });
         response.await
     }
 
-    async fn control(
-        &self,
-        request: Request<v1::ControlRequest>,
-    ) -> Result<Response<v1::ControlResponse>, Status> {
-        let response = self.0.run(Operation::change("control"), request, |control, deadline| {
-            crate::admin::cluster::control(&self.0, control, deadline)
-        });
+    async fn control(&self, request: Request<v1::ControlRequest>) -> Reply<v1::ControlResponse> {
+        self.0.run(Operation::change("control"), request, cluster::control).await
+    }
+
+    async fn status(&self, request: Request<v1::StatusRequest>) -> Reply<v1::StatusResponse> {
+        self.0.run(Operation::system("status"), request, cluster::status).await
+    }
+
+    async fn nodes(&self, request: Request<v1::NodesRequest>) -> Reply<v1::NodesResponse> {
+        let response = self
+            .0
+            .run(Operation::system("nodes"), request, |_, _, deadline| cluster::nodes(&self.0, deadline));
         response.await
     }
 
-    async fn status(
-        &self,
-        request: Request<v1::StatusRequest>,
-    ) -> Result<Response<v1::StatusResponse>, Status> {
-        let response = self.0.run(Operation::system("status"), request, |status, deadline| {
-            crate::admin::cluster::status(&self.0, status, deadline)
-        });
-        response.await
-    }
-
-    async fn nodes(&self, request: Request<v1::NodesRequest>) -> Result<Response<v1::NodesResponse>, Status> {
-        let response = self.0.run(Operation::system("nodes"), request, |_, deadline| {
-            crate::admin::cluster::nodes(&self.0, deadline)
-        });
-        response.await
-    }
-
-    async fn summary(
-        &self,
-        request: Request<v1::SummaryRequest>,
-    ) -> Result<Response<v1::SummaryResponse>, Status> {
+    async fn summary(&self, request: Request<v1::SummaryRequest>) -> Reply<v1::SummaryResponse> {
         let scope = self.0.scope(&request)?;
-        let response = self.0.run(Operation::system("summary"), request, |_, deadline| {
+        let response = self.0.run(Operation::system("summary"), request, |_, _, deadline| {
             crate::admin::summary::summary(&self.0, &scope, deadline)
         });
         response.await
     }
 
-    async fn partitions(
-        &self,
-        request: Request<v1::PartitionsRequest>,
-    ) -> Result<Response<v1::PartitionsResponse>, Status> {
+    async fn partitions(&self, request: Request<v1::PartitionsRequest>) -> Reply<v1::PartitionsResponse> {
         let scope = self.0.scope(&request)?;
-        let response = self.0.run(Operation::system("partitions"), request, |message, deadline| {
+        let response = self.0.run(Operation::system("partitions"), request, |_, message, deadline| {
             crate::admin::partitions::partitions(&self.0, &scope, message, deadline)
         });
         response.await
     }
 
-    async fn scale(&self, request: Request<v1::ScaleRequest>) -> Result<Response<v1::ScaleResponse>, Status> {
-        let response = self.0.run(Operation::change("scale"), request, |scale, deadline| {
-            crate::admin::cluster::scale(&self.0, scale, deadline)
-        });
-        response.await
+    async fn scale(&self, request: Request<v1::ScaleRequest>) -> Reply<v1::ScaleResponse> {
+        self.0.run(Operation::change("scale"), request, cluster::scale).await
     }
 
-    async fn operate(
-        &self,
-        request: Request<v1::OperateRequest>,
-    ) -> Result<Response<v1::StatusResponse>, Status> {
-        let response = self.0.run(Operation::system("operate"), request, |operate, deadline| {
-            crate::admin::cluster::operate(&self.0, operate, deadline)
-        });
-        response.await
+    async fn operate(&self, request: Request<v1::OperateRequest>) -> Reply<v1::StatusResponse> {
+        self.0.run(Operation::system("operate"), request, cluster::operate).await
     }
 
     type VerifyStream = BoxStream<'static, Result<v1::VerifyResponse, Status>>;
 
-    async fn verify(
-        &self,
-        request: Request<v1::VerifyRequest>,
-    ) -> Result<Response<Self::VerifyStream>, Status> {
+    async fn verify(&self, request: Request<v1::VerifyRequest>) -> Reply<Self::VerifyStream> {
         let deadline = self.0.deadline(request.metadata());
         let scope = self.0.scope(&request)?;
         let mut message = request.into_inner();
@@ -158,9 +117,9 @@ impl Cluster for PublicApi {
         Ok(Response::new(Box::pin(responses)))
     }
 
-    async fn usage(&self, request: Request<v1::UsageRequest>) -> Result<Response<v1::UsageResponse>, Status> {
+    async fn usage(&self, request: Request<v1::UsageRequest>) -> Reply<v1::UsageResponse> {
         let scope = self.0.scope(&request)?;
-        let response = self.0.run(Operation::system("usage"), request, |usage, deadline| async move {
+        let response = self.0.run(Operation::system("usage"), request, |_, usage, deadline| async move {
             crate::admin::usage::usage(&self.0, usage, &scope, deadline).await
         });
         response.await
@@ -168,7 +127,7 @@ impl Cluster for PublicApi {
 
     type WatchStream = BoxStream<'static, Result<v1::PlacementMap, Status>>;
 
-    async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(&self, request: Request<v1::WatchRequest>) -> Reply<Self::WatchStream> {
         let scope = self.0.scope(&request)?;
         let after = request.into_inner().after_epoch;
         let watching = MapWatch {

@@ -11,9 +11,9 @@ use flotilla_models::{Output, Priority};
 use flotilla_port::budget::RequestAccount;
 use flotilla_proto::api_error::invalid;
 use flotilla_proto::convert::check_model_query;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 
-use super::PublicApi;
+use super::{PublicApi, Reply};
 use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::read_options::ReadOptions;
@@ -82,9 +82,9 @@ impl PublicApi {
     ///
     /// # Errors
     /// Those of the upsert.
-    pub async fn derive(&self, request: Request<DeriveRequest>) -> Result<Response<DerivedRecords>, Status> {
+    pub async fn derive(&self, request: Request<DeriveRequest>) -> Reply<DerivedRecords> {
         let router = &*self.0;
-        let response = router.run(Operation::read("embed"), request, |message, deadline| async move {
+        let response = router.run(Operation::read("embed"), request, |_, message, deadline| async move {
             let placement = router.placement.pinned(&message.collection, deadline).await?;
             let context =
                 ReadContext { router, placement: &placement, options: &ReadOptions::default(), deadline };
@@ -104,7 +104,7 @@ impl PublicApi {
     /// `INVALID_ARGUMENT` if the model is not allowed or does not fit the vector, and the errors of the
     /// model.
     pub async fn embed(&self, request: Request<EmbedRequest>) -> Result<EmbedResponse, Status> {
-        let response = self.0.run(Operation::read("embed"), request, |message, deadline| async move {
+        let response = self.0.run(Operation::read("embed"), request, |_, message, deadline| async move {
             let model = configured_name(&self.0, &message.model);
             let outputs = embed(&self.0, EmbedRequest { model: model.clone(), ..message }, deadline).await?;
             let truncated = outputs.iter().filter(|output| output.is_truncated).count();

@@ -16,9 +16,10 @@ use flotilla_proto::v1::pipeline_request::Request;
 use futures::{FutureExt as _, Stream, StreamExt as _};
 use tonic::{Status, Streaming};
 
+use super::decode::{SearchMessage, accept};
+use super::search_batch::search_batch;
 use crate::Router;
 use crate::nodes::task::run_on_task;
-use crate::query::search_batch::search_batch;
 use crate::query::{aggregate, search};
 use crate::records::read;
 use crate::records::read::scan;
@@ -69,11 +70,9 @@ async fn run_read(
     let time = (request.timeout_ms > 0).then(|| Duration::from_millis(request.timeout_ms.into()));
     let deadline = router.admission.within(time);
     macro_rules! run {
-        ($kind:ident, $operation:literal, $message:ident, $verb:path) => {
+        ($kind:ident, $operation:literal, $message:expr, $verb:path) => {
             router
-                .run_as(Operation::read($operation), scope, $message, deadline, |message, deadline| {
-                    $verb(router, message, deadline)
-                })
+                .run_as(Operation::read($operation), scope, $message, deadline, accept, $verb)
                 .await
                 .map(Answer::$kind)
         };
@@ -83,9 +82,12 @@ async fn run_read(
         Some(Request::Scan(message)) => run!(Scan, "scan", message, scan::scan),
         Some(Request::Count(message)) => run!(Count, "count", message, read::count),
         Some(Request::Aggregate(message)) => run!(Aggregate, "aggregate", message, aggregate::aggregate),
-        Some(Request::Search(message)) => run!(Search, "search", message, search::search),
+        Some(Request::Search(message)) => {
+            run!(Search, "search", SearchMessage::from(message), search::search)
+        }
         Some(Request::SearchBatch(message)) => {
-            search_batch(router, scope, message, deadline).await.map(Answer::SearchBatch)
+            let searches = message.searches.into_iter().map(SearchMessage::from).collect();
+            search_batch(router, scope, searches, deadline).await.map(Answer::SearchBatch)
         }
         None => Err(invalid(Violation::new(
             "request",

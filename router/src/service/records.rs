@@ -1,42 +1,76 @@
-//! `flotilla.v1.Records`.
+//! `flotilla.v1.Records`, and the reads and writes of other APIs.
 
+use flotilla_model::action::{Change, Count, Scan};
 use flotilla_proto::passed::records_server::Records;
 use flotilla_proto::{passed, v1};
 use futures::StreamExt as _;
-use futures::stream::{BoxStream, Stream};
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::PublicApi;
+use super::decode::{Decode, accept};
+use super::{PublicApi, Reply};
 use crate::Router;
 use crate::query::aggregate;
+use crate::query::aggregate::Aggregate;
 use crate::records::read::scan;
-use crate::records::{patch, read, replace, write};
+use crate::records::write::{Write, WriteOutcome};
+use crate::records::{read, replace, write};
 use crate::request::admission::Arrival;
-use crate::request::expressions;
+use crate::request::record_request::{Action, RecordRequest};
 use crate::request::router::Operation;
-use crate::request::scope::{Scope, ScopedRequest};
-use crate::request::write_origin::WriteOrigin;
+use crate::request::scope::Scope;
 use crate::service::pipeline;
+
+impl PublicApi {
+    /// Runs a decoded request like `Records.Scan`.
+    pub fn run_scan(
+        &self,
+        request: Request<RecordRequest<Scan>>,
+    ) -> BoxFuture<'_, Reply<passed::ScanResponse>> {
+        Box::pin(self.serve(Operation::read("scan"), request, scan::scan))
+    }
+
+    /// Runs a decoded request like `Records.Count`.
+    pub fn run_count(
+        &self,
+        request: Request<RecordRequest<Count>>,
+    ) -> BoxFuture<'_, Reply<v1::CountResponse>> {
+        Box::pin(self.serve(Operation::read("count"), request, read::count))
+    }
+
+    /// Runs a decoded request like `Records.Aggregate`.
+    pub fn run_aggregate(
+        &self,
+        request: Request<RecordRequest<Aggregate>>,
+    ) -> BoxFuture<'_, Reply<v1::AggregateResponse>> {
+        Box::pin(self.serve(Operation::read("aggregate"), request, aggregate::aggregate))
+    }
+
+    /// Runs a decoded upsert, deletion or patch.
+    pub fn run_write(&self, request: Request<RecordRequest<Write>>) -> BoxFuture<'_, Reply<WriteOutcome>> {
+        let name = match request.get_ref().action.change {
+            Change::Upsert { .. } => "upsert",
+            Change::Delete(_) | Change::DeleteMatching => "delete",
+            Change::Patch(_) | Change::PatchMatching(_) => "patch",
+        };
+        Box::pin(self.serve(Operation::write(name), request, write::write))
+    }
+}
 
 #[tonic::async_trait]
 impl Records for PublicApi {
-    async fn upsert(
-        &self,
-        request: Request<passed::UpsertRequest>,
-    ) -> Result<Response<v1::UpsertResponse>, Status> {
-        let origin = WriteOrigin::of(&request);
-        self.0
-            .run(Operation::write("upsert"), request, |message, deadline| {
-                write::upsert(&self.0, message, origin, deadline)
-            })
-            .await
+    async fn upsert(&self, request: Request<passed::UpsertRequest>) -> Reply<v1::UpsertResponse> {
+        let response = self.serve(Operation::write("upsert"), request, write::write).await?;
+        let WriteOutcome { affected, inserted, conflicts, coverage, .. } = response.into_inner();
+        Ok(Response::new(v1::UpsertResponse { upserted: affected, inserted, conflicts, coverage }))
     }
 
     async fn upsert_stream(
         &self,
         request: Request<Streaming<passed::UpsertRequest>>,
-    ) -> Result<Response<v1::UpsertStreamResponse>, Status> {
+    ) -> Reply<v1::UpsertStreamResponse> {
         let scope = self.0.scope(&request)?.for_steps();
         let (metadata, _, messages) = request.into_parts();
         let work = async {
@@ -51,36 +85,26 @@ impl Records for PublicApi {
         result.map_err(|status| self.0.status_for_caller(&scope, status))
     }
 
-    async fn get(&self, request: Request<v1::GetRequest>) -> Result<Response<passed::GetResponse>, Status> {
-        self.0
-            .run(Operation::read("get"), request, |message, deadline| read::get(&self.0, message, deadline))
-            .await
+    async fn get(&self, request: Request<v1::GetRequest>) -> Reply<passed::GetResponse> {
+        self.serve(Operation::read("get"), request, read::get).await
     }
 
-    async fn delete(
-        &self,
-        request: Request<v1::DeleteRequest>,
-    ) -> Result<Response<v1::DeleteResponse>, Status> {
-        self.0
-            .run(Operation::write("delete"), request, |message, deadline| {
-                write::delete(&self.0, message, deadline)
-            })
-            .await
+    async fn delete(&self, request: Request<v1::DeleteRequest>) -> Reply<v1::DeleteResponse> {
+        let response = self.serve(Operation::write("delete"), request, write::write).await?;
+        let WriteOutcome { affected, coverage, .. } = response.into_inner();
+        Ok(Response::new(v1::DeleteResponse { deleted: affected, coverage }))
     }
 
-    async fn patch(&self, request: Request<v1::PatchRequest>) -> Result<Response<v1::PatchResponse>, Status> {
-        let origin = WriteOrigin::of(&request);
-        self.0
-            .run(Operation::write("patch"), request, |message, deadline| {
-                patch::patch(&self.0, message, origin, deadline)
-            })
-            .await
+    async fn patch(&self, request: Request<v1::PatchRequest>) -> Reply<v1::PatchResponse> {
+        let response = self.serve(Operation::write("patch"), request, write::write).await?;
+        let WriteOutcome { affected, conflicts, conflict_count, coverage, .. } = response.into_inner();
+        Ok(Response::new(v1::PatchResponse { patched: affected, conflicts, conflict_count, coverage }))
     }
 
     async fn replace(
         &self,
         request: Request<Streaming<passed::ReplaceRequest>>,
-    ) -> Result<Response<v1::ReplaceResponse>, Status> {
+    ) -> Reply<v1::ReplaceResponse> {
         let scope = self.0.scope(&request)?;
         let (metadata, _, messages) = request.into_parts();
         let work = async {
@@ -94,29 +118,21 @@ impl Records for PublicApi {
         result.map_err(|status| self.0.status_for_caller(&scope, status))
     }
 
-    async fn scan(
-        &self,
-        request: Request<v1::ScanRequest>,
-    ) -> Result<Response<passed::ScanResponse>, Status> {
-        self.0
-            .run(Operation::read("scan"), request, |message, deadline| scan::scan(&self.0, message, deadline))
-            .await
+    async fn scan(&self, request: Request<v1::ScanRequest>) -> Reply<passed::ScanResponse> {
+        self.serve(Operation::read("scan"), request, scan::scan).await
     }
 
     type ScanStreamStream = BoxStream<'static, Result<passed::ScanResponse, Status>>;
 
-    async fn scan_stream(
-        &self,
-        request: Request<v1::ScanRequest>,
-    ) -> Result<Response<Self::ScanStreamStream>, Status> {
+    async fn scan_stream(&self, request: Request<v1::ScanRequest>) -> Reply<Self::ScanStreamStream> {
         let scope = self.0.scope(&request)?;
         let deadline = self.0.deadline(request.metadata());
         let mut message = request.into_inner();
         let work = async {
             scope.authorize(&mut message)?;
             let tenant_permit = self.0.enter_tenant(&scope, deadline).await?;
-            let filter_memory = expressions::parse(&mut message)?;
-            Ok((scan::scan_stream(self.0.clone(), message).await?, tenant_permit, filter_memory))
+            let (request, filter_memory) = accept(message)?;
+            Ok((scan::scan_stream(self.0.clone(), request).await?, tenant_permit, filter_memory))
         };
         let result = self.0.metrics.measure("scan_stream", work).await;
         let (pages, tenant_permit, filter_memory) =
@@ -129,23 +145,12 @@ impl Records for PublicApi {
         Ok(Response::new(Box::pin(pages)))
     }
 
-    async fn count(&self, request: Request<v1::CountRequest>) -> Result<Response<v1::CountResponse>, Status> {
-        self.0
-            .run(Operation::read("count"), request, |message, deadline| {
-                read::count(&self.0, message, deadline)
-            })
-            .await
+    async fn count(&self, request: Request<v1::CountRequest>) -> Reply<v1::CountResponse> {
+        self.serve(Operation::read("count"), request, read::count).await
     }
 
-    async fn aggregate(
-        &self,
-        request: Request<v1::AggregateRequest>,
-    ) -> Result<Response<v1::AggregateResponse>, Status> {
-        self.0
-            .run(Operation::read("aggregate"), request, |message, deadline| {
-                aggregate::aggregate(&self.0, message, deadline)
-            })
-            .await
+    async fn aggregate(&self, request: Request<v1::AggregateRequest>) -> Reply<v1::AggregateResponse> {
+        self.serve(Operation::read("aggregate"), request, aggregate::aggregate).await
     }
 
     type PipelineStream = BoxStream<'static, Result<passed::PipelineResponse, Status>>;
@@ -153,7 +158,7 @@ impl Records for PublicApi {
     async fn pipeline(
         &self,
         request: Request<Streaming<v1::PipelineRequest>>,
-    ) -> Result<Response<Self::PipelineStream>, Status> {
+    ) -> Reply<Self::PipelineStream> {
         let scope = self.0.scope(&request)?;
         Ok(Response::new(Box::pin(pipeline::responses(self.0.clone(), scope, request.into_inner()))))
     }
@@ -169,12 +174,12 @@ enum ScopeCheck {
 
 /// The messages of a stream. Checks the caller's rights, adds the tenant to collection names, and counts each
 /// message as a request of its tenant.
-fn scoped_messages<'a, M: ScopedRequest + Send + 'a>(
+fn scoped_messages<'a, A: Action, M: Decode<A> + 'a>(
     router: &'a Router,
     scope: &'a Scope,
     messages: Streaming<M>,
     check: ScopeCheck,
-) -> impl Stream<Item = Result<M, Status>> + Unpin + 'a {
+) -> BoxStream<'a, Result<RecordRequest<A>, Status>> {
     // The state keeps the memory of the expressions of a message until the next message.
     let state = (messages, Arrival::New, None);
     Box::pin(futures::stream::try_unfold(state, move |(mut messages, arrival, _)| async move {
@@ -183,7 +188,7 @@ fn scoped_messages<'a, M: ScopedRequest + Send + 'a>(
             scope.authorize(&mut message)?;
         }
         router.count_message(scope, arrival).await?;
-        let filter_memory = expressions::parse(&mut message)?;
+        let (mut message, filter_memory) = accept(message)?;
         #[cfg(feature = "sim")]
         if crate::planted_bug::are_aliases_unbound() {
             return Ok(Some((message, (messages, Arrival::Admitted, filter_memory))));

@@ -1,42 +1,56 @@
-//! `flotilla.v1.Search`.
+//! `flotilla.v1.Search`, and the searches of other APIs.
 
 use flotilla_proto::passed::search_server::Search;
 use flotilla_proto::{passed, v1};
-use tonic::{Request, Response, Status};
+use futures::future::BoxFuture;
+use tonic::{Request, Response};
 
-use super::PublicApi;
+use super::decode::{QueryMessage, SearchMessage};
+use super::search_batch::search_batch;
+use super::{PublicApi, Reply};
+use crate::query::search::search;
 use crate::request::router::Operation;
+
+impl PublicApi {
+    /// Runs a search like `Search.Search`.
+    pub fn run_search(
+        &self,
+        request: Request<SearchMessage>,
+    ) -> BoxFuture<'_, Reply<passed::SearchResponse>> {
+        Box::pin(self.serve(Operation::read("search"), request, search))
+    }
+
+    /// Runs a query like `Search.Query`.
+    pub fn run_query(&self, request: Request<QueryMessage>) -> BoxFuture<'_, Reply<passed::SearchResponse>> {
+        Box::pin(self.serve(Operation::read("query"), request, search))
+    }
+
+    /// Runs searches like `Search.SearchBatch`.
+    pub async fn run_batch(
+        &self,
+        request: Request<Vec<SearchMessage>>,
+    ) -> Reply<passed::SearchBatchResponse> {
+        let scope = self.0.scope(&request)?;
+        let deadline = self.0.deadline(request.metadata());
+        search_batch(&self.0, &scope, request.into_inner(), deadline).await.map(Response::new)
+    }
+}
 
 #[tonic::async_trait]
 impl Search for PublicApi {
-    async fn search(
-        &self,
-        request: Request<v1::SearchRequest>,
-    ) -> Result<Response<passed::SearchResponse>, Status> {
-        let response = self.0.run(Operation::read("search"), request, |message, deadline| {
-            crate::query::search::search(&self.0, message, deadline)
-        });
-        response.await
+    async fn search(&self, request: Request<v1::SearchRequest>) -> Reply<passed::SearchResponse> {
+        self.run_search(request.map(SearchMessage::from)).await
     }
 
-    async fn query(
-        &self,
-        request: Request<v1::QueryRequest>,
-    ) -> Result<Response<passed::SearchResponse>, Status> {
-        let response = self.0.run(Operation::read("query"), request, |message, deadline| {
-            crate::query::search::run(&self.0, message, deadline, None)
-        });
-        response.await
+    async fn query(&self, request: Request<v1::QueryRequest>) -> Reply<passed::SearchResponse> {
+        self.run_query(request.map(|options| QueryMessage { options, stage: None })).await
     }
 
     async fn search_batch(
         &self,
         request: Request<v1::SearchBatchRequest>,
-    ) -> Result<Response<passed::SearchBatchResponse>, Status> {
-        let scope = self.0.scope(&request)?;
-        let deadline = self.0.deadline(request.metadata());
-        crate::query::search_batch::search_batch(&self.0, &scope, request.into_inner(), deadline)
+    ) -> Reply<passed::SearchBatchResponse> {
+        self.run_batch(request.map(|batch| batch.searches.into_iter().map(SearchMessage::from).collect()))
             .await
-            .map(Response::new)
     }
 }

@@ -119,7 +119,11 @@ async fn stream_continues_if_a_partition_with_buffered_records_fails() {
     for keys in keys.chunks(500) {
         harness.records.upsert(upsert(keys.iter().map(|key| record(*key)))).await.unwrap();
     }
-    let mut pages = Box::pin(scan_stream(harness.router.clone(), scan(0)).await.unwrap());
+    let mut pages = Box::pin(
+        scan_stream(harness.router.clone(), crate::RecordRequest::new("vms", None, Default::default()))
+            .await
+            .unwrap(),
+    );
     harness.fake.refuse_views(owner(LAST));
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(30)).await;

@@ -161,29 +161,12 @@ fn descend(value: &Value, path: &[String], visit: &mut impl FnMut(&Value) -> boo
 
 /// Rejects a condition that does not apply to an element of the list `list`.
 pub(super) fn check_within(list: &str, filter: &Filter) -> Result<(), Violation> {
-    let field = match filter {
-        Filter::All(_) | Filter::Any(_) | Filter::Not(_) | Filter::AtLeast(..) => return Ok(()),
-        // See `check_first_name`.
-        Filter::ValueAt(..) => return Ok(()),
-        Filter::Keys(_) | Filter::Slice(_) => return reject_outside(list, "keys"),
-        Filter::HasVector(_) => return reject_outside(list, "vectors"),
-        Filter::Equal(field, _)
-        | Filter::In(field, _)
-        | Filter::Except(field, _)
-        | Filter::Range(field, _)
-        | Filter::DatetimeRange(field, _)
-        | Filter::Prefix(field, _)
-        | Filter::Glob(field, _)
-        | Filter::GlobIgnoringCase(field, _)
-        | Filter::Phrase(field, _)
-        | Filter::WithinPolygon(field, _)
-        | Filter::Exists(field)
-        | Filter::HasNull(field)
-        | Filter::Match { field, .. }
-        | Filter::Within { field, .. }
-        | Filter::WithinBox { field, .. }
-        | Filter::ValueCount { field, .. }
-        | Filter::Element { field, .. } => field,
+    let field = match (filter, filter.field()) {
+        (Filter::Keys(_) | Filter::Slice(_), _) => return reject_outside(list, "keys"),
+        (Filter::HasVector(_), _) => return reject_outside(list, "vectors"),
+        (_, Some(field)) => field,
+        // For selectors, see `check_first_name`.
+        (_, None) => return Ok(()),
     };
     match field.strip_prefix(list) {
         Some(rest) if rest.is_empty() || rest.starts_with('.') => Ok(()),

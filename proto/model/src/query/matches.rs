@@ -38,7 +38,7 @@ fn stage_filter<'a>(
     match &stage.operation {
         Operation::Rescore(_, filter) => conditions.extend(filter.as_deref().cloned()),
         Operation::Diversify(diversity) => conditions.push(Filter::HasVector(diversity.vector_name.clone())),
-        Operation::Source(_) | Operation::Fuse(_) | Operation::Formula(_) | Operation::Rerank(_) => {}
+        _ => {}
     }
     let inputs: Vec<Filter> =
         stage.inputs.iter().map(|input| stage_filter(input, stage.filters.len(), keys_of)).collect();

@@ -3,12 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_model::filter::Scalar;
+use flotilla_model::filter::{Filter, Scalar};
 use flotilla_model::limits::FILTER_VALUES_MAX;
+use flotilla_model::record::Key;
 use flotilla_model::schema::CollectionSpec;
-use flotilla_proto::convert::value_from_wire;
-use flotilla_proto::v1;
-use flotilla_proto::v1::filter::Kind;
 
 /// The property that a list of values applies to.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -25,8 +23,8 @@ enum ListSubject {
 }
 
 /// Returns conditions of which one holds exactly if one of `conditions` holds.
-pub(super) fn merge_alternatives(conditions: Vec<v1::Filter>, spec: &CollectionSpec) -> Vec<v1::Filter> {
-    let mut merged: Vec<v1::Filter> = Vec::new();
+pub(super) fn merge_alternatives(conditions: Vec<Filter>, spec: &CollectionSpec) -> Vec<Filter> {
+    let mut merged: Vec<Filter> = Vec::new();
     let mut last_positions: BTreeMap<ListSubject, usize> = BTreeMap::new();
     for mut condition in conditions {
         if let Some(subject) = subject(&condition, spec) {
@@ -43,18 +41,15 @@ pub(super) fn merge_alternatives(conditions: Vec<v1::Filter>, spec: &CollectionS
     merged
 }
 
-fn subject(condition: &v1::Filter, spec: &CollectionSpec) -> Option<ListSubject> {
-    match condition.kind.as_ref()? {
-        Kind::Keys(_) => Some(ListSubject::Key),
-        Kind::ValueAt(test) if test.enters_list => {
-            Some(ListSubject::Selected(test.path.clone(), Box::new(subject(test.filter.as_ref()?, spec)?)))
+fn subject(condition: &Filter, spec: &CollectionSpec) -> Option<ListSubject> {
+    match condition {
+        Filter::Keys(_) => Some(ListSubject::Key),
+        Filter::ValueAt(selector, test) if selector.enters_list => {
+            Some(ListSubject::Selected(selector.path.clone(), Box::new(subject(test, spec)?)))
         }
-        Kind::In(v1::filter::In { field, values }) => {
+        Filter::In(field, values) => {
             let kind = spec.fields.get(field);
-            let fits_index = values.iter().all(|value| {
-                value_from_wire("filter", value.clone())
-                    .is_ok_and(|value| Scalar::covered_by(&value, kind).is_some())
-            });
+            let fits_index = values.iter().all(|value| Scalar::covered_by(value, kind).is_some());
             Some(ListSubject::Field { path: field.clone(), fits_index })
         }
         _ => None,
@@ -62,25 +57,15 @@ fn subject(condition: &v1::Filter, spec: &CollectionSpec) -> Option<ListSubject>
 }
 
 /// Returns whether `to` had room for all values.
-fn move_values(from: &mut v1::Filter, to: &mut v1::Filter) -> bool {
-    match (&mut from.kind, &mut to.kind) {
-        (Some(Kind::In(from)), Some(Kind::In(to)))
-            if from.values.len() + to.values.len() <= FILTER_VALUES_MAX =>
-        {
-            to.values.append(&mut from.values);
+fn move_values(from: &mut Filter, to: &mut Filter) -> bool {
+    match (from, to) {
+        (Filter::In(_, from), Filter::In(_, to)) if from.len() + to.len() <= FILTER_VALUES_MAX => {
+            to.append(from)
         }
-        (Some(Kind::Keys(from)), Some(Kind::Keys(to)))
-            if from.keys.len() + to.keys.len() <= FILTER_VALUES_MAX =>
-        {
-            to.keys.append(&mut from.keys);
+        (Filter::Keys(from), Filter::Keys(to)) if from.len() + to.len() <= FILTER_VALUES_MAX => {
+            to.append(from)
         }
-        (Some(Kind::ValueAt(from)), Some(Kind::ValueAt(to))) => {
-            return from
-                .filter
-                .as_mut()
-                .zip(to.filter.as_mut())
-                .is_some_and(|(from, to)| move_values(from, to));
-        }
+        (Filter::ValueAt(_, from), Filter::ValueAt(_, to)) => return move_values(from, to),
         _ => return false,
     }
     true

@@ -5,11 +5,9 @@
 //! Payload indexes do not contain this structure. A test that an index evaluates has no such condition, which
 //! would read payloads.
 
-use flotilla_proto::v1;
-use flotilla_proto::v1::ValueType;
-use flotilla_proto::v1::filter::Kind;
+use flotilla_model::filter::{Filter, ValueSelector, ValueType};
 
-use super::{any, filter};
+use super::any;
 use crate::failure::Failure;
 use crate::json_path::JsonPath;
 use crate::list_memory::take_memory;
@@ -34,7 +32,7 @@ impl ExactPath {
             None => ExactPath { json: key.to_string(), dotted: names, is_name },
         };
         // Each path becomes two conditions.
-        if take_memory(path.json.len() + path.dotted.len() + 2 * size_of::<v1::Filter>()) {
+        if take_memory(path.json.len() + path.dotted.len() + 2 * size_of::<Filter>()) {
             Ok(path)
         } else {
             Err(Failure::bad_input("the paths of the filter are too long"))
@@ -42,29 +40,27 @@ impl ExactPath {
     }
 
     /// One value at the path satisfies the condition. It can be a whole list, or null.
-    pub(super) fn any_value(&self, condition: v1::Filter) -> v1::Filter {
+    pub(super) fn any_value(&self, condition: Filter) -> Filter {
         value_at(self.json.clone(), &[], false, condition)
     }
 
     /// One value at the path, or one element of a list there, has one of the types and satisfies the
     /// condition.
-    pub(super) fn any_item(&self, types: &[ValueType], condition: v1::Filter) -> v1::Filter {
+    pub(super) fn any_item(&self, types: &[ValueType], condition: Filter) -> Filter {
         value_at(self.json.clone(), types, true, condition)
     }
 
     /// One object in a list at the path satisfies the condition. The path may end with the brackets of that
     /// list.
-    pub(super) fn any_object(&self, condition: v1::Filter) -> v1::Filter {
+    pub(super) fn any_object(&self, condition: Filter) -> Filter {
         let list = self.json.strip_suffix("[]").unwrap_or(&self.json);
         value_at(format!("{list}[]"), &[ValueType::Map], false, condition)
     }
 }
 
-fn value_at(path: String, types: &[ValueType], enters_list: bool, condition: v1::Filter) -> v1::Filter {
+fn value_at(path: String, types: &[ValueType], enters_list: bool, condition: Filter) -> Filter {
     if condition == any(Vec::new()) {
         return condition;
     }
-    let types = types.iter().map(|kind| (*kind).into()).collect();
-    let test = v1::filter::ValueAt { path, types, enters_list, filter: Some(Box::new(condition)) };
-    filter(Kind::ValueAt(Box::new(test)))
+    Filter::ValueAt(ValueSelector { path, types: types.to_vec(), enters_list }, Box::new(condition))
 }

@@ -6,20 +6,16 @@ mod operands;
 use std::cmp::Ordering;
 
 use flotilla_model::aggregate::time_value;
-use flotilla_model::filter::Scalar;
+use flotilla_model::filter::{Bounds, Filter, Scalar, ValueType};
 use flotilla_model::fulltext::{MatchMode, query_words};
-use flotilla_model::geo::Point;
+use flotilla_model::geo::{Point, Ring};
 use flotilla_model::limits::FILTER_VALUES_MAX;
 use flotilla_model::record::Value;
 use flotilla_model::schema::{FieldType, datetime_text_micros};
-use flotilla_proto::convert::value_to_wire;
-use flotilla_proto::v1;
-use flotilla_proto::v1::ValueType;
-use flotilla_proto::v1::filter::Kind;
 use serde::Deserialize;
 
 use super::exact_path::ExactPath;
-use super::{ConditionScope, OneOrMany, all, any, filter, has_several, not};
+use super::{ConditionScope, OneOrMany, all, any, has_several, not};
 use crate::failure::Failure;
 use crate::json_path::JsonPath;
 
@@ -164,7 +160,7 @@ impl FieldTests {
         self,
         mut key: Option<JsonPath>,
         scope: ConditionScope<'_>,
-    ) -> Result<v1::Filter, Failure> {
+    ) -> Result<Filter, Failure> {
         if self.is_empty() {
             return Err(Failure::invalid("filter", "At least one field condition must be specified"));
         }
@@ -193,9 +189,7 @@ impl FieldTests {
         }
         tests.extend(self.is_empty.map(|flag| field.test_emptiness(&flag)));
         if let Some(list) = nested_list.filter(|_| !tests.is_empty()) {
-            let element =
-                v1::filter::Element { field: list, filter: Some(Box::new(any(tests))), index: None };
-            tests = vec![filter(Kind::Element(Box::new(element)))];
+            tests = vec![Filter::Element { field: list, index: None, filter: Box::new(any(tests)) }];
         }
         if let Some(range) = self.range {
             tests.push(
@@ -203,25 +197,17 @@ impl FieldTests {
             );
         }
         if let Some(GeoRadius { center: GeoPoint { lat, lon }, radius: radius_m }) = self.geo_radius {
-            let within = v1::filter::Within { field: field.path.clone(), lat, lon, radius_m };
+            let within = Filter::Within { field: field.path.clone(), lat, lon, radius_m };
             // The border is outside in Qdrant.
-            tests.push(if radius_m == 0.0 { never() } else { field.test_points(Kind::Within(within)) });
+            tests.push(if radius_m == 0.0 { never() } else { field.test_points(within) });
         }
         if let Some(area) = self.geo_bounding_box {
             tests.push(area.convert(&field)?);
         }
         if let Some(GeoPolygon { exterior, interiors }) = self.geo_polygon {
-            let holes = interiors
-                .into_iter()
-                .flat_map(|lines| lines.0)
-                .map(GeoLine::convert)
-                .collect::<Result<_, _>>()?;
-            let within = v1::filter::WithinPolygon {
-                field: field.path.clone(),
-                exterior: Some(exterior.convert()?),
-                holes,
-            };
-            tests.push(field.test_points(Kind::WithinPolygon(within)));
+            let lines = [exterior].into_iter().chain(interiors.into_iter().flat_map(|lines| lines.0));
+            let rings = lines.map(GeoLine::convert).collect::<Result<_, _>>()?;
+            tests.push(field.test_points(Filter::WithinPolygon(field.path.clone(), rings)));
         }
         if let Some((min, max)) = self.values_count.and_then(ValuesCount::range) {
             tests.push(field.has_count(min, max));
@@ -234,7 +220,7 @@ impl FieldTests {
 impl GeoBox {
     /// Moves each border inwards to the next float, because the borders are outside in Qdrant and inside in
     /// Flotilla.
-    fn convert(self, field: &TestedField<'_>) -> Result<v1::Filter, Failure> {
+    fn convert(self, field: &TestedField<'_>) -> Result<Filter, Failure> {
         let GeoBox { top_left, bottom_right } = self;
         for corner in [&top_left, &bottom_right] {
             Point::new(corner.lat, corner.lon)
@@ -249,48 +235,48 @@ impl GeoBox {
         if top < bottom || !has_width {
             return Ok(never());
         }
-        let within = v1::filter::WithinBox {
+        let within = Filter::WithinBox {
             field: field.path.clone(),
             top,
             left: left.min(180.0),
             bottom,
             right: right.max(-180.0),
         };
-        Ok(field.test_points(Kind::WithinBox(within)))
+        Ok(field.test_points(within))
     }
 }
 
 impl GeoLine {
-    fn convert(self) -> Result<v1::filter::Ring, Failure> {
-        let degrees: Vec<f64> = self.points.0.iter().flat_map(|point| [point.lat, point.lon]).collect();
-        if degrees.len() < 8 || degrees[..2] != degrees[degrees.len() - 2..] {
+    fn convert(self) -> Result<Ring, Failure> {
+        let corners: Ring = self.points.0.iter().map(|point| [point.lat, point.lon]).collect();
+        if corners.len() < 4 || corners.first() != corners.last() {
             return Err(Failure::invalid(
                 "geo_polygon",
                 "a line needs at least 4 points, and the last one must equal the first one",
             ));
         }
-        Ok(v1::filter::Ring { degrees })
+        Ok(corners)
     }
 }
 
 impl TestedField<'_> {
-    fn exists(&self) -> v1::Filter {
-        filter(Kind::Exists(v1::filter::Exists { field: self.path.clone() }))
+    fn exists(&self) -> Filter {
+        Filter::Exists(self.path.clone())
     }
 
     /// Applies a test to the single values with one of the types.
-    fn test_items(&self, types: &[ValueType], test: v1::Filter) -> v1::Filter {
+    fn test_items(&self, types: &[ValueType], test: Filter) -> Filter {
         if self.is_indexed { test } else { self.exact_path.any_item(types, test) }
     }
 
     /// The path leads to no value, not even to null.
-    fn is_missing(&self) -> v1::Filter {
+    fn is_missing(&self) -> Filter {
         not(self.exact_path.any_value(all(Vec::new())))
     }
 
     /// One value at the path has this number of elements. A missing field has 0.
-    fn has_count(&self, min: u64, max: Option<u64>) -> v1::Filter {
-        let count = filter(Kind::ValueCount(v1::filter::ValueCount { field: self.path.clone(), min, max }));
+    fn has_count(&self, min: u64, max: Option<u64>) -> Filter {
+        let count = Filter::ValueCount { field: self.path.clone(), min, max };
         if self.exact_path.is_name {
             return count;
         }
@@ -299,7 +285,7 @@ impl TestedField<'_> {
     }
 
     /// Beside a `key`, one value at the path must be empty. In the other form, all must be.
-    fn test_emptiness(&self, flag: &Flag) -> v1::Filter {
+    fn test_emptiness(&self, flag: &Flag) -> Filter {
         // A list of nulls is not empty, but indexes do not contain it.
         let is_filled = if self.is_indexed { self.exists() } else { self.has_count(1, None) };
         match flag {
@@ -309,8 +295,8 @@ impl TestedField<'_> {
         }
     }
 
-    fn test_null(&self, flag: &Flag) -> v1::Filter {
-        let has_null = filter(Kind::HasNull(v1::filter::HasNull { field: self.path.clone() }));
+    fn test_null(&self, flag: &Flag) -> Filter {
+        let has_null = Filter::HasNull(self.path.clone());
         match flag {
             Flag::Is(false) => any(vec![self.exact_path.any_value(not(has_null)), self.is_missing()]),
             Flag::Is(true) | Flag::Of(_) if self.exact_path.is_name => has_null,
@@ -318,19 +304,19 @@ impl TestedField<'_> {
         }
     }
 
-    fn test_points(&self, test: Kind) -> v1::Filter {
+    fn test_points(&self, test: Filter) -> Filter {
         let has_points = matches!(self.kind, None | Some(FieldType::Geo));
-        if has_points { self.test_items(&[ValueType::Map], filter(test)) } else { never() }
+        if has_points { self.test_items(&[ValueType::Map], test) } else { never() }
     }
 
-    fn test_texts(&self, test: Kind) -> v1::Filter {
+    fn test_texts(&self, test: Filter) -> Filter {
         let has_texts = self.kind.is_none_or(|kind| *kind == FieldType::Keyword || kind.is_text());
         match test {
             _ if !has_texts => never(),
-            Kind::Match(_) if self.has_text_index && !self.is_indexed => {
-                self.exact_path.any_value(filter(test))
+            Filter::Match { .. } if self.has_text_index && !self.is_indexed => {
+                self.exact_path.any_value(test)
             }
-            _ => self.test_items(&[ValueType::Text], filter(test)),
+            _ => self.test_items(&[ValueType::Text], test),
         }
     }
 
@@ -350,40 +336,25 @@ impl TestedField<'_> {
         }
     }
 
-    fn range(&self, from: Option<Bounded>, to: Option<Bounded>) -> v1::filter::Range {
-        let mut range = v1::filter::Range { field: self.path.clone(), ..Default::default() };
-        match from {
-            Some((value, true)) => range.gte = Some(value_to_wire(&value)),
-            Some((value, false)) => range.gt = Some(value_to_wire(&value)),
-            None => {}
-        }
-        match to {
-            Some((value, true)) => range.lte = Some(value_to_wire(&value)),
-            Some((value, false)) => range.lt = Some(value_to_wire(&value)),
-            None => {}
-        }
-        range
+    /// Returns the values that the field can contain.
+    fn fitting(&self, values: &[Literal]) -> Vec<Value> {
+        values.iter().filter(|value| self.fits(value)).map(|Literal(value)| value.clone()).collect()
     }
 
-    /// Converts the values that the field can contain.
-    fn fitting(&self, values: &[Literal]) -> Vec<v1::Value> {
-        values.iter().filter(|value| self.fits(value)).map(|Literal(value)| value_to_wire(value)).collect()
-    }
-
-    fn one_of(&self, values: &[Literal]) -> v1::Filter {
+    fn one_of(&self, values: &[Literal]) -> Filter {
         let values = self.fitting(values);
         let lists = values.chunks(FILTER_VALUES_MAX).map(<[_]>::to_vec);
         any(lists
-            .map(|values| filter(Kind::In(v1::filter::In { field: self.path.clone(), values })))
+            .map(|values| Filter::In(self.path.clone(), values))
             .map(|test| self.test_items(LITERAL_TYPES, test))
             .collect())
     }
 
     /// The field has a value other than these.
-    fn except(&self, values: &[Literal]) -> v1::Filter {
+    fn except(&self, values: &[Literal]) -> Filter {
         let test = match self.fitting(values) {
             values if values.is_empty() => self.exists(),
-            values => filter(Kind::Except(v1::filter::Except { field: self.path.clone(), values })),
+            values => Filter::Except(self.path.clone(), values),
         };
         if self.is_indexed {
             return test;
@@ -393,10 +364,7 @@ impl TestedField<'_> {
     }
 }
 
-/// A bound of a range, and whether the range includes it.
-type Bounded = (Value, bool);
-
-fn never() -> v1::Filter {
+fn never() -> Filter {
     any(Vec::new())
 }
 
@@ -409,7 +377,7 @@ impl Match {
         queries.any(|query| query_words("", query, analyzer, mode, true).is_ok_and(|words| words.is_empty()))
     }
 
-    fn convert(self, field: &TestedField<'_>) -> Result<v1::Filter, Failure> {
+    fn convert(self, field: &TestedField<'_>) -> Result<Filter, Failure> {
         let is_present = [
             self.value.is_some(),
             self.any.is_some(),
@@ -429,17 +397,13 @@ impl Match {
             Match { any: Some(values), .. } => field.one_of(&values.0),
             Match { except: Some(values), .. } => field.except(&values.0),
             Match { text: Some(query), .. } => {
-                field.test_texts(Kind::Match(v1::filter::Match { field: path, query, any: false }))
+                field.test_texts(Filter::Match { field: path, query, any: false })
             }
             Match { text_any: Some(query), .. } => {
-                field.test_texts(Kind::Match(v1::filter::Match { field: path, query, any: true }))
+                field.test_texts(Filter::Match { field: path, query, any: true })
             }
-            Match { phrase: Some(query), .. } => {
-                field.test_texts(Kind::Phrase(v1::filter::Phrase { field: path, query }))
-            }
-            Match { prefix: Some(prefix), .. } => {
-                field.test_texts(Kind::Prefix(v1::filter::Prefix { field: path, prefix }))
-            }
+            Match { phrase: Some(query), .. } => field.test_texts(Filter::Phrase(path, query)),
+            Match { prefix: Some(prefix), .. } => field.test_texts(Filter::Prefix(path, prefix)),
             Match { substring: Some(part), .. } => {
                 let mut pattern = "*".to_owned();
                 for c in part.chars() {
@@ -448,7 +412,7 @@ impl Match {
                     }
                     pattern.push(c);
                 }
-                field.test_texts(Kind::Glob(v1::filter::Glob { field: path, pattern: pattern + "*" }))
+                field.test_texts(Filter::Glob(path, pattern + "*"))
             }
             Match { .. } => return Err(Failure::invalid("filter", "`match` has no value")),
         })
@@ -457,42 +421,42 @@ impl Match {
 
 impl Range {
     /// `has_datetimes`: whether the field has an index of datetimes.
-    fn convert(self, field: &TestedField<'_>, has_datetimes: bool) -> v1::Filter {
+    fn convert(self, field: &TestedField<'_>, has_datetimes: bool) -> Filter {
         let [gt, gte, lt, lte] = [self.gt, self.gte, self.lt, self.lte]
             .map(|bound| if has_datetimes { bound.map(Bound::with_microseconds) } else { bound });
-        let from = stricter(gt, gte, Ordering::Greater);
-        let to = stricter(lt, lte, Ordering::Less);
-        let has_text = [&from, &to].iter().any(|bound| matches!(bound, Some((Value::Text(_), _))));
+        let [gt, gte] = stricter(gt, gte, Ordering::Greater);
+        let [lt, lte] = stricter(lt, lte, Ordering::Less);
+        let bounds = Bounds { gt, gte, lt, lte };
+        let path = field.path.clone();
+        let has_text = bounds.set().any(|(_, bound)| matches!(bound, Value::Text(_)));
         if has_text && !has_datetimes {
             // Flotilla also reads integers as datetimes, and no index evaluates this test.
-            return field
-                .exact_path
-                .any_item(&[ValueType::Text], filter(Kind::DatetimeRange(field.range(from, to))));
+            return field.exact_path.any_item(&[ValueType::Text], Filter::DatetimeRange(path, bounds));
         }
         let test = if has_text {
-            Kind::DatetimeRange(field.range(from, to))
+            Filter::DatetimeRange(path, bounds)
         } else if !field.has_numbers() {
             return never();
-        } else if from.is_none() && to.is_none() {
-            Kind::Range(field.range(None, Some((Value::Float(f64::MAX), true))))
+        } else if bounds == Bounds::default() {
+            Filter::Range(path, Bounds { lte: Some(Value::Float(f64::MAX)), ..bounds })
         } else {
-            Kind::Range(field.range(from, to))
+            Filter::Range(path, bounds)
         };
-        field.test_items(&[ValueType::Integer, ValueType::Float, ValueType::Text], filter(test))
+        field.test_items(&[ValueType::Integer, ValueType::Float, ValueType::Text], test)
     }
 }
 
-/// Returns the stricter one of an exclusive and an inclusive bound. `inwards` is the order of a stricter
+/// Keeps only the stricter one of an exclusive and an inclusive bound. `inwards` is the order of a stricter
 /// bound to the other one.
-fn stricter(exclusive: Option<Bound>, inclusive: Option<Bound>, inwards: Ordering) -> Option<Bounded> {
+fn stricter(exclusive: Option<Bound>, inclusive: Option<Bound>, inwards: Ordering) -> [Option<Value>; 2] {
     match (exclusive, inclusive) {
         (Some(exclusive), Some(inclusive))
             if inclusive.position().total_cmp(&exclusive.position()) == inwards =>
         {
-            Some((inclusive.0, true))
+            [None, Some(inclusive.0)]
         }
-        (Some(exclusive), _) => Some((exclusive.0, false)),
-        (None, inclusive) => inclusive.map(|bound| (bound.0, true)),
+        (Some(exclusive), _) => [Some(exclusive.0), None],
+        (None, inclusive) => [None, inclusive.map(|bound| bound.0)],
     }
 }
 

@@ -3,7 +3,6 @@
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::record::{Key, Payload};
 use flotilla_model::schema::FieldType;
-use flotilla_proto::convert::filter_from_wire;
 use serde_json::{Value, json};
 
 use super::*;
@@ -29,7 +28,7 @@ fn spec(fields: &[(&str, FieldType)]) -> CollectionSpec {
     CollectionSpec { fields, ..CollectionSpec::default() }
 }
 
-fn convert(json: &Value, spec: &CollectionSpec) -> Result<Option<v1::Filter>, Failure> {
+fn convert(json: &Value, spec: &CollectionSpec) -> Result<Option<Arc<Filter>>, Failure> {
     let filter: FilterJson = serde_json::from_str(&json.to_string())?;
     filter.convert(spec)
 }
@@ -37,8 +36,8 @@ fn convert(json: &Value, spec: &CollectionSpec) -> Result<Option<v1::Filter>, Fa
 /// Returns the ids of the points that match.
 fn matches(json: &Value, spec: &CollectionSpec) -> Vec<u64> {
     let converted = convert(json, spec).unwrap_or_else(|failure| panic!("{json}: {failure:?}"));
-    let filter = converted.unwrap_or_else(|| all(Vec::new()));
-    let compiled = CompiledFilter::new(&filter_from_wire(filter).unwrap(), spec);
+    let filter = converted.unwrap_or_else(|| all(Vec::new()).into());
+    let compiled = CompiledFilter::new(&filter, spec);
     let compiled = compiled.unwrap_or_else(|violation| panic!("{json}: {violation}"));
     let matching = points().into_iter().filter(|(key, payload)| compiled.matches(key, payload));
     matching.map(|(key, _)| if let Key::Number(id) = key { id } else { 0 }).collect()

@@ -51,7 +51,6 @@ impl_oneofs! {
 #[cfg(test)]
 mod tests {
     use flotilla_model::schema::CollectionSpec;
-    use flotilla_proto::v1;
     use serde::Deserialize as _;
     use serde_json::{Value, json};
 
@@ -62,7 +61,7 @@ mod tests {
     use crate::messages::r#match::MatchValue;
     use crate::messages::point_id::PointIdOptions;
 
-    type Converted = Result<Option<v1::Filter>, String>;
+    type Converted = Result<Option<std::sync::Arc<flotilla_model::filter::Filter>>, String>;
 
     /// Converts the filter with this condition, and the same filter in JSON.
     fn converted(condition: ConditionOneOf, json: &Value) -> [Converted; 2] {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::record::Vector;
-use flotilla_proto::convert::{record_from_encoded, record_to_encoded, vector_to_wire};
+use flotilla_proto::convert::{record_from_encoded, record_to_encoded};
 use flotilla_router::DeriveRequest;
 
 use crate::bm25_model::TextRole;
@@ -83,7 +83,7 @@ async fn embed_documents(
             PointWrite::Upsert { batches, .. } => *batches = with_vectors(std::mem::take(batches), computed)?,
             PointWrite::UpdateVectors { patches, .. } => {
                 for (place, vector) in computed {
-                    patches[place.point].vectors.insert(place.stored.to_owned(), vector_to_wire(vector));
+                    patches[place.point].vectors.insert(place.stored.to_owned(), vector);
                 }
             }
             _ => {}

@@ -2,12 +2,13 @@
 //! points take much less memory than their parsed JSON values.
 
 use std::fmt;
+use std::sync::Arc;
 
+use flotilla_model::action::WriteMode;
+use flotilla_model::filter::Filter;
 use flotilla_model::parse_memory::{take_memory, with_temporary_memory};
 use flotilla_model::record::Record;
 use flotilla_proto::convert::{record_from_encoded, record_to_encoded};
-use flotilla_proto::v1;
-use flotilla_proto::v1::WriteMode;
 use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
@@ -82,7 +83,7 @@ pub(super) struct EncodedPoints {
     batches: Vec<RecordBatch>,
     documents: Vec<PointDocument>,
     /// Existing points are only replaced if they match.
-    update_filter: Option<v1::Filter>,
+    update_filter: Option<Arc<Filter>>,
 }
 
 impl From<EncodedPoints> for PointWrite {

@@ -3,12 +3,11 @@
 use std::fmt;
 
 use flotilla_model::parse_memory::with_temporary_copies;
+use flotilla_model::patch::Patch;
 use flotilla_model::payload_change::PayloadChange;
 use flotilla_model::record::{Payload, Value, Vector};
 use flotilla_model::schema::FieldType;
 use flotilla_port::decoded_size::PATCH_COPIES;
-use flotilla_proto::convert::vector_to_wire;
-use flotilla_proto::v1;
 use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
@@ -96,7 +95,7 @@ fn target(
         (Some(ids), _) => Ok(Target::Ids(ids)),
         (None, Some(filter)) => {
             collection.strict_mode.check_write(collection, &filter)?;
-            Ok(Target::Filter(filter.convert(collection)?.unwrap_or_else(|| all(Vec::new()))))
+            Ok(Target::Filter(filter.convert(collection)?.unwrap_or_else(|| all(Vec::new()).into())))
         }
         (None, None) => Err(Failure::bad_input("the request needs `points` or `filter`")),
     }
@@ -179,7 +178,7 @@ impl UpdateVectorsJson {
                 let reason = "must specify vectors to update for point";
                 return Err(Failure::invalid(&format!("points[{index}].vector"), reason));
             }
-            let mut patch = v1::Patch { key: Some(id.to_wire()), ..Default::default() };
+            let mut patch = Patch::new(id.0);
             for (name, input) in vector.0 {
                 let mut vector = match input {
                     VectorJson::Vector(vector) => vector,
@@ -192,7 +191,7 @@ impl UpdateVectorsJson {
                 field.fit(format_args!("points[{index}].vector"), &mut vector)?;
                 collection.strict_mode.check_vector(field.stored, &vector)?;
                 field.check("vector", &vector)?;
-                patch.vectors.insert(field.stored.to_owned(), vector_to_wire(vector));
+                patch.vectors.insert(field.stored.to_owned(), vector);
             }
             patches.push(patch);
         }

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::sync::Arc;
 
+use flotilla_model::filter::Filter;
 use flotilla_model::formula::Expression;
 use flotilla_model::record::Value as PayloadValue;
 use flotilla_model::schema::CollectionSpec;
@@ -20,20 +22,31 @@ use crate::payload::PayloadJson;
 /// Maximum number of expressions in a formula, including the conditions within filters.
 const EXPRESSIONS_MAX: usize = 1_000;
 
-/// Returns the formula without its inputs. `scores` describes the scores of each prefetch.
+/// By the name of their variable.
+type Conditions = BTreeMap<String, Arc<Filter>>;
+
+/// Returns the formula without its inputs, and its conditions. `scores` describes the scores of each
+/// prefetch.
 pub(super) fn translate(
     formula: &Value,
     defaults: Option<PayloadJson>,
     scores: &[ScoreForm],
     spec: &CollectionSpec,
-) -> Result<v1::Formula, Failure> {
+) -> Result<(v1::Formula, Conditions), Failure> {
     let (score_defaults, defaults): (BTreeMap<_, _>, BTreeMap<_, _>) =
         defaults.unwrap_or_default().0.into_iter().partition(|(name, _)| name.starts_with("$score"));
     let defaults = defaults.iter().map(|(name, value)| (name.clone(), value_to_wire(value))).collect();
     let formula_wire = v1::Formula { defaults, ..Default::default() };
-    let mut writer = FormulaWriter { spec, scores, score_defaults, wire: formula_wire, count: 0 };
+    let mut writer = FormulaWriter {
+        spec,
+        scores,
+        score_defaults,
+        wire: formula_wire,
+        conditions: Conditions::new(),
+        count: 0,
+    };
     let expression = writer.expression(formula)?;
-    Ok(v1::Formula { expression, ..writer.wire })
+    Ok((v1::Formula { expression, ..writer.wire }, writer.conditions))
 }
 
 /// Adds the words by which clients of Qdrant recognize a failed evaluation of a formula.
@@ -55,6 +68,7 @@ struct FormulaWriter<'a> {
     /// The scores in Qdrant's form for points that a prefetch did not find.
     score_defaults: BTreeMap<String, PayloadValue>,
     wire: v1::Formula,
+    conditions: Conditions,
     count: usize,
 }
 
@@ -136,8 +150,8 @@ impl FormulaWriter<'_> {
         let filter: FilterJson = serde_json::from_value(json!({"must": [json]}))?;
         let Some(filter) = filter.convert(self.spec)? else { return Ok(constant(1.0)) };
         self.add(condition_count(&filter))?;
-        let name = format!("c{}", self.wire.conditions.len());
-        self.wire.conditions.insert(name.clone(), filter);
+        let name = format!("c{}", self.conditions.len());
+        self.conditions.insert(name.clone(), filter);
         Ok(format!("${name}"))
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use flotilla_model::filter::Filter;
 use flotilla_model::group::group_size;
 use flotilla_model::limits::GROUP_SIZE_DEFAULT;
 use flotilla_model::record::{Key, Value};
@@ -47,7 +48,7 @@ pub(super) async fn answer(
     request.offset = None;
     let (stage, selection) = request.translate(collection)?;
     let scores = stage.scores;
-    let limit = stage.wire.limit.unwrap_or(0);
+    let limit = stage.draft.limit.unwrap_or(0);
     let size = group_size(size, limit).map_err(Failure::bad_input)?;
     // Clients reject groups of other values.
     let grouping = v1::Grouping { field, size, only_texts_and_integers: true, offset: 0 };
@@ -91,7 +92,7 @@ async fn best_groups(
 ) -> Result<Vec<passed::HitGroup>, Failure> {
     let page = v1::query_request::Page::Group(grouping.clone());
     // The scores of a fusion depend on the other candidates, so those of two queries are not comparable.
-    let is_rescore = matches!(stage.wire.kind, Some(v1::query_stage::Kind::Rescore(_)));
+    let is_rescore = matches!(stage.draft.kind, Some(v1::query_stage::Kind::Rescore(_)));
     if !is_rescore || matches!(stage.scores, ScoreForm::Constant(_)) {
         return Ok(run_query(reader, stage, page, selection).await?.groups);
     }
@@ -104,10 +105,10 @@ async fn best_groups(
             break;
         }
         previous_count = incomplete.len();
-        let values = incomplete.values().filter_map(|group| group.value.clone()).collect();
-        let kind = v1::filter::Kind::In(v1::filter::In { field: grouping.field.clone(), values });
+        let values = incomplete.values().filter_map(|group| value_from_wire("", group.value.clone()?).ok());
+        let in_groups = Filter::In(grouping.field.clone(), values.collect());
         let mut refill = stage.clone();
-        refill.wire.filter = restricted(refill.wire.filter, v1::Filter { kind: Some(kind) });
+        refill.draft.filter = restricted(refill.draft.filter, in_groups);
         for found in run_query(reader, refill, page.clone(), selection).await?.groups {
             if let Some(group) = incomplete.remove(&encoded_value(&found))
                 && found.hits.len() > group.hits.len()

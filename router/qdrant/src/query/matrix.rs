@@ -1,11 +1,14 @@
 //! Distance matrices: the nearest points of each point in a random sample. All of them belong to the sample.
 
 use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
 
+use flotilla_model::filter::Filter;
 use flotilla_model::limits::PARTITION_SEARCHES_MAX;
 use flotilla_model::record::{Key, Vector};
-use flotilla_proto::convert::{decode_key, key_to_wire, vector_to_wire};
+use flotilla_proto::convert::{StageDraft, decode_key, key_to_wire, vector_to_wire};
 use flotilla_proto::{passed, v1};
+use flotilla_router::{QueryMessage, SearchMessage};
 use serde::{Deserialize, Serialize};
 
 use super::reader::RecordReader;
@@ -13,7 +16,7 @@ use super::stage::{ScoreForm, Stage};
 use crate::answer::Answer;
 use crate::call::{NoMisnamedFilter, NoShardKey, RestCall};
 use crate::failure::{Failure, at_least, in_range};
-use crate::filter::{FilterJson, has_vector, keys, restricted};
+use crate::filter::{FilterJson, restricted};
 use crate::ids::ShownId;
 
 const SAMPLE_DEFAULT: usize = 10;
@@ -84,12 +87,13 @@ async fn nearest_points(mut call: RestCall) -> Result<NearestPoints, Failure> {
     let using = request.using.unwrap_or_default();
     let field = collection.vector(&using)?;
     let search = v1::SearchRequest { collection: collection.name.clone(), ..Default::default() };
-    let sample_search = v1::SearchRequest {
-        filter: restricted(filter, has_vector(field.stored.to_owned())),
+    let filter = restricted(filter, Filter::HasVector(field.stored.to_owned()));
+    let options = v1::SearchRequest {
         limit: Some(sample as u32),
         sample_seed: Some(RandomState::new().hash_one(sample)),
         ..search.clone()
     };
+    let sample_search = SearchMessage { filter, ..options.into() };
     let sampled: Vec<Key> =
         call.backend.search(sample_search).await?.hits.iter().map(key_of).collect::<Result<_, _>>()?;
     let reader = RecordReader { backend: &call.backend, collection: &collection };
@@ -102,12 +106,12 @@ async fn nearest_points(mut call: RestCall) -> Result<NearestPoints, Failure> {
     let limit = limit.min(sample.len());
     let search = v1::SearchRequest {
         vector_name: field.stored.to_owned(),
-        filter: Some(keys(sample.iter().map(key_to_wire).collect())),
         exact: true,
         // Each point finds itself, too.
         limit: Some(limit as u32 + 1),
         ..search
     };
+    let in_sample = Some(Arc::new(Filter::Keys(sample.clone())));
     let mut nearest = Vec::with_capacity(sample.len());
     for vectors in vectors.chunks(PARTITION_SEARCHES_MAX) {
         let searches = vectors.iter().zip(&sample[nearest.len()..]).map(|(vector, key)| {
@@ -121,6 +125,7 @@ async fn nearest_points(mut call: RestCall) -> Result<NearestPoints, Failure> {
                 ..search.clone()
             }
         });
+        let searches = searches.map(|options| SearchMessage { filter: in_sample.clone(), ..options.into() });
         let responses = if field.spec.can_sum_squares() {
             let mut responses = Vec::with_capacity(vectors.len());
             for search in searches {
@@ -128,10 +133,7 @@ async fn nearest_points(mut call: RestCall) -> Result<NearestPoints, Failure> {
             }
             responses
         } else {
-            call.backend
-                .search_batch(v1::SearchBatchRequest { searches: searches.collect() })
-                .await?
-                .responses
+            call.backend.search_batch(searches.collect()).await?.responses
         };
         for response in responses {
             let mut others = Vec::with_capacity(response.hits.len());
@@ -147,15 +149,15 @@ async fn nearest_points(mut call: RestCall) -> Result<NearestPoints, Failure> {
 }
 
 /// Converts an exact search to a query, which can compare Euclidean multivectors as Qdrant does.
-fn with_summed_squares(search: v1::SearchRequest) -> v1::QueryRequest {
-    let v1::SearchRequest { collection, vector_name, vector, filter, limit, .. } = search;
+fn with_summed_squares(search: SearchMessage) -> QueryMessage {
+    let v1::SearchRequest { collection, vector_name, vector, limit, .. } = search.options;
     let effort = Some(v1::Effort { kind: Some(v1::effort::Kind::Exact(true)) });
     let source = Stage::source(
         v1::source::Kind::Nearest(v1::Nearest { vector_name, vector, effort, text: String::new() }),
         ScoreForm::Same,
     );
-    let stage = Some(v1::QueryStage { filter, limit, ..source.wire });
-    v1::QueryRequest { collection, stage, sum_squares: true, ..Default::default() }
+    let stage = Some(StageDraft { filter: search.filter, limit, ..source.draft });
+    QueryMessage { options: v1::QueryRequest { collection, sum_squares: true, ..Default::default() }, stage }
 }
 
 fn key_of(hit: &passed::Hit) -> Result<Key, Failure> {

@@ -2,11 +2,14 @@
 
 use std::ops::Range;
 
+use flotilla_model::action::Scan;
 use flotilla_model::limits::LIMIT_MAX;
 use flotilla_model::schema::VectorSpec;
+use flotilla_proto::convert::{StageDraft, scan_order_from_wire};
 use flotilla_proto::v1::query_stage::Kind;
 use flotilla_proto::v1::source::Kind as SourceKind;
 use flotilla_proto::{passed, v1};
+use flotilla_router::{QueryMessage, RecordRequest, SearchMessage};
 
 use super::formula::with_qdrant_text;
 use super::input::QueryInput;
@@ -30,9 +33,9 @@ pub(super) enum PlannedCall<'a> {
     /// The result is empty.
     None,
     /// A search by vector. It can share a call with the other searches of a batch.
-    Search(Box<v1::SearchRequest>),
+    Search(Box<SearchMessage>),
     /// Points by id or by the value of a field. They are read page by page, so their number has no limit.
-    List(Box<v1::ScanRequest>, ListOptions),
+    List(Box<RecordRequest<Scan>>, ListOptions),
     /// A page that ends behind the highest limit. It exists only if the query has fewer matches than that.
     AllMatches(Box<Stage<'a>>, Range<usize>),
     /// Any other query, with its offset.
@@ -48,22 +51,21 @@ impl QueryRequest {
         let (stage, selection) = self.translate(collection)?;
         let (with_payload, fields) = selection.payload_request()?;
         let scores = stage.scores;
-        let limit = stage.wire.limit.unwrap_or(0);
-        let call = match stage.wire.kind {
+        let limit = stage.draft.limit.unwrap_or(0);
+        let call = match stage.draft.kind {
             _ if limit == 0 => PlannedCall::None,
             Some(Kind::Source(v1::Source { kind: Some(SourceKind::Scan(order)) })) => {
                 let v1::ScanOrder { order_by, descending, order_from, then_by } = order;
-                let scan = scan_request(collection, stage.wire.filter, &selection)?;
+                let mut scan = scan_request(collection, stage.draft.filter, &selection)?;
+                scan.action.order = scan_order_from_wire(&order_by, descending, order_from, &then_by)
+                    .map_err(Failure::internal)?;
                 let options = ListOptions {
                     offset,
                     limit: limit as usize,
                     score: Some(scores.convert(1.0)),
                     ..Default::default()
                 };
-                PlannedCall::List(
-                    Box::new(v1::ScanRequest { order_by, descending, order_from, then_by, ..scan }),
-                    options,
-                )
+                PlannedCall::List(Box::new(scan), options)
             }
             _ if end > LIMIT_MAX as usize => PlannedCall::AllMatches(Box::new(stage), offset..end),
             // Only a query has the option `sum_squares`.
@@ -75,15 +77,13 @@ impl QueryRequest {
                     Some(v1::effort::Kind::Candidates(candidates)) => candidates,
                     _ => v1::effort::Candidates::default(),
                 };
-                PlannedCall::Search(Box::new(v1::SearchRequest {
+                let options = v1::SearchRequest {
                     collection: collection.name.clone(),
                     vector_name: nearest.vector_name,
                     vector: nearest.vector,
-                    filter: stage.wire.filter,
-                    statistics_filter: stage.wire.statistics_filter,
                     limit: Some(limit),
                     offset: offset as u32,
-                    score_threshold: stage.wire.score_threshold,
+                    score_threshold: stage.draft.score_threshold,
                     ef: candidates.ef,
                     oversampling: candidates.oversampling,
                     exact: effort == Some(v1::effort::Kind::Exact(true)),
@@ -91,7 +91,9 @@ impl QueryRequest {
                     fields,
                     with_vectors: selection.needs_vectors(),
                     ..Default::default()
-                }))
+                };
+                let StageDraft { filter, statistics_filter, .. } = stage.draft;
+                PlannedCall::Search(Box::new(SearchMessage { options, filter, statistics_filter }))
             }
             _ => PlannedCall::Query(Box::new(stage), offset as u32),
         };
@@ -127,9 +129,9 @@ pub(super) async fn run_query(
     selection: &Selection,
 ) -> Result<passed::SearchResponse, Failure> {
     let (with_payload, fields) = selection.payload_request()?;
-    let request = v1::QueryRequest {
+    let stage = Some(stage.complete(reader).await?);
+    let options = v1::QueryRequest {
         collection: reader.collection.name.clone(),
-        stage: Some(stage.complete(reader).await?),
         page: Some(page),
         sum_squares: true,
         with_payload,
@@ -137,5 +139,5 @@ pub(super) async fn run_query(
         with_vectors: selection.needs_vectors(),
         ..Default::default()
     };
-    reader.backend.query(request).await.map_err(with_qdrant_text)
+    reader.backend.query(QueryMessage { options, stage }).await.map_err(with_qdrant_text)
 }

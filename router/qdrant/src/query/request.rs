@@ -1,9 +1,10 @@
 //! The bodies of queries, and of the older searches, which only differ in their form.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use flotilla_model::filter::Filter;
 use flotilla_model::schema::CollectionSpec;
-use flotilla_proto::v1;
 use serde::Deserialize;
 
 use super::examples::LookupLocation;
@@ -141,7 +142,7 @@ struct IdfCorpus {
 
 impl IdfScope {
     /// Returns `None` if all points count.
-    pub(super) fn into_filter(self, spec: &CollectionSpec) -> Result<Option<v1::Filter>, Failure> {
+    pub(super) fn into_filter(self, spec: &CollectionSpec) -> Result<Option<Arc<Filter>>, Failure> {
         match self.0 {
             TextOrObject::Object(IdfCorpus { corpus }) => corpus.unwrap_or_default().convert(spec),
             TextOrObject::Text(name) if name == "global" => Ok(None),

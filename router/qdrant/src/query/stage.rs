@@ -2,9 +2,9 @@
 //! Qdrant.
 
 use flotilla_model::limits::LIMIT_MAX;
+use flotilla_proto::convert::StageDraft;
 use flotilla_proto::v1::query_stage::Kind;
 use flotilla_proto::{passed, v1};
-use prost::Message as _;
 
 use super::examples::{Example, ExampleQuery, LookupLocation};
 use super::reader::RecordReader;
@@ -44,7 +44,7 @@ impl ScoreForm {
 /// A query or a prefetch.
 #[derive(Clone)]
 pub(super) struct Stage<'a> {
-    pub(super) wire: v1::QueryStage,
+    pub(super) draft: StageDraft,
     pub(super) scores: ScoreForm,
     /// With the highest limit, a result with fewer hits than this contains all matches.
     pub(super) capacity: usize,
@@ -73,21 +73,17 @@ pub(super) struct PendingExamples<'a> {
 }
 
 impl<'a> Stage<'a> {
-    /// Creates a stage without a limit. `kind` receives the inputs.
-    pub(super) fn new(
-        inputs: Vec<Stage<'a>>,
-        scores: ScoreForm,
-        kind: impl FnOnce(Vec<v1::QueryStage>) -> Kind,
-    ) -> Stage<'a> {
-        let mut wires = Vec::with_capacity(inputs.len());
+    /// Creates a stage without a limit.
+    pub(super) fn new(inputs: Vec<Stage<'a>>, scores: ScoreForm, kind: Kind) -> Stage<'a> {
+        let mut drafts = Vec::with_capacity(inputs.len());
         let mut pending = Vec::new();
         for (index, mut input) in inputs.into_iter().enumerate() {
             input.pending.iter_mut().for_each(|examples| examples.path.push(index));
             pending.append(&mut input.pending);
-            wires.push(input.wire);
+            drafts.push(input.draft);
         }
         Stage {
-            wire: v1::QueryStage { kind: Some(kind(wires)), ..Default::default() },
+            draft: StageDraft { kind: Some(kind), inputs: drafts, ..Default::default() },
             scores,
             capacity: LIMIT_MAX as usize,
             pending,
@@ -97,11 +93,11 @@ impl<'a> Stage<'a> {
 
     /// Creates a stage that scores the points of the collection.
     pub(super) fn source(kind: v1::source::Kind, scores: ScoreForm) -> Stage<'a> {
-        Stage::new(Vec::new(), scores, |_| Kind::Source(v1::Source { kind: Some(kind) }))
+        Stage::new(Vec::new(), scores, Kind::Source(v1::Source { kind: Some(kind) }))
     }
 
     pub(super) fn with_limit(mut self, limit: usize) -> Stage<'a> {
-        self.wire.limit = Some(u32::try_from(limit).unwrap_or(u32::MAX));
+        self.draft.limit = Some(u32::try_from(limit).unwrap_or(u32::MAX));
         self
     }
 
@@ -110,16 +106,16 @@ impl<'a> Stage<'a> {
         let examples = self.pending.iter().flat_map(|pending| &pending.query.examples);
         let values = examples
             .map(|example| if let Example::Vector(vector) = example { vector.value_count() } else { 1 });
-        self.wire.encoded_len() + values.sum::<usize>() * size_of::<f32>()
+        self.draft.encoded_len() + values.sum::<usize>() * size_of::<f32>()
     }
 
     /// Reads the pending examples, and returns the complete stage. Fails if a lowered limit could omit
     /// points.
-    pub(super) async fn complete(mut self, reader: RecordReader<'_>) -> Result<v1::QueryStage, Failure> {
+    pub(super) async fn complete(mut self, reader: RecordReader<'_>) -> Result<StageDraft, Failure> {
         if let Some(LoweredLimit { capacity, requested }) = self.lowered {
-            let collection = reader.collection.name.clone();
-            let request = v1::CountRequest { collection, filter: self.wire.filter.clone(), read: None };
-            if reader.backend.count(request).await?.count >= capacity as u64 {
+            let count =
+                reader.backend.count_matches(&reader.collection.name, self.draft.filter.clone()).await?;
+            if count >= capacity as u64 {
                 let reason = format!(
                     "value {requested} invalid, must be at most {LIMIT_MAX}, unless fewer than {capacity} points match"
                 );
@@ -128,25 +124,14 @@ impl<'a> Stage<'a> {
         }
         for PendingExamples { path, query, field, lookup } in self.pending {
             let objective = query.with_vectors(reader, field, lookup.as_ref()).await?.into_wire();
-            let examples = examples_at(&mut self.wire, &path)
+            let examples = examples_at(&mut self.draft, &path)
                 .ok_or_else(|| Failure::internal("a stage has no examples"))?;
             examples.objective = Some(objective);
         }
-        Ok(self.wire)
+        Ok(self.draft)
     }
 }
 
-fn examples_at<'a>(stage: &'a mut v1::QueryStage, path: &[usize]) -> Option<&'a mut v1::Examples> {
-    if let Some((index, rest)) = path.split_last() {
-        return examples_at(stage.inputs_mut().get_mut(*index)?, rest);
-    }
-    let source = match stage.kind.as_mut()? {
-        Kind::Source(source) => source,
-        Kind::Rescore(rescore) => rescore.by.as_mut()?,
-        _ => return None,
-    };
-    match source.kind.as_mut()? {
-        v1::source::Kind::Examples(examples) => Some(examples),
-        _ => None,
-    }
+fn examples_at<'a>(stage: &'a mut StageDraft, path: &[usize]) -> Option<&'a mut v1::Examples> {
+    path.iter().rev().try_fold(stage, |stage, index| stage.inputs.get_mut(*index))?.examples_mut()
 }

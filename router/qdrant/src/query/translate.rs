@@ -2,17 +2,19 @@
 //! a call.
 
 use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
 
+use flotilla_model::filter::Filter;
 use flotilla_model::limits::{
     DIVERSIFIED_HITS_MAX, EF_MAX, FUSION_WEIGHT_MAX, LIMIT_MAX, OVERSAMPLING_MAX, QUERY_DEPTH_MAX,
 };
-use flotilla_model::record::Vector;
+use flotilla_model::record::{Key, Vector};
 use flotilla_model::schema::VectorForm;
-use flotilla_proto::convert::vector_to_wire;
-use flotilla_proto::v1;
+use flotilla_proto::convert::{StageDraft, filter_to_wire, scan_to_wire, vector_to_wire};
 use flotilla_proto::v1::query_stage::Kind;
 use flotilla_proto::v1::source::Kind as SourceKind;
-use prost::Message;
+use flotilla_proto::{shard, v1};
+use prost::Message as _;
 
 use super::examples::{Example, ExampleKind, ExampleQuery, LookupLocation, not_embedded};
 use super::feedback::{FeedbackInput, SCORE_MIN};
@@ -21,8 +23,7 @@ use super::input::{Diversity, Fusion, QueryInput};
 use super::request::{QueryRequest, SearchParams};
 use super::stage::{LoweredLimit, PendingExamples, ScoreForm, Stage};
 use crate::failure::{Failure, in_range};
-use crate::filter::{all, any, has_vector, keys, not, restricted};
-use crate::ids::PointId;
+use crate::filter::{all, any, not, restricted};
 use crate::list_memory::{ListMemory, take_memory};
 use crate::scroll::{LIMIT_DEFAULT, ordered_scan};
 use crate::selection::Selection;
@@ -51,19 +52,19 @@ impl QueryRequest {
         let mut stage =
             translator.stage(self, 0, &mut selection).map_err(|failure| translator.with_path(failure))?;
         if !examples.is_empty() {
-            stage.wire.filter = restricted(stage.wire.filter, not(keys(examples)));
+            stage.draft.filter = restricted(stage.draft.filter, not(Filter::Keys(examples)));
         }
         Ok((Stage { lowered: translator.lowered, ..stage }, selection))
     }
 
     /// Returns the examples of all stages: Qdrant excludes them from the whole query. A single stage excludes
     /// them without a filter.
-    fn excluded_points(&self, collection: &TargetCollection) -> Vec<v1::Key> {
+    fn excluded_points(&self, collection: &TargetCollection) -> Vec<Key> {
         let mut points = Vec::new();
         if !self.prefetches().is_empty() || matches!(self.query, Some(QueryInput::Feedback(_))) {
             self.visit(&mut |part| {
                 if !part.lookup_from.as_ref().is_some_and(|lookup| lookup.is_outside(collection)) {
-                    points.extend(part.query.iter().flat_map(QueryInput::points).map(PointId::to_wire));
+                    points.extend(part.query.iter().flat_map(QueryInput::points).map(|id| id.0.clone()));
                 }
             });
         }
@@ -97,7 +98,7 @@ struct ScoringOptions {
     /// Whether the query has the parameter `idf`.
     needs_idf: bool,
     /// The points that count for the weights of terms. `None`: all.
-    corpus: Option<v1::Filter>,
+    corpus: Option<Arc<Filter>>,
 }
 
 impl<'a> Translator<'a> {
@@ -124,7 +125,9 @@ impl<'a> Translator<'a> {
         let limit = request.limit.unwrap_or(LIMIT_DEFAULT);
         let end = request.offset.unwrap_or(0).saturating_add(limit);
         let mut filter = request.filter.unwrap_or_default().convert(self.collection)?;
-        let filter_bytes = inherited_bytes + filter.as_ref().map_or(0, Message::encoded_len);
+        let passed_on = filter.as_deref().filter(|_| prefetch.is_some());
+        let filter_bytes =
+            inherited_bytes + passed_on.map_or(0, |filter| filter_to_wire(filter).encoded_len());
         let earlier_prefetches = self.prefetches;
         let inputs =
             self.prefetches(prefetch.map_or_else(Vec::new, |prefetches| prefetches.0), filter_bytes)?;
@@ -145,14 +148,11 @@ impl<'a> Translator<'a> {
             Some(QueryInput::OrderBy(order_by)) => {
                 let (scan, ordered) = ordered_scan(self.collection, None, selection.clone(), order_by)?;
                 *selection = ordered;
-                let order = v1::ScanOrder {
-                    order_by: scan.order_by,
-                    descending: scan.descending,
-                    order_from: scan.order_from,
-                    then_by: scan.then_by,
-                };
+                let shard::ScanRequest { order_by, descending, order_from, then_by, .. } =
+                    scan_to_wire(&scan.action.order);
+                let order = v1::ScanOrder { order_by, descending, order_from, then_by };
                 let mut source = Stage::source(SourceKind::Scan(order), ScoreForm::Constant(1.0));
-                source.wire.filter = scan.filter;
+                source.draft.filter = scan.filter;
                 among(inputs, source, end, FilterPlace::AfterInputs)
             }
             Some(QueryInput::Sample) => {
@@ -190,21 +190,18 @@ impl<'a> Translator<'a> {
             Some(QueryInput::Formula { formula, defaults }) => {
                 check_lists("Formula", &inputs)?;
                 let forms: Vec<ScoreForm> = inputs.iter().map(|input| input.scores).collect();
-                let formula = formula::translate(&formula, defaults, &forms, self.collection)?;
-                with_threshold(
-                    Stage::new(inputs, ScoreForm::Same, |inputs| {
-                        Kind::Formula(v1::Formula { inputs, ..formula })
-                    }),
-                    threshold,
-                )
+                let (formula, conditions) = formula::translate(&formula, defaults, &forms, self.collection)?;
+                let mut stage = Stage::new(inputs, ScoreForm::Same, Kind::Formula(formula));
+                stage.draft.conditions = conditions;
+                with_threshold(stage, threshold)
             }
             Some(QueryInput::Document(_)) => return Err(not_embedded()),
             Some(QueryInput::Unsupported(feature)) => return Err(Failure::unsupported(feature)),
         };
-        if let Some(condition) = stage.wire.filter.take() {
-            filter = restricted(filter, condition);
+        if let Some(condition) = stage.draft.filter.take() {
+            filter = restricted(filter, Arc::unwrap_or_clone(condition));
         }
-        stage.wire.filter = filter;
+        stage.draft.filter = filter;
         Ok(stage.with_limit(limit))
     }
 
@@ -238,12 +235,12 @@ impl<'a> Translator<'a> {
             // Only the whole query has an offset, as in Qdrant.
             let mut stage =
                 self.stage(QueryRequest { offset: None, ..request }, filter_bytes, &mut keys_only)?;
-            let mut limit = if is_filter(&stage) { 0 } else { stage.wire.limit.unwrap_or(0) };
+            let mut limit = if is_filter(&stage) { 0 } else { stage.draft.limit.unwrap_or(0) };
             if limit > LIMIT_MAX {
                 let lowered = LoweredLimit { capacity: stage.capacity, requested: limit };
                 self.lowered = self.lowered.into_iter().chain([lowered]).min();
                 limit = LIMIT_MAX;
-                stage.wire.limit = Some(limit);
+                stage.draft.limit = Some(limit);
             }
             self.prefetched_points += limit as usize;
             if self.prefetched_points > PREFETCHED_POINTS_MAX {
@@ -251,7 +248,7 @@ impl<'a> Translator<'a> {
                     format!("{} in total, must be at most {PREFETCHED_POINTS_MAX}", self.prefetched_points);
                 return Err(Failure::invalid("prefetch.limit", reason));
             }
-            stages.push(if stage.wire.limit == Some(0) { no_points() } else { stage });
+            stages.push(if stage.draft.limit == Some(0) { no_points() } else { stage });
             self.path.pop();
         }
         Ok(stages)
@@ -307,7 +304,7 @@ impl<'a> VectorOptions<'a> {
                 return Ok(no_points());
             }
             let mut source = all_points(0.0);
-            source.wire.filter = Some(has_vector(vector_name));
+            source.draft.filter = Some(Filter::HasVector(vector_name).into());
             return Ok(among(prefetches, source, count, FilterPlace::AfterInputs));
         }
         // Flotilla also rejects a zero row, which adds 0 to each score.
@@ -349,9 +346,9 @@ impl<'a> VectorOptions<'a> {
         }
         let mut stage = Stage { capacity, ..self.scoring.source(SourceKind::Examples(examples), scores) };
         // Flotilla receives only vectors, so it cannot exclude their points.
-        let points: Vec<v1::Key> = query.points().map(PointId::to_wire).collect();
+        let points: Vec<Key> = query.points().map(|id| id.0.clone()).collect();
         if !points.is_empty() && !self.lookup.as_ref().is_some_and(|lookup| lookup.is_outside(collection)) {
-            stage.wire.filter = Some(not(keys(points)));
+            stage.draft.filter = Some(not(Filter::Keys(points)).into());
         }
         stage.pending.push(PendingExamples {
             path: Vec::new(),
@@ -368,13 +365,13 @@ impl ScoringOptions {
         // Qdrant omits points with exactly this score, except in fusions and formulas.
         let threshold = self.threshold.map(|threshold| scores.convert(threshold).next_up().min(f32::MAX));
         let mut stage = with_threshold(Stage::source(kind, scores), threshold);
-        stage.wire.statistics_filter.clone_from(&self.corpus);
+        stage.draft.statistics_filter.clone_from(&self.corpus);
         stage
     }
 }
 
 fn with_threshold(mut stage: Stage<'_>, threshold: Option<f32>) -> Stage<'_> {
-    stage.wire.score_threshold = threshold;
+    stage.draft.score_threshold = threshold;
     stage
 }
 
@@ -386,15 +383,15 @@ fn all_points<'a>(score: f32) -> Stage<'a> {
 /// Returns a prefetch that finds nothing. A stage cannot have the limit 0.
 fn no_points<'a>() -> Stage<'a> {
     let mut stage = all_points(0.0).with_limit(1);
-    stage.wire.filter = Some(any(Vec::new()));
+    stage.draft.filter = Some(any(Vec::new()).into());
     stage
 }
 
 /// Whether a prefetch only selects points by a filter, and has a limit above that of a search. Clients use it
 /// to filter a search.
 fn is_filter(prefetch: &Stage<'_>) -> bool {
-    matches!(prefetch.wire.kind, Some(Kind::Source(v1::Source { kind: Some(SourceKind::Scan(_)) })))
-        && prefetch.wire.limit.is_some_and(|limit| limit > LIMIT_MAX)
+    matches!(prefetch.draft.kind, Some(Kind::Source(v1::Source { kind: Some(SourceKind::Scan(_)) })))
+        && prefetch.draft.limit.is_some_and(|limit| limit > LIMIT_MAX)
 }
 
 /// Where the filter of a source applies if it scores the points of prefetches.
@@ -415,22 +412,23 @@ fn among<'a>(
 ) -> Stage<'a> {
     let (filters, mut inputs): (Vec<_>, Vec<_>) = prefetches.into_iter().partition(is_filter);
     if !filters.is_empty() {
-        let filters =
-            filters.into_iter().map(|prefetch| prefetch.wire.filter.unwrap_or_else(|| all(Vec::new())));
+        let filters = filters
+            .into_iter()
+            .map(|prefetch| prefetch.draft.filter.map_or_else(|| all(Vec::new()), Arc::unwrap_or_clone));
         let mut filtered = source.clone();
-        filtered.wire.filter = restricted(filtered.wire.filter, any(filters.collect()));
+        filtered.draft.filter = restricted(filtered.draft.filter, any(filters.collect()));
         if inputs.is_empty() {
             return filtered;
         }
         // Of the points that match a filter, only the best ones can be in the result.
         inputs.push(filtered.with_limit(count.clamp(1, LIMIT_MAX as usize)));
     }
-    let Some(Kind::Source(by)) = source.wire.kind.take_if(|_| !inputs.is_empty()) else { return source };
-    let filter = source.wire.filter.take_if(|_| place == FilterPlace::AfterInputs);
-    let mut stage = Stage::new(inputs, source.scores, |inputs| {
-        Kind::Rescore(v1::Rescore { inputs, by: Some(by), filter })
-    });
-    stage.wire = v1::QueryStage { kind: stage.wire.kind, ..source.wire };
+    let Some(Kind::Source(by)) = source.draft.kind.take_if(|_| !inputs.is_empty()) else { return source };
+    let late_filter = source.draft.filter.take_if(|_| place == FilterPlace::AfterInputs);
+    let rescore = Kind::Rescore(v1::Rescore { by: Some(by), ..Default::default() });
+    let mut stage = Stage::new(inputs, source.scores, rescore);
+    stage.draft =
+        StageDraft { kind: stage.draft.kind, inputs: stage.draft.inputs, late_filter, ..source.draft };
     stage.capacity = source.capacity;
     stage.pending.append(&mut source.pending);
     stage
@@ -461,9 +459,8 @@ fn diverse<'a>(
     };
     let scores = source.scores;
     let input = if count == 0 { no_points() } else { source.with_limit(count) };
-    Ok(Stage::new(vec![input], scores, |mut inputs| {
-        Kind::Diversify(Box::new(v1::Diversify { input: inputs.pop().map(Box::new), vector_name, diversity }))
-    }))
+    let diversify = Box::new(v1::Diversify { input: None, vector_name, diversity });
+    Ok(Stage::new(vec![input], scores, Kind::Diversify(diversify)))
 }
 
 /// Translates a query with [feedback](super::feedback). `count` is the number of points that it needs.
@@ -496,8 +493,7 @@ fn with_feedback<'a>(
         let source = options.clone().examples(ExampleQuery::nearest(rated.example), collection)?;
         inputs.push(among(inputs[..1].to_vec(), source, limit, FilterPlace::AfterInputs).with_limit(limit));
     }
-    let stage =
-        Stage::new(inputs, ScoreForm::Same, |inputs| Kind::Formula(v1::Formula { inputs, ..formula }));
+    let stage = Stage::new(inputs, ScoreForm::Same, Kind::Formula(formula));
     Ok(with_threshold(Stage { capacity, ..stage }, Some(threshold)))
 }
 
@@ -506,7 +502,7 @@ fn check_lists(query_name: &str, prefetches: &[Stage<'_>]) -> Result<(), Failure
     if prefetches.is_empty() {
         return Err(Failure::bad_input(format!("cannot apply {query_name} without prefetches")));
     }
-    match prefetches.iter().find(|prefetch| is_filter(prefetch)).and_then(|prefetch| prefetch.wire.limit) {
+    match prefetches.iter().find(|prefetch| is_filter(prefetch)).and_then(|prefetch| prefetch.draft.limit) {
         Some(limit) => Err(Failure::invalid(
             "prefetch.limit",
             format!("value {limit} invalid, must be at most {LIMIT_MAX} for this query"),
@@ -540,9 +536,8 @@ fn fused(mut prefetches: Vec<Stage<'_>>, fusion: Fusion) -> Result<Stage<'_>, Fa
             v1::fuse::Method::Distribution(v1::DistributionFusion {})
         }
     };
-    Ok(Stage::new(prefetches, ScoreForm::Same, |inputs| {
-        Kind::Fuse(v1::Fuse { inputs, method: Some(method) })
-    }))
+    let fuse = v1::Fuse { inputs: Vec::new(), method: Some(method) };
+    Ok(Stage::new(prefetches, ScoreForm::Same, Kind::Fuse(fuse)))
 }
 
 /// Gives equal scores to the points of a prefetch that has no scores in Qdrant. Distances keep their minus
@@ -550,8 +545,7 @@ fn fused(mut prefetches: Vec<Stage<'_>>, fusion: Fusion) -> Result<Stage<'_>, Fa
 fn with_constant_scores(prefetch: Stage<'_>) -> Stage<'_> {
     let ScoreForm::Constant(score) = prefetch.scores else { return prefetch };
     let expression = score.to_string();
-    let limit = prefetch.wire.limit.unwrap_or(1) as usize;
+    let limit = prefetch.draft.limit.unwrap_or(1) as usize;
     let formula = v1::Formula { expression, ..Default::default() };
-    Stage::new(vec![prefetch], ScoreForm::Same, |inputs| Kind::Formula(v1::Formula { inputs, ..formula }))
-        .with_limit(limit)
+    Stage::new(vec![prefetch], ScoreForm::Same, Kind::Formula(formula)).with_limit(limit)
 }

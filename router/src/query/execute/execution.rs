@@ -13,10 +13,10 @@ use flotilla_proto::{passed, v1};
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::output::{CheckedOutput, Output};
+use super::output::Output;
 use super::text::{count_words, text_plan};
 use super::views::{Interruption, PinnedViews};
-use crate::query::model_results::{QueryVectors, RerankScores};
+use crate::query::model_results::{QueryVectors, TextScores};
 use crate::query::shared_calls::SharedCalls;
 use crate::request::read_context::ReadContext;
 
@@ -29,11 +29,11 @@ const OMITTED_WORDS: &str = "a word of the text query matches too many words: th
 pub(crate) struct Attempt<'a> {
     pub(crate) context: ReadContext<'a>,
     pub(crate) query: &'a Query,
-    pub(crate) output: Output<'a>,
+    pub(crate) output: &'a Output,
     /// The calls of the other searches of a batch.
     pub(crate) shared: Option<&'a SharedCalls>,
     pub(crate) query_vectors: &'a QueryVectors,
-    pub(crate) rerank_scores: &'a RerankScores,
+    pub(crate) text_scores: &'a TextScores,
     /// Whether no earlier attempt has lost a view.
     pub(crate) is_first: bool,
     /// See [`Interruption::OlderNode`].
@@ -43,14 +43,14 @@ pub(crate) struct Attempt<'a> {
 /// A running attempt.
 pub(super) struct Execution<'a> {
     pub(super) query: &'a Query,
-    pub(super) output: CheckedOutput<'a>,
+    pub(super) output: &'a Output,
     pub(super) views: PinnedViews<'a>,
     pub(super) shared: Option<&'a SharedCalls>,
     /// See [`Attempt::is_first`].
     pub(super) is_first: bool,
     /// By the name of the derived vector, and by the text.
     pub(super) text_vectors: BTreeMap<(&'a String, &'a String), Vector>,
-    pub(super) rerank_scores: &'a RerankScores,
+    pub(super) text_scores: &'a TextScores,
     /// The encoded records that a partition returned with its hits.
     pub(super) records: HashMap<Key, Bytes>,
     /// The parts of the response that are complete.
@@ -73,14 +73,15 @@ pub(super) struct StageTimer {
 
 impl<'a> Execution<'a> {
     pub(super) fn new(attempt: Attempt<'a>) -> Result<Execution<'a>, Violation> {
+        attempt.output.check(&attempt.context.placement.spec)?;
         Ok(Execution {
             query: attempt.query,
-            output: CheckedOutput::new(attempt.output, &attempt.context.placement.spec)?,
+            output: attempt.output,
             views: PinnedViews::new(attempt.context, attempt.has_older_node),
             shared: attempt.shared,
             is_first: attempt.is_first,
             text_vectors: BTreeMap::new(),
-            rerank_scores: attempt.rerank_scores,
+            text_scores: attempt.text_scores,
             records: HashMap::new(),
             response: passed::SearchResponse::default(),
             warnings: attempt.query.warnings.clone(),
@@ -100,7 +101,7 @@ impl<'a> Execution<'a> {
         if is_cut {
             self.warnings.push(OMITTED_WORDS.to_owned());
         }
-        if self.output.requested.explain {
+        if self.output.explain {
             self.response.text_plan.get_or_insert_with(|| text_plan(&terms, is_cut));
         }
         let terms = Arc::new(terms);
@@ -120,7 +121,7 @@ impl<'a> Execution<'a> {
     /// Adds a stage to the plan. The stages that begin before its end are its inputs. Returns `None` without
     /// `explain`.
     pub(super) fn begin_stage(&mut self, kind: &str) -> Option<StageTimer> {
-        if !self.output.requested.explain {
+        if !self.output.explain {
             return None;
         }
         let position = self.response.stages.len();
@@ -150,7 +151,7 @@ impl<'a> Execution<'a> {
 
     /// Adds the plan of a search in `partition` to those of the earlier ones.
     pub(super) fn add_partition_plan(&mut self, partition: PartitionId, plan: Option<v1::PartitionPlan>) {
-        if !self.output.requested.explain {
+        if !self.output.explain {
             return;
         }
         let plan = plan.unwrap_or_default();

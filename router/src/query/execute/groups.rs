@@ -67,13 +67,8 @@ pub(super) async fn find(
 
 /// Whether a search for more groups begins with the groups of a search for fewer.
 fn has_stable_order(root: &Stage) -> bool {
-    match &root.operation {
-        Operation::Source(source) | Operation::Rescore(source, _) => {
-            is_node_search(source) && !is_approximate(source)
-        }
-        Operation::Fuse(_) | Operation::Formula(_) | Operation::Rerank(_) => true,
-        Operation::Diversify(_) => false,
-    }
+    root.operation.ranks_all_inputs()
+        || root.source().is_some_and(|source| is_node_search(source) && !is_approximate(source))
 }
 
 async fn best_groups(
@@ -178,10 +173,10 @@ async fn group_in_router<'a>(
     let result_hits = group_count * grouping.size;
     let (mut count, can_grow) = match &root.operation {
         Operation::Fuse(fusion) if fusion.can_grow => (result_hits.max(root.inputs[0].limit), true),
-        Operation::Fuse(_) | Operation::Formula(_) | Operation::Rerank(_) => (usize::MAX, false),
-        // The selection of diverse hits does not rank the others.
-        Operation::Diversify(_) => (result_hits, false),
+        operation if operation.ranks_all_inputs() => (usize::MAX, false),
         Operation::Source(_) | Operation::Rescore(..) => (estimated_candidates(result_hits), false),
+        // A selection, such as that of diverse hits, does not rank the others.
+        _ => (result_hits, false),
     };
     let parts =
         shard::GetRequest { with_payload: true, fields: vec![grouping.field.clone()], ..Default::default() };

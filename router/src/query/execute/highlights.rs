@@ -23,7 +23,7 @@ use flotilla_proto::v1;
 
 /// The checked highlight options.
 #[derive(Clone, Debug)]
-pub(super) struct HighlightOptions {
+pub(crate) struct HighlightOptions {
     fragments: usize,
     length: usize,
     before: String,
@@ -31,7 +31,7 @@ pub(super) struct HighlightOptions {
 }
 
 impl HighlightOptions {
-    pub(super) fn new(request: &v1::Highlight) -> Result<HighlightOptions, Violation> {
+    pub(crate) fn new(request: &v1::Highlight) -> Result<HighlightOptions, Violation> {
         Ok(HighlightOptions {
             fragments: bounded("fragments", request.fragments, 1, HIGHLIGHT_FRAGMENTS_MAX)?,
             length: bounded("length", request.length, HIGHLIGHT_CHARS_DEFAULT, HIGHLIGHT_CHARS_MAX)?,

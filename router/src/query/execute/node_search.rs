@@ -142,9 +142,8 @@ impl NodeSearch {
         execution: &mut Execution<'a>,
         text: &'a Text,
     ) -> Result<NodeSearch, Interruption> {
-        let counts_locally = execution.views.can_count_locally()
-            && !text.query.has_expansions()
-            && !execution.output.requested.explain;
+        let counts_locally =
+            execution.views.can_count_locally() && !text.query.has_expansions() && !execution.output.explain;
         let terms = if counts_locally {
             text.query.terms.clone()
         } else {
@@ -261,7 +260,7 @@ pub(super) async fn call_partitions(
     execution: &mut Execution<'_>,
     requests: &[(usize, &NodeSearch)],
 ) -> Result<Vec<(usize, shard::SearchResponse)>, Interruption> {
-    let explain = execution.output.requested.explain;
+    let explain = execution.output.explain;
     let shared = execution.shared;
     let requests: Vec<_> =
         requests.iter().map(|&(partition, search)| (partition, (partition, search))).collect();
@@ -329,7 +328,7 @@ async fn search_batch(
     execution: &mut Execution<'_>,
     batch: &[NodeSearch],
 ) -> Result<Vec<Vec<Candidate>>, Interruption> {
-    let explain = execution.output.requested.explain;
+    let explain = execution.output.explain;
     let mut requests: Vec<_> =
         (0..execution.views.partition_count()).map(|partition| (partition, partition)).collect();
     requests.retain(|(partition, _)| batch.iter().any(|search| search.scope.includes(*partition)));

@@ -1,14 +1,14 @@
 //! The source that returns records in the order of a field or of their keys.
 
 use flotilla_model::query::{Candidate, ScanOrder};
-use flotilla_proto::convert::{decode_key, decode_version, key_to_wire, value_to_wire};
-use flotilla_proto::{shard, v1};
+use flotilla_proto::convert::{decode_key, decode_version, scan_to_wire};
+use flotilla_proto::shard;
 
 use super::execution::Execution;
 use super::node_search::RecordScope;
 use super::views::{Interruption, invalid_response};
 use crate::nodes::merge::{self, FetchedRecords, PageCapacity, PageStatus};
-use crate::records::read::scan::{RecordPosition, check_page};
+use crate::records::read::scan::{RecordPosition, check_page, starting_after};
 
 /// Returns the first `count` records of the scope, all with the score 1.
 pub(super) async fn first_records(
@@ -17,7 +17,7 @@ pub(super) async fn first_records(
     scope: &RecordScope,
     count: usize,
 ) -> Result<Vec<Candidate>, Interruption> {
-    let has_positions = !order.field.is_empty() || order.is_descending;
+    let has_positions = !order.is_by_key();
     let partitions = 0..execution.views.partition_count();
     let mut runs: Vec<FetchedRecords<RecordPosition, Candidate>> = partitions
         .map(|partition| FetchedRecords { more: scope.includes(partition), ..Default::default() })
@@ -33,10 +33,8 @@ pub(super) async fn first_records(
             (0..runs.len()).filter(|partition| runs[*partition].records.is_empty() && runs[*partition].more)
         {
             let filter = scope.filter_for(partition);
-            requests.push((
-                partition,
-                shard::ScanRequest { filter, limit: limit as u32, ..request_after(order, last) },
-            ));
+            let request = shard::ScanRequest { filter, limit: limit as u32, ..scan_to_wire(order) };
+            requests.push((partition, starting_after(request, last)));
         }
         let responses = execution.views.call("scan", &requests, |request, view, mut shard, call| {
             let message = call.request(shard::ScanRequest { target: call.target(), view, ..request.clone() });
@@ -63,25 +61,4 @@ pub(super) async fn first_records(
         }
     }
     Ok(page.into_iter().map(|(_, record)| record).collect())
-}
-
-/// Returns a request for the keys of the records after `last`.
-fn request_after(order: &ScanOrder, last: Option<&RecordPosition>) -> shard::ScanRequest {
-    let mut request = shard::ScanRequest {
-        order_by: order.field.clone(),
-        descending: order.is_descending,
-        order_from: order.start.as_ref().map(value_to_wire),
-        then_by: order
-            .then_by
-            .iter()
-            .map(|(field, descending)| v1::SortField { field: field.clone(), descending: *descending })
-            .collect(),
-        ..Default::default()
-    };
-    match last {
-        Some(RecordPosition::Key(key)) => request.after = Some(key_to_wire(key)),
-        Some(RecordPosition::Opaque(position)) => request.after_position.clone_from(position),
-        None => {}
-    }
-    request
 }

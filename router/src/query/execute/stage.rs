@@ -1,6 +1,11 @@
 //! Runs a stage: first its inputs, then its operation. Each operation is a pure function of the hits of the
 //! inputs and of the data that it reads in the pinned views.
 
+mod diversify;
+mod formula;
+mod fuse;
+mod rerank;
+
 use flotilla_model::limits::PARTITION_SEARCHES_MAX;
 use flotilla_model::query::examples::{Examples, Objective, average};
 use flotilla_model::query::fuse::RankedList;
@@ -12,7 +17,7 @@ use tokio::time::Instant;
 use super::execution::Execution;
 use super::node_search::{self, NodeSearch, RecordScope};
 use super::views::Interruption;
-use super::{diversify, examples, formula, fuse, rerank, scan};
+use super::{examples, scan};
 
 /// The hits of a stage.
 pub(super) type Hits = Result<Vec<Candidate>, Interruption>;

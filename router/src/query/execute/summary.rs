@@ -26,11 +26,11 @@ pub(super) async fn add(
     execution: &mut Execution<'_>,
     fetched: &[(Candidate, Bytes)],
 ) -> Result<(), Interruption> {
-    let requested = execution.output.requested;
+    let requested = execution.output;
     let aggregates_hits = execution.output.aggregates_hits && !requested.aggregations.is_empty();
     if aggregates_hits {
         let scope = RecordScope::default().among(fetched.iter().map(|(hit, _)| hit));
-        execution.response.results = aggregate(execution, &scope, requested.aggregations).await?.results;
+        execution.response.results = aggregate(execution, &scope, &requested.aggregations).await?.results;
         // A newer view can have other values than the hits.
         if execution.views.take_changed() {
             return Err(Interruption::ViewLost);
@@ -47,7 +47,7 @@ pub(super) async fn add(
             BTreeMap::from([("count".to_owned(), v1::Aggregation { kind, ..Default::default() })]);
         aggregate(execution, &scope, &only_count).await?.count
     } else {
-        let response = aggregate(execution, &scope, requested.aggregations).await?;
+        let response = aggregate(execution, &scope, &requested.aggregations).await?;
         execution.response.results = response.results;
         response.count
     };
@@ -57,7 +57,7 @@ pub(super) async fn add(
 
 /// Checks that the condition for the matches is a valid filter, if the response needs it.
 pub(super) fn check(execution: &Execution<'_>) -> Result<(), Violation> {
-    let requested = execution.output.requested;
+    let requested = execution.output;
     if requested.with_total || !(requested.aggregations.is_empty() || execution.output.aggregates_hits) {
         let filter = matches::filter(&execution.query.root, &mut |_| Vec::new());
         CompiledFilter::new(&filter, &execution.views.context.placement.spec).map_err(|violation| {

@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
+use flotilla_model::action::{Change, Count, PatchBatch};
 use flotilla_model::filter::Filter;
 use flotilla_model::ids::{CollectionId, LogIndex};
+use flotilla_model::patch::Patch;
 use flotilla_model::payload_change::CONDITION_FAILED;
 use flotilla_model::placement::CollectionPlacement;
 use flotilla_model::record::Key;
 use flotilla_model::schema::{Embedding, text_hash};
 use flotilla_models::Priority;
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::convert::{filter_to_wire, key_to_wire, vector_to_wire};
-use flotilla_proto::{shard, v1};
+use flotilla_proto::shard;
 use tonic::Status;
 
 use crate::Router;
@@ -22,8 +23,10 @@ use crate::nodes::node_client::rpc;
 use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
 use crate::records::read;
-use crate::records::write::{WriteContext, patch_command};
+use crate::records::write::check::CheckedWrite;
+use crate::records::write::{Write, apply};
 use crate::request::embedding;
+use crate::request::record_request::RecordRequest;
 
 /// Timeout of one request to the model, including its wait behind searches and writes.
 const MODEL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -134,26 +137,19 @@ impl FillTarget {
     /// the patch.
     pub async fn write(&self, router: &Router, texts: &[EmbeddedText]) -> Result<Vec<RejectedText>, Status> {
         let placement = self.placement(router).await?;
-        let patches = texts.iter().map(|text| v1::Patch {
-            key: Some(key_to_wire(&text.key)),
-            vectors: [(self.vector.clone(), vector_to_wire(text.vector.clone().into()))].into(),
-            ..Default::default()
-        });
-        let hashes = texts
-            .iter()
-            .map(|text| shard::TextHashes { by_vector: [(self.vector.clone(), text.text_hash)].into() });
+        let mut batch = PatchBatch { is_fill: true, ..PatchBatch::default() };
+        for (position, text) in (0..).zip(texts) {
+            let vectors = [(self.vector.clone(), text.vector.clone().into())].into();
+            batch.patches.push(Patch { vectors, ..Patch::new(text.key.clone()) });
+            batch.text_hashes.insert(position, [(self.vector.clone(), text.text_hash)].into());
+        }
         // A condition on the version would never hold for a record that changes more often than the model
         // responds.
-        let patches = shard::Patches {
-            patches: patches.collect(),
-            indexes: (0..).take(texts.len()).collect(),
-            condition: Some(filter_to_wire(&self.lacks_vector())),
-            change: None,
-            text_hashes: (0..).zip(hashes).collect(),
-            is_fill: true,
-        };
-        let context = WriteContext::new(router, &placement, None, Deadline::after(CALL_TIMEOUT));
-        let conflicts = context.with_stored_keys().write(patch_command(patches)).await?.take_conflicts();
+        let condition = Some(self.lacks_vector().into());
+        let request = RecordRequest::new(&self.collection, condition, Write::new(Change::Patch(batch)));
+        let checked = CheckedWrite { has_stored_keys: true, ..CheckedWrite::default() };
+        let conflicts =
+            apply(router, &placement, request, checked, Deadline::after(CALL_TIMEOUT)).await?.conflicts;
         // The condition fails if an earlier attempt has added the vector.
         let rejected = conflicts
             .into_iter()
@@ -179,12 +175,8 @@ impl FillTarget {
         else {
             return Ok(false);
         };
-        let filter = filter_to_wire(&Filter::All(vec![Filter::HasVector(replaced), self.lacks_vector()]));
-        let request = v1::CountRequest {
-            collection: self.collection.clone(),
-            filter: Some(filter),
-            ..Default::default()
-        };
+        let filter = Filter::All(vec![Filter::HasVector(replaced), self.lacks_vector()]);
+        let request = RecordRequest::new(&self.collection, Some(filter.into()), Count);
         Ok(read::count(router, request, deadline).await?.count == 0)
     }
 

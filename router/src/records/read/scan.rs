@@ -1,7 +1,7 @@
 //! Scans: pages of records over all partitions, sorted by key or by fields.
 //!
-//! For each partition a [`Scan`] keeps the records that were fetched but not returned yet, so a stream of
-//! pages fetches most records once. A single page continues from the token of the previous one. A record's
+//! For each partition a [`ScanState`] keeps the records that were fetched but not returned yet, so a stream
+//! of pages fetches most records once. A single page continues from the token of the previous one. A record's
 //! position is its key, or the sort position that the nodes return. With a key **prefix**, only the
 //! partitions that may own such keys are called.
 //!
@@ -27,21 +27,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_model::Violation;
+use flotilla_model::action::Scan;
 use flotilla_model::ids::{CollectionId, LogIndex, NodeId, PartitionId};
 use flotilla_model::limits::{LIMIT_MAX, MESSAGE_BYTES_MAX, PAGE_DEFAULT};
 use flotilla_model::projection::Projection;
 use flotilla_model::record::Key;
-use flotilla_model::schema::{check_key, check_key_prefix};
+use flotilla_model::schema::check_key_prefix;
 use flotilla_proto::api_error::{ApiError, invalid};
-use flotilla_proto::convert::{decode_key, key_from_wire, key_to_wire, scan_order_from_wire};
-use flotilla_proto::{passed, shard, v1};
+use flotilla_proto::convert::{decode_key, key_to_wire, scan_to_wire};
+use flotilla_proto::{passed, shard};
 use futures::Stream;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::token::{ScanPosition, ShownView, ShownViews};
-use super::{check_filter, keys, records_per_call, token};
+use super::{keys, records_per_call, token};
 use crate::Router;
 use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
 use crate::nodes::deadline::Deadline;
@@ -51,6 +52,7 @@ use crate::nodes::merge::{FetchedRecords, PageCapacity, PageStatus};
 use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
 use crate::request::read_context::ReadContext;
+use crate::request::record_request::RecordRequest;
 use crate::request::unknown_fields::RequestFields;
 
 /// Maximum number of records in one page of a stream.
@@ -61,24 +63,24 @@ const PAGE_BYTES: usize = MESSAGE_BYTES_MAX / 2;
 /// Returns one page.
 pub async fn scan(
     router: &Router,
-    request: v1::ScanRequest,
+    request: RecordRequest<Scan>,
     deadline: Deadline,
 ) -> Result<passed::ScanResponse, Status> {
-    let limit = if request.limit == 0 { PAGE_DEFAULT } else { request.limit };
+    let limit = if request.action.limit == 0 { PAGE_DEFAULT } else { request.action.limit };
     if limit > LIMIT_MAX {
         return Err(invalid(Violation::range("limit", 1, LIMIT_MAX, limit)));
     }
-    Scan::new(request).map_err(invalid)?.page(router, limit as usize, deadline).await
+    ScanState::new(request).map_err(invalid)?.page(router, limit as usize, deadline).await
 }
 
 /// Returns a stream of pages. Each page is fetched when the caller reads it, except the first one, so that an
 /// invalid request fails before the stream starts.
 pub async fn scan_stream(
     router: Arc<Router>,
-    request: v1::ScanRequest,
+    request: RecordRequest<Scan>,
 ) -> Result<impl Stream<Item = Result<passed::ScanResponse, Status>> + Send + 'static, Status> {
-    let remaining = if request.limit == 0 { u64::MAX } else { u64::from(request.limit) };
-    let mut pages = PageStream { router, scan: Scan::new(request).map_err(invalid)?, remaining };
+    let remaining = if request.action.limit == 0 { u64::MAX } else { u64::from(request.action.limit) };
+    let mut pages = PageStream { router, scan: ScanState::new(request).map_err(invalid)?, remaining };
     let first = pages.next().await?;
     let rest = if pages.is_over(&first) { None } else { Some(pages) };
     let rest = futures::stream::try_unfold(rest, |pages| async move {
@@ -93,7 +95,7 @@ pub async fn scan_stream(
 /// The state of a stream of pages.
 struct PageStream {
     router: Arc<Router>,
-    scan: Scan,
+    scan: ScanState,
     remaining: u64,
 }
 
@@ -120,9 +122,10 @@ impl PageStream {
 }
 
 /// The state of a scan.
-struct Scan {
-    request: v1::ScanRequest,
-    options: ReadOptions,
+struct ScanState {
+    request: RecordRequest<Scan>,
+    /// The fields that all calls to the nodes share. Set before the first call.
+    message: shard::ScanRequest,
     collection: Option<CollectionId>,
     last: Option<RecordPosition>,
     left_out: BTreeMap<PartitionId, Status>,
@@ -158,28 +161,26 @@ struct Cursors {
     answered: Vec<Option<(NodeId, LogIndex)>>,
 }
 
-impl Scan {
-    fn new(request: v1::ScanRequest) -> Result<Scan, Violation> {
-        let options = ReadOptions::new(request.read.as_ref())?;
-        if request.from_key.is_some() && has_positions(&request) {
+impl ScanState {
+    fn new(request: RecordRequest<Scan>) -> Result<ScanState, Violation> {
+        let Scan { order, from_key, key_prefix, content, next, .. } = &request.action;
+        if from_key.is_some() && !order.is_by_key() {
             return Err(Violation::new("from_key", "cannot be combined with order_by or descending"));
         }
-        Projection::new(&request.fields)?;
-        if let Some(prefix) = &request.key_prefix {
+        Projection::new(&content.fields)?;
+        if let Some(prefix) = key_prefix {
             check_key_prefix("key_prefix", prefix)?;
-            if has_positions(&request) {
+            if !order.is_by_key() {
                 return Err(Violation::new("key_prefix", "cannot be combined with order_by or descending"));
             }
         }
-        let left_out = BTreeMap::new();
-
-        let is_first = request.next.is_empty();
-        Ok(Scan {
+        let is_first = next.is_empty();
+        Ok(ScanState {
             request,
-            options,
+            message: shard::ScanRequest::default(),
             collection: None,
             last: None,
-            left_out,
+            left_out: BTreeMap::new(),
             cursors: None,
             shown: ShownViews::new(),
             shown_layout: 0,
@@ -196,16 +197,26 @@ impl Scan {
         deadline: Deadline,
     ) -> Result<passed::ScanResponse, Status> {
         if self.collection.is_none() {
-            keys::convert_read(router, &mut self.request, &self.options, deadline).await?;
+            keys::convert_read(router, &mut self.request, deadline).await?;
+            let Scan { content, order, key_prefix, .. } = &self.request.action;
+            self.message = shard::ScanRequest {
+                filter: self.request.node_filter(),
+                with_payload: content.with_payload,
+                with_vectors: content.with_vectors,
+                fields: content.fields.clone(),
+                key_prefix: key_prefix.clone().unwrap_or_default(),
+                keep: true,
+                ..scan_to_wire(order)
+            };
         }
         let mut page = self.read_page(router, limit, deadline).await?;
         if std::mem::take(&mut self.is_first)
             && let Some(Cursors { placement, .. }) = &self.cursors
         {
-            let fields = RequestFields::of_filter(self.request.filter.as_ref());
-            let fields = fields.and(self.request.fields.iter().chain([&self.request.order_by]));
-            let fields = fields.and(self.request.then_by.iter().map(|sort| &sort.field));
-            let context = ReadContext { router, placement, options: &self.options, deadline };
+            let fields = RequestFields::of_filter(self.request.filter.as_deref());
+            let fields =
+                fields.and(&self.request.action.content.fields).and(self.request.action.order.fields());
+            let context = ReadContext { router, placement, options: &self.request.read, deadline };
             context.add_warnings(&mut page.coverage, fields).await;
         }
         Ok(page)
@@ -240,7 +251,14 @@ impl Scan {
             let last = self.last.as_ref();
             // After a layout change, the old views no longer match the ownership of the keys.
             let shown = (self.shown_layout == cursors.layout).then_some(&self.shown);
-            let parameters = ScanParameters { request: &self.request, options: &self.options, last, shown };
+            let is_ordered = !self.request.action.order.is_by_key();
+            let parameters = ScanParameters {
+                request: &self.message,
+                is_ordered,
+                options: &self.request.read,
+                last,
+                shown,
+            };
             match cursors.fetch_more(router, parameters, capacity, deadline).await {
                 Ok(missing) => {
                     self.left_out.extend(missing);
@@ -286,15 +304,13 @@ impl Scan {
 
     /// Starts the scan with `placement`, or restarts it after the last returned record.
     fn open(&mut self, placement: PinnedPlacement) -> Result<Cursors, Status> {
-        check_filter(&placement, self.request.filter.as_ref())?;
-        let v1::ScanRequest { order_by, descending, order_from, then_by, .. } = &self.request;
-        scan_order_from_wire(order_by, *descending, order_from.clone(), then_by, &placement.spec)
-            .map_err(invalid)?;
+        self.request.check_filter(&placement.spec)?;
+        self.request.action.order.check(&placement.spec).map_err(invalid)?;
         match self.collection {
-            None if !self.request.next.is_empty() => {
-                let position = token::decode(&self.request.next, placement.id, (&self.request).into())
+            None if !self.request.action.next.is_empty() => {
+                let position = token::decode(&self.request.action.next, placement.id, (&self.message).into())
                     .map_err(invalid)?;
-                self.last = Some(if has_positions(&self.request) {
+                self.last = Some(if !self.request.action.order.is_by_key() {
                     RecordPosition::Opaque(position.last)
                 } else {
                     RecordPosition::Key(
@@ -308,19 +324,23 @@ impl Scan {
             Some(id) if id != placement.id => {
                 return Err(ApiError::NotFound("collection", placement.spec.name.clone()).into());
             }
-            None if self.request.from_key.is_some() => {
-                let first = key_from_wire("from_key", self.request.from_key.clone()).map_err(invalid)?;
-                check_key("from_key", &first).map_err(invalid)?;
-                self.last = token::predecessor(&first).map(RecordPosition::Key);
+            None => {
+                self.last = self
+                    .request
+                    .action
+                    .from_key
+                    .as_ref()
+                    .and_then(token::predecessor)
+                    .map(RecordPosition::Key)
             }
-            _ => {}
+            Some(_) => {}
         }
         if self.collection.replace(placement.id).is_none() {
             // The scan does not follow a changed alias.
             self.request.collection.clone_from(&placement.spec.name);
         }
         let layout = placement.layout();
-        let prefix = self.request.key_prefix.as_deref();
+        let prefix = self.request.action.key_prefix.as_deref();
         let answered = placement.partitions.iter().map(|partition| {
             let shown = self.shown.get(&partition.id).filter(|_| layout == self.shown_layout);
             shown.filter(|shown| shown.is_complete).map(|shown| (shown.node, shown.log_index))
@@ -362,7 +382,7 @@ impl Scan {
                 }
                 let position =
                     ScanPosition { last, layout: cursors.layout, shown, has_changed: self.has_changed };
-                token::encode(id, (&self.request).into(), &position)
+                token::encode(id, (&self.message).into(), &position)
             }
             _ => String::new(),
         };
@@ -385,15 +405,12 @@ impl Scan {
     }
 }
 
-/// Whether the nodes return sort positions: in each order except the ascending one of keys.
-fn has_positions(request: &v1::ScanRequest) -> bool {
-    !request.order_by.is_empty() || request.descending
-}
-
 /// The parameters of the calls to each partition.
 #[derive(Clone, Copy)]
 struct ScanParameters<'a> {
-    request: &'a v1::ScanRequest,
+    request: &'a shard::ScanRequest,
+    /// Whether the nodes return sort positions.
+    is_ordered: bool,
     options: &'a ReadOptions,
     last: Option<&'a RecordPosition>,
     /// The views to show. `None`: the current state.
@@ -423,17 +440,11 @@ impl Cursors {
     async fn fetch_more(
         &mut self,
         router: &Router,
-        ScanParameters { request, options, last, shown }: ScanParameters<'_>,
+        ScanParameters { request, is_ordered, options, last, shown }: ScanParameters<'_>,
         capacity: PageCapacity,
         deadline: Deadline,
     ) -> Result<Vec<(PartitionId, Status)>, CallError> {
         let limit = self.partition_limit(request.with_vectors, capacity.records);
-        let is_ordered = has_positions(request);
-        let (after, after_place) = match last {
-            None => (None, Vec::new()),
-            Some(RecordPosition::Key(key)) => (Some(key_to_wire(key)), Vec::new()),
-            Some(RecordPosition::Opaque(position)) => (None, position.clone()),
-        };
         let context = ReadContext { router, placement: &self.placement, options, deadline };
         let called: Vec<usize> = (0..self.runs.len())
             .filter(|ordinal| self.runs[*ordinal].records.is_empty() && self.runs[*ordinal].more)
@@ -445,26 +456,9 @@ impl Cursors {
                 ReplicaSelector::OnlyView(shown.node, shown.log_index)
             });
             let view = shown_view.map_or(0, |shown| shown.log_index);
-            let after = after.clone();
-            let after_place = after_place.clone();
             context.call_by("scan", id, replicas, move |mut shard, call| {
-                let message = call.request(shard::ScanRequest {
-                    target: call.target(),
-                    filter: request.filter.clone(),
-                    limit,
-                    after: after.clone(),
-                    with_payload: request.with_payload,
-                    with_vectors: request.with_vectors,
-                    view,
-                    keep: true,
-                    fields: request.fields.clone(),
-                    order_by: request.order_by.clone(),
-                    descending: request.descending,
-                    order_from: request.order_from.clone(),
-                    then_by: request.then_by.clone(),
-                    key_prefix: request.key_prefix.clone().unwrap_or_default(),
-                    after_position: after_place.clone(),
-                });
+                let message = shard::ScanRequest { target: call.target(), limit, view, ..request.clone() };
+                let message = call.request(starting_after(message, last));
                 async move { shard.scan(message).await }
             })
         });
@@ -486,7 +480,7 @@ impl Cursors {
                     self.answered[ordinal] = Some((node, value.log_index));
                     self.used_at[ordinal] = Instant::now();
                     self.runs[ordinal] = check_page(value, last, is_ordered)
-                        .and_then(|run| check_prefix(run, request.key_prefix.as_deref()))
+                        .and_then(|run| check_prefix(run, &request.key_prefix))
                         .map_err(|error| {
                             Status::from(ApiError::Internal(format!("partition {id}: {error}")))
                         })?;
@@ -547,22 +541,35 @@ pub(crate) fn check_page(
 /// Checks that all keys have the prefix. Other keys come from a node version without support for prefixes.
 fn check_prefix(
     run: FetchedRecords<RecordPosition, Bytes>,
-    prefix: Option<&str>,
+    prefix: &str,
 ) -> Result<FetchedRecords<RecordPosition, Bytes>, Violation> {
-    match prefix {
-        Some(prefix) if run.records.iter().any(|(position, _)| !has_prefix(position, prefix)) => {
-            Err(Violation::new("page", format!("contains a key without the prefix `{prefix}`")))
-        }
-        _ => Ok(run),
+    if prefix.is_empty() || run.records.iter().all(|(position, _)| has_prefix(position, prefix)) {
+        return Ok(run);
     }
+    Err(Violation::new("page", format!("contains a key without the prefix `{prefix}`")))
 }
 
 fn has_prefix(position: &RecordPosition, prefix: &str) -> bool {
     matches!(position, RecordPosition::Key(key) if key.has_prefix(prefix))
 }
 
+/// Returns the request for the records after `last`.
+pub(crate) fn starting_after(
+    mut request: shard::ScanRequest,
+    last: Option<&RecordPosition>,
+) -> shard::ScanRequest {
+    match last {
+        Some(RecordPosition::Key(key)) => request.after = Some(key_to_wire(key)),
+        Some(RecordPosition::Opaque(position)) => request.after_position.clone_from(position),
+        None => {}
+    }
+    request
+}
+
 #[cfg(test)]
 mod tests {
+    use flotilla_model::action::Scan;
+    use flotilla_proto::v1;
     use prost::Message as _;
 
     use super::*;

@@ -8,11 +8,13 @@
 
 use std::collections::BTreeMap;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use flotilla_model::Violation;
 use flotilla_model::ids::{CollectionId, LogIndex, NodeId, PartitionId};
 use flotilla_model::limits::{KEY_BYTES_MAX, ORDER_BYTES_MAX, ORDER_FIELDS_MAX, PARTITIONS_MAX};
 use flotilla_model::record::Key;
-use flotilla_proto::v1;
+use flotilla_proto::{shard, v1};
 use prost::Message as _;
 use prost::encoding::{decode_varint, encode_varint};
 
@@ -27,7 +29,6 @@ const BYTES_MAX: usize = HEADER_BYTES
     + KEY_BYTES_MAX
     + SHOWN_BYTES_MAX
     + CHECKSUM_BYTES;
-const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
 /// The parameters that all pages of a scan share.
 #[derive(Clone, Copy, Debug)]
@@ -40,15 +41,15 @@ pub(super) struct ScanIdentity<'a> {
     pub(super) key_prefix: Option<&'a str>,
 }
 
-impl<'a> From<&'a v1::ScanRequest> for ScanIdentity<'a> {
-    fn from(request: &'a v1::ScanRequest) -> ScanIdentity<'a> {
+impl<'a> From<&'a shard::ScanRequest> for ScanIdentity<'a> {
+    fn from(request: &'a shard::ScanRequest) -> ScanIdentity<'a> {
         ScanIdentity {
             filter: request.filter.as_ref(),
             order_by: &request.order_by,
             is_descending: request.descending,
             order_from: request.order_from.as_ref(),
             then_by: &request.then_by,
-            key_prefix: request.key_prefix.as_deref(),
+            key_prefix: Some(request.key_prefix.as_str()).filter(|prefix| !prefix.is_empty()),
         }
     }
 }
@@ -129,7 +130,7 @@ pub(super) fn encode(
     }
     let checksum = checksum(&bytes);
     bytes.extend_from_slice(&checksum);
-    to_text(&bytes)
+    URL_SAFE_NO_PAD.encode(bytes)
 }
 
 /// Decodes a token.
@@ -144,7 +145,7 @@ pub(super) fn decode(
     if token.len() > BYTES_MAX * 4 / 3 + 4 {
         return Err(invalid_token());
     }
-    let bytes = from_text(token).ok_or_else(invalid_token)?;
+    let bytes = URL_SAFE_NO_PAD.decode(token).map_err(|_| invalid_token())?;
     let body = bytes
         .len()
         .checked_sub(CHECKSUM_BYTES)
@@ -219,32 +220,6 @@ fn fnv(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, b| (hash ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3))
 }
 
-fn to_text(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len() * 4 / 3 + 3);
-    for chunk in bytes.chunks(3) {
-        let group = chunk.iter().fold(0u32, |group, b| group << 8 | u32::from(*b)) << (8 * (3 - chunk.len()));
-        for digit in 0..=chunk.len() {
-            text.push(char::from(ALPHABET[(group >> (18 - 6 * digit)) as usize & 63]));
-        }
-    }
-    text
-}
-
-/// Decodes only the canonical text of [`to_text`]: rejects a last digit with unused bits set.
-fn from_text(text: &str) -> Option<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(text.len() * 3 / 4);
-    for chunk in text.as_bytes().chunks(4) {
-        let mut group = 0u32;
-        for digit in chunk {
-            group = group << 6 | ALPHABET.iter().position(|a| a == digit)? as u32;
-        }
-        group <<= 6 * (4 - chunk.len());
-        let byte_count = chunk.len().checked_sub(1).filter(|byte_count| *byte_count > 0)?;
-        bytes.extend_from_slice(&group.to_be_bytes()[1..=byte_count]);
-    }
-    Some(bytes).filter(|bytes| to_text(bytes) == text)
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -288,6 +263,7 @@ mod tests {
         }
     }
 
+    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     const ID: CollectionId = CollectionId::from_u128(7);
 
     fn exists(field: &str) -> v1::Filter {

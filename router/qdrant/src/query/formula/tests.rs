@@ -5,7 +5,7 @@ use std::sync::Arc;
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::query::formula::Formula;
 use flotilla_model::record::Record;
-use flotilla_proto::convert::{filter_from_wire, value_from_wire};
+use flotilla_proto::convert::value_from_wire;
 use serde_json::json;
 
 use super::*;
@@ -35,10 +35,11 @@ fn records() -> Vec<Record> {
 /// Translates a formula over one prefetch with this form of scores, and parses it as the router does.
 fn parse(formula: &Value, defaults: Value, scores: ScoreForm) -> Result<Formula, Failure> {
     let spec = CollectionSpec::default();
-    let wire = translate(formula, Some(serde_json::from_value(defaults).unwrap()), &[scores], &spec)?;
-    let conditions = wire.conditions.into_iter().map(|(name, filter)| {
-        (name, Arc::new(CompiledFilter::new(&filter_from_wire(filter).unwrap(), &spec).unwrap()))
-    });
+    let (wire, conditions) =
+        translate(formula, Some(serde_json::from_value(defaults).unwrap()), &[scores], &spec)?;
+    let conditions = conditions
+        .into_iter()
+        .map(|(name, filter)| (name, Arc::new(CompiledFilter::new(&filter, &spec).unwrap())));
     let parsed = flotilla_model::formula::parse(&wire.expression, 1, &conditions.collect())
         .map_err(Failure::bad_input)?;
     let defaults = wire.defaults.into_iter().map(|(name, value)| (name, value_from_wire("", value).unwrap()));

@@ -12,7 +12,7 @@ use flotilla_proto::shard;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::{Cursors, Scan, ShownView};
+use super::{Cursors, ScanState, ShownView};
 use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::{PartitionCall, ReplicaSelector, run_all};
@@ -24,7 +24,7 @@ const VIEW_USE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The calls use at most this fraction (1/n) of the remaining time of the page.
 const VIEW_USE_DIVISOR: u32 = 4;
 
-impl Scan {
+impl ScanState {
     /// Uses the views of the partitions with buffered records that were not called for [`VIEW_USE_INTERVAL`].
     pub(super) async fn keep_views(&mut self, router: &Router, deadline: Deadline) {
         let Some(Cursors { placement, runs, used_at, .. }) = &mut self.cursors else { return };

@@ -8,10 +8,10 @@ use flotilla_model::record::Record;
 use flotilla_model::{Violation, cancellation};
 use flotilla_proto::shard;
 
-use super::execution::Execution;
-use super::records::{decode, read_hits};
-use super::views::Interruption;
 use crate::nodes::task::run_cancellable;
+use crate::query::execute::execution::Execution;
+use crate::query::execute::records::{decode, read_hits};
+use crate::query::execute::views::Interruption;
 use crate::records::read::records_per_call;
 
 /// Returns the hits of all lists with their new scores, best first. `path` is that of the stage.

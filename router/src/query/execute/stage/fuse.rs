@@ -11,10 +11,10 @@ use flotilla_model::limits::LIMIT_MAX;
 use flotilla_model::query::fuse::{Fusion, FusionMethod, RankedList, add_scores, unscored};
 use flotilla_model::query::{Candidate, Stage};
 
-use super::execution::Execution;
-use super::node_search::{self, NodeSearch, RecordScope};
-use super::ranking::{Ranking, next_count};
-use super::views::Interruption;
+use crate::query::execute::execution::Execution;
+use crate::query::execute::node_search::{self, NodeSearch, RecordScope};
+use crate::query::execute::ranking::{Ranking, next_count};
+use crate::query::execute::views::Interruption;
 
 /// The hits of a fusion, which consist of one or more parts.
 pub(super) struct FusedRanking<'a> {

@@ -1,15 +1,21 @@
 //! The stage that scores the texts of its inputs' hits with a model.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::query::rerank::{Reranker, rank};
 use flotilla_model::query::{Candidate, Stage};
+use flotilla_model::record::Key;
 use flotilla_model::schema::joined_text;
+use flotilla_models::Output;
+use flotilla_port::budget::RequestAccount;
 use flotilla_proto::shard;
+use tonic::Status;
 
-use super::execution::Execution;
-use super::records::{decode, read_hits};
-use super::views::Interruption;
+use crate::query::execute::execution::Execution;
+use crate::query::execute::records::{decode, read_hits};
+use crate::query::execute::views::Interruption;
+use crate::request::embedding;
+use crate::request::read_context::ReadContext;
 
 /// Size after which the router cuts the text of a hit, in bytes.
 const TEXT_BYTES_MAX: usize = 64 << 10;
@@ -27,10 +33,7 @@ pub(super) async fn score(
     let hits: Vec<&Candidate> = hits.iter().filter(|hit| keys.insert(&hit.key)).collect();
     let HitTexts { with_text, texts, mut without_text } = read_texts(execution, reranker, &hits).await?;
     let text_keys: Vec<_> = with_text.iter().map(|(hit, _)| &hit.key).collect();
-    let outputs = execution
-        .rerank_scores
-        .score(execution.views.context, &stage.path, reranker, &text_keys, &texts)
-        .await?;
+    let outputs = score_texts(execution, &stage.path, reranker, &text_keys, &texts).await?;
     let mut scored = Vec::with_capacity(hits.len());
     let mut truncated = 0;
     for ((hit, is_cut), output) in with_text.into_iter().zip(outputs) {
@@ -97,4 +100,31 @@ async fn read_texts(
         }
     }
     Ok(result)
+}
+
+/// Returns the score of each text. The model reads equal texts once. `keys` contains the record of each
+/// text.
+async fn score_texts(
+    execution: &Execution<'_>,
+    path: &str,
+    reranker: &Reranker,
+    keys: &[&Key],
+    texts: &[String],
+) -> Result<Vec<Output<f32>>, Status> {
+    let ReadContext { router, deadline, .. } = execution.views.context;
+    let mut stages = execution.text_scores.0.lock().await;
+    let scores = stages.entry(path.to_owned()).or_default();
+    let missing: BTreeMap<&String, &&Key> =
+        texts.iter().zip(keys).filter(|(text, _)| !scores.contains_key(*text)).collect();
+    // The caller, the model and this cache each have a copy.
+    RequestAccount::reserve_for_response(3 * missing.keys().map(|text| text.len()).sum::<usize>())?;
+    let copies = missing.keys().copied().cloned().collect();
+    let outcome = embedding::call_model(router, deadline, |deadline| {
+        router.models.rerank(&reranker.model, &reranker.query, copies, deadline)
+    });
+    let missing_keys: Vec<_> = missing.values().copied().collect();
+    let outputs = outcome.await?.into_outputs(|position| format!("record `{}`", missing_keys[position]));
+    let outputs = outputs.map_err(embedding::model_status)?;
+    scores.extend(missing.into_keys().cloned().zip(outputs));
+    Ok(texts.iter().map(|text| scores[text].clone()).collect())
 }

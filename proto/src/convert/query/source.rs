@@ -3,13 +3,14 @@
 use flotilla_model::Violation;
 use flotilla_model::limits::{EF_MAX, EXAMPLES_MAX, MODEL_QUERY_BYTES_MAX, OVERSAMPLING_MAX};
 use flotilla_model::query::examples::{Example, Examples, Objective};
-use flotilla_model::query::{Effort, ScanOrder, Source, VectorField};
+use flotilla_model::query::{Effort, Source, VectorField};
 use flotilla_model::record::Vector;
 use flotilla_model::schema::{
     CollectionSpec, Datatype, TargetRecall, VectorForm, VectorSpec, check_key, check_max,
 };
 
-use super::record::{key_from_wire, value_from_wire, vector_from_wire};
+use crate::convert::order::scan_order_from_wire;
+use crate::convert::record::{key_from_wire, vector_from_wire};
 use crate::v1;
 
 pub(super) fn nearest_from_wire(wire: &v1::Nearest, spec: &CollectionSpec) -> Result<Source, Violation> {
@@ -70,21 +71,10 @@ pub(super) fn examples_field<'a>(
 }
 
 pub(super) fn scan_from_wire(wire: &v1::ScanOrder, spec: &CollectionSpec) -> Result<Source, Violation> {
-    let start = wire.order_from.clone().map(|value| value_from_wire("order_from", value)).transpose()?;
-    super::scan_order_from_wire(
-        &wire.order_by,
-        wire.descending,
-        wire.order_from.clone(),
-        &wire.then_by,
-        spec,
-    )?;
-    let then_by = wire.then_by.iter().map(|sort| (sort.field.clone(), sort.descending)).collect();
-    Ok(Source::Scan(ScanOrder {
-        field: wire.order_by.clone(),
-        is_descending: wire.descending,
-        start,
-        then_by,
-    }))
+    let order =
+        scan_order_from_wire(&wire.order_by, wire.descending, wire.order_from.clone(), &wire.then_by)?;
+    order.check(spec)?;
+    Ok(Source::Scan(order))
 }
 
 /// Converts the examples at `path` in the request.

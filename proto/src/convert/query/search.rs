@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use flotilla_model::Violation;
+use flotilla_model::filter::Filter;
 use flotilla_model::limits::{
     FUSION_WEIGHT_MAX, INPUT_LIMIT_DEFAULT, LIMIT_DEFAULT, LIMIT_MAX, RERANKED_HITS_DEFAULT,
     RERANKED_HITS_MAX,
@@ -11,14 +12,12 @@ use flotilla_model::query::fuse::{Fusion, FusionMethod, RANK_CONSTANT_DEFAULT};
 use flotilla_model::query::{Effort, Operation, Page, Query, Source, Stage};
 use flotilla_model::schema::{CollectionSpec, TargetRecall};
 
-use super::query::{
-    QueryReader, check_threshold, checked_limit, grouped_page, offset_page, without_examples,
-};
-use super::query_source::{
+use super::rerank::{complete_reranker, reranker_from_wire};
+use super::source::{
     check_model_query, checked_candidates, checked_vector, derived_field, examples_field,
     recommend_from_wire, vector_field,
 };
-use super::rerank::{complete_reranker, reranker_from_wire};
+use super::{QueryReader, check_threshold, checked_limit, grouped_page, offset_page, without_examples};
 use crate::v1;
 
 const SHIFTED_PAGE: &str = "this page reranks more hits than the previous one, so it may repeat or omit hits: set the same \
@@ -29,14 +28,18 @@ const SHIFTED_PAGE: &str = "this page reranks more hits than the previous one, s
 ///
 /// # Errors
 /// A violation with the field, its limit and its value.
-pub fn query_from_search(request: &v1::SearchRequest, spec: &CollectionSpec) -> Result<Query, Violation> {
+pub(super) fn query_from_search(
+    request: &v1::SearchRequest,
+    filter: Option<&Arc<Filter>>,
+    statistics_filter: Option<&Arc<Filter>>,
+    spec: &CollectionSpec,
+) -> Result<Query, Violation> {
     let limit = checked_limit(request.limit.unwrap_or(LIMIT_DEFAULT))?;
     let page = page_of(request, limit, spec)?;
     let effort = check_search_effort(request)?;
     check_threshold(request.score_threshold)?;
     let mut reader = QueryReader::new(spec);
-    let filter = request.filter.as_ref().map(|filter| reader.filter(filter)).transpose()?;
-    let filters: Vec<_> = filter.map(Arc::new).into_iter().collect();
+    let filters = Vec::from_iter(reader.filter(filter)?);
     let has_vector = request.vector.is_some() || request.recommend.is_some() || !request.near_text.is_empty();
     let mut inputs = Vec::new();
     let mut operation = match (request.sample_seed, &request.fusion, &request.text) {
@@ -73,10 +76,11 @@ pub fn query_from_search(request: &v1::SearchRequest, spec: &CollectionSpec) -> 
         (None, None, None) => Operation::Source(vector_source(request, effort, spec)?),
     };
     let operations = inputs.iter_mut().map(|input| &mut input.operation).chain([&mut operation]);
-    reader.limit_statistics(request.statistics_filter.as_ref(), operations)?;
+    reader.limit_statistics(statistics_filter, operations)?;
     let root =
         Stage { path: String::new(), operation, inputs, filters, limit, threshold: request.score_threshold };
     let mut query = reader.finish(with_reranking(root, request, spec)?, page, request.highlight.as_ref())?;
+    query.named_fields.extend(request.rerank.iter().flat_map(|reranker| reranker.fields.clone()));
     if request.offset > 0
         && request.rerank_candidates == 0
         && request.rerank.is_some()

@@ -19,6 +19,7 @@ use futures::future::{BoxFuture, join_all};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tonic::Status;
 
+use super::decode::{SearchMessage, accept};
 use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::task::run_on_task;
@@ -43,17 +44,17 @@ type BatchVectors = BTreeMap<String, BTreeMap<String, QueryVectors>>;
 pub(crate) async fn search_batch(
     router: &Arc<Router>,
     scope: &Scope,
-    request: v1::SearchBatchRequest,
+    searches: Vec<SearchMessage>,
     deadline: Deadline,
 ) -> Result<passed::SearchBatchResponse, Status> {
-    check(&request.searches).map_err(invalid)?;
+    check(&searches).map_err(invalid)?;
     let scope = Arc::new(scope.for_steps());
-    let vectors = Arc::new(collect_texts(&request.searches));
-    let count = request.searches.len();
-    let mut searches = request.searches.into_iter().enumerate();
+    let vectors = Arc::new(collect_texts(&searches));
+    let count = searches.len();
+    let mut searches = searches.into_iter().enumerate();
     let mut groups: Vec<BoxFuture<'static, Result<Vec<passed::SearchResponse>, Status>>> = Vec::new();
     for _ in 0..count.div_ceil(SEARCHES_PER_TASK) {
-        let group: Vec<(usize, v1::SearchRequest)> = searches.by_ref().take(SEARCHES_PER_TASK).collect();
+        let group: Vec<(usize, SearchMessage)> = searches.by_ref().take(SEARCHES_PER_TASK).collect();
         let responses = run_searches(router.clone(), scope.clone(), vectors.clone(), group, deadline);
         // A new task would not belong to the trace of the call.
         groups.push(if flotilla_trace::is_traced() {
@@ -72,7 +73,7 @@ async fn run_searches(
     router: Arc<Router>,
     scope: Arc<Scope>,
     vectors: Arc<BatchVectors>,
-    searches: Vec<(usize, v1::SearchRequest)>,
+    searches: Vec<(usize, SearchMessage)>,
     deadline: Deadline,
 ) -> Result<Vec<passed::SearchResponse>, Status> {
     let router = &*router;
@@ -81,10 +82,12 @@ async fn run_searches(
     let vectors = &*vectors;
     let calls = (searches.len() > 1).then_some(&shared);
     let running = searches.into_iter().map(|(n, message)| async move {
-        let vectors = vectors.get(&message.collection).and_then(|vectors| vectors.get(&message.vector_name));
+        let vectors = vectors
+            .get(&message.options.collection)
+            .and_then(|vectors| vectors.get(&message.options.vector_name));
         let shared = Some(SharedWork { calls, vectors });
-        let search = |message, deadline| run(router, message, deadline, shared);
-        let result = router.run_as(Operation::read("search"), scope, message, deadline, search).await;
+        let search = |router, request, deadline| run(router, request, deadline, shared);
+        let result = router.run_as(Operation::read("search"), scope, message, deadline, accept, search).await;
         result.map_err(|status| {
             rewrite_status(&status, |text| format!("searches[{n}]: {text}"), "", str::to_owned)
         })
@@ -93,9 +96,9 @@ async fn run_searches(
 }
 
 /// Omits invalid texts, which fail their own searches.
-fn collect_texts(searches: &[v1::SearchRequest]) -> BatchVectors {
+fn collect_texts(searches: &[SearchMessage]) -> BatchVectors {
     let mut vectors = BatchVectors::new();
-    for search in searches {
+    for SearchMessage { options: search, .. } in searches {
         if !search.near_text.is_empty() && check_model_query("near_text", &search.near_text).is_ok() {
             let by_name = vectors.entry(search.collection.clone()).or_default();
             by_name.entry(search.vector_name.clone()).or_default().batch_texts.push(search.near_text.clone());
@@ -104,11 +107,11 @@ fn collect_texts(searches: &[v1::SearchRequest]) -> BatchVectors {
     vectors
 }
 
-fn check(searches: &[v1::SearchRequest]) -> Result<(), Violation> {
+fn check(searches: &[SearchMessage]) -> Result<(), Violation> {
     if searches.is_empty() || searches.len() > SEARCHES_MAX {
         return Err(Violation::range("searches", 1, format!("{SEARCHES_MAX} searches"), searches.len()));
     }
-    let hits = searches.iter().map(hits_max).fold(0, u64::saturating_add);
+    let hits = searches.iter().map(|search| hits_max(&search.options)).fold(0, u64::saturating_add);
     if hits > u64::from(LIMIT_MAX) {
         let reason =
             format!("can return {hits} hits together, but at most {LIMIT_MAX} are allowed: use lower limits");

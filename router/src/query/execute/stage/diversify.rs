@@ -5,10 +5,10 @@ use flotilla_model::query::diversify::Diversity;
 use flotilla_model::schema::check_max;
 use flotilla_proto::shard;
 
-use super::execution::Execution;
-use super::records::{decode, read_hits};
-use super::views::Interruption;
 use crate::nodes::task::run_cancellable;
+use crate::query::execute::execution::Execution;
+use crate::query::execute::records::{decode, read_hits};
+use crate::query::execute::views::Interruption;
 use crate::records::read::records_per_call;
 
 /// Maximum number of components of all compared vectors. They take 64 MiB.

@@ -6,7 +6,8 @@ use flotilla_model::query::rerank::Reranker;
 use flotilla_model::query::{Source, Stage};
 use flotilla_model::schema::{CollectionSpec, check_max, check_path};
 
-use super::query_source::check_model_query;
+use super::StageDraft;
+use super::source::check_model_query;
 use crate::v1;
 use crate::v1::query_stage::Kind;
 
@@ -47,7 +48,7 @@ pub(super) fn complete_reranker(
 }
 
 /// Returns the full-text queries in the trees of these stages.
-pub(super) fn full_texts(stages: &[v1::QueryStage]) -> Vec<&str> {
+pub(super) fn full_texts(stages: &[StageDraft]) -> Vec<&str> {
     let mut texts = Vec::new();
     for stage in stages {
         if let Some(Kind::Source(source) | Kind::Rescore(v1::Rescore { by: Some(source), .. })) = &stage.kind
@@ -55,7 +56,7 @@ pub(super) fn full_texts(stages: &[v1::QueryStage]) -> Vec<&str> {
         {
             texts.push(text.query.as_str());
         }
-        texts.extend(full_texts(stage.inputs()));
+        texts.extend(full_texts(&stage.inputs));
     }
     texts
 }

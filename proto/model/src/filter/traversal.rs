@@ -1,0 +1,69 @@
+//! Walks the tree of a filter.
+
+use super::Filter;
+use crate::record::Key;
+
+impl Filter {
+    /// Returns the conditions directly within this one.
+    pub fn parts(&self) -> &[Filter] {
+        match self {
+            Filter::All(parts) | Filter::Any(parts) | Filter::AtLeast(_, parts) => parts,
+            Filter::Not(part) | Filter::Element { filter: part, .. } | Filter::ValueAt(_, part) => {
+                std::slice::from_ref(part)
+            }
+            _ => &[],
+        }
+    }
+
+    /// Returns the dotted path that this condition names.
+    pub fn field(&self) -> Option<&str> {
+        match self {
+            Filter::Equal(field, _)
+            | Filter::In(field, _)
+            | Filter::Except(field, _)
+            | Filter::Range(field, _)
+            | Filter::DatetimeRange(field, _)
+            | Filter::Prefix(field, _)
+            | Filter::Glob(field, _)
+            | Filter::GlobIgnoringCase(field, _)
+            | Filter::Phrase(field, _)
+            | Filter::WithinPolygon(field, _)
+            | Filter::Exists(field)
+            | Filter::HasNull(field)
+            | Filter::Match { field, .. }
+            | Filter::Within { field, .. }
+            | Filter::WithinBox { field, .. }
+            | Filter::ValueCount { field, .. }
+            | Filter::Element { field, .. } => Some(field),
+            Filter::All(_) | Filter::Any(_) | Filter::Not(_) | Filter::AtLeast(..) | Filter::ValueAt(..) => {
+                None
+            }
+            Filter::Keys(_) | Filter::Slice(_) | Filter::HasVector(_) => None,
+        }
+    }
+
+    /// Returns the first result of `find` for this condition or one within it.
+    pub fn find_map<T>(&self, find: &impl Fn(&Filter) -> Option<T>) -> Option<T> {
+        find(self).or_else(|| self.parts().iter().find_map(|part| part.find_map(find)))
+    }
+
+    /// Whether one of the listed keys is a UUID.
+    pub fn has_uuid_key(&self) -> bool {
+        match self {
+            Filter::Keys(keys) => keys.iter().any(|key| key.uuid().is_some()),
+            _ => self.parts().iter().any(Filter::has_uuid_key),
+        }
+    }
+
+    /// Calls `visit` with each listed key. Conditions on elements cannot contain keys.
+    pub fn visit_keys(&mut self, visit: &mut dyn FnMut(&mut Key)) {
+        match self {
+            Filter::Keys(keys) => keys.iter_mut().for_each(visit),
+            Filter::All(parts) | Filter::Any(parts) | Filter::AtLeast(_, parts) => {
+                parts.iter_mut().for_each(|part| part.visit_keys(visit));
+            }
+            Filter::Not(part) => part.visit_keys(visit),
+            _ => {}
+        }
+    }
+}

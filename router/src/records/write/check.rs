@@ -1,0 +1,133 @@
+//! Checks a whole write against its collection.
+//!
+//! Some errors of a patch depend on the patched record. The partition detects them record by record, and
+//! returns them as conflicts.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use bytes::Bytes;
+use flotilla_model::Violation;
+use flotilla_model::action::{Change, PatchBatch, WriteMode};
+use flotilla_model::filter::{CompiledFilter, Filter};
+use flotilla_model::ids::KeyRule;
+use flotilla_model::limits::{BATCH_MAX, SMALL_FILTER_NODES_MAX};
+use flotilla_model::payload_change::PatchOptions;
+use flotilla_model::record::{Record, Vector};
+use flotilla_model::schema::{CollectionSpec, FieldType, check_max};
+use flotilla_proto::checked_records::{CheckedRecords, decode_checked};
+
+use super::Write;
+use crate::nodes::placement::PinnedPlacement;
+use crate::request::datetime_warning::{find_in_change, find_in_payload, find_in_record};
+use crate::request::record_request::RecordRequest;
+
+/// The properties of a valid write that determine how the router sends it.
+#[derive(Default)]
+pub(crate) struct CheckedWrite {
+    /// Whether it is an upsert without a condition, a mode or an expiry time.
+    pub(crate) is_plain: bool,
+    /// Whether the keys are known to need no conversion.
+    pub(crate) has_stored_keys: bool,
+    pub(crate) warnings: Vec<String>,
+    /// The decoded records, if a node runs in this process.
+    pub(crate) records: Option<CheckedRecords>,
+}
+
+/// The error names the first invalid part.
+pub(super) fn check(
+    placement: &PinnedPlacement,
+    request: &RecordRequest<Write>,
+) -> Result<CheckedWrite, Violation> {
+    let spec = &placement.spec;
+    let Write { ref change, allows_zero_vectors, .. } = request.action;
+    if let Some(filter) = &request.filter {
+        debug_assert!(!matches!(change, Change::Delete(_)), "nodes apply no filter to a deletion by key");
+        compile_filter(filter, spec)?;
+    }
+    let warning = match change {
+        Change::Upsert { records, mode, ttl_ms } => {
+            let mut checked = check_records(placement, records, allows_zero_vectors)?;
+            checked.is_plain &= *mode == WriteMode::Upsert && *ttl_ms == 0 && request.filter.is_none();
+            checked.has_stored_keys &= request.filter.is_none();
+            return Ok(checked);
+        }
+        Change::Delete(_) | Change::DeleteMatching => None,
+        Change::Patch(PatchBatch { patches, change, .. }) => {
+            let options = PatchOptions { condition: None, change: change.clone() };
+            options.check(spec, patches.len())?;
+            for (n, patch) in patches.iter().enumerate() {
+                let path = format!("patches[{n}]");
+                patch.check_with(&path, spec, &options)?;
+                if !allows_zero_vectors {
+                    check_directions(&path, spec, &patch.vectors)?;
+                }
+            }
+            let in_patches = patches.iter().find_map(|patch| find_in_payload(spec, &patch.edit.set));
+            in_patches.or_else(|| find_in_change(spec, change.as_ref()?))
+        }
+        Change::PatchMatching(edit) => {
+            if edit.is_empty() {
+                return Err(Violation::new("matching", "changes nothing: set or unset is required"));
+            }
+            edit.check("matching")?;
+            find_in_payload(spec, &edit.set)
+        }
+    };
+    Ok(CheckedWrite { warnings: Vec::from_iter(warning), ..CheckedWrite::default() })
+}
+
+fn check_records(
+    placement: &PinnedPlacement,
+    records: &[Bytes],
+    allows_zero_vectors: bool,
+) -> Result<CheckedWrite, Violation> {
+    check_max("records", "records", BATCH_MAX, records.len())?;
+    let spec = &placement.spec;
+    let key_rule = KeyRule::of(placement.id);
+    let mut checked = CheckedWrite { is_plain: true, has_stored_keys: true, ..CheckedWrite::default() };
+    let mut directions = Ok(());
+    let mut position = 0;
+    let mut add = |record: &Record| {
+        if directions.is_ok() && !allows_zero_vectors {
+            directions = check_directions(format_args!("records[{position}]"), spec, &record.vectors);
+        }
+        position += 1;
+        checked.is_plain &= record.expires_at_ms.is_none();
+        checked.has_stored_keys &= key_rule.is_stored_form(&record.key);
+        if checked.warnings.is_empty() {
+            checked.warnings.extend(find_in_record(spec, record));
+        }
+    };
+    // The node can reuse the decoded records only if the router adds no vectors.
+    let decoded = if placement.is_in_process() && spec.embeddings.is_empty() {
+        placement.check_records(records, add).map(Some)
+    } else {
+        let mut decoded = records.iter().enumerate().map(|(n, record)| decode_checked(spec, n, record));
+        decoded.try_for_each(|record| record.map(|record| add(&record))).map(|()| None)
+    };
+    Ok(CheckedWrite { records: directions.and(decoded)?, ..checked })
+}
+
+/// Rejects zero vectors: see [`Write::allows_zero_vectors`]. `location` is the path of their record or patch
+/// in the request.
+pub(crate) fn check_directions(
+    location: impl Display,
+    spec: &CollectionSpec,
+    vectors: &BTreeMap<String, Vector>,
+) -> Result<(), Violation> {
+    for (name, vector) in vectors {
+        let Some(declared) = spec.vectors.get(name) else { continue };
+        declared.check_direction(format_args!("{location}.vectors[{name}]"), vector)?;
+    }
+    Ok(())
+}
+
+/// Each replica evaluates the filter of a write while it applies its log, and cannot cancel that. So the
+/// filter has a lower limit than that of a read.
+pub(crate) fn compile_filter(filter: &Filter, spec: &CollectionSpec) -> Result<CompiledFilter, Violation> {
+    let compiled = CompiledFilter::new(filter, spec)?;
+    let count = filter.condition_count(&|field| spec.fields.get(field) == Some(&FieldType::Datetime));
+    check_max("filter", "conditions in a write", SMALL_FILTER_NODES_MAX, count)?;
+    Ok(compiled)
+}

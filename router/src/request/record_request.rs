@@ -1,0 +1,85 @@
+//! The decoded form of all reads and writes of records. Every API creates it, and the layers below the
+//! services use no other one.
+
+use std::sync::Arc;
+
+use flotilla_model::filter::{CompiledFilter, Filter};
+use flotilla_model::record::Key;
+use flotilla_model::schema::CollectionSpec;
+use flotilla_proto::api_error::invalid;
+use flotilla_proto::convert::filter_to_wire;
+use flotilla_proto::v1;
+use tonic::Status;
+
+use crate::nodes::read_options::ReadOptions;
+use crate::request::scope::{RequestTarget, ScopedRequest};
+
+/// A read or a write of the records of one collection.
+#[derive(Clone, Debug)]
+pub struct RecordRequest<T: ?Sized> {
+    /// A name or an alias.
+    pub collection: String,
+    /// The action applies only to the records that match. Gets and deletions by key have no filter.
+    pub filter: Option<Arc<Filter>>,
+    /// The default for a write.
+    pub read: ReadOptions,
+    /// See [`flotilla_model::action`].
+    pub action: T,
+}
+
+/// Receives each key that is a UUID, and can return another key for it.
+pub(crate) type KeyVisitor<'a> = dyn FnMut(Key, KeyRole) -> Option<Key> + 'a;
+
+/// The meaning of a key in a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeyRole {
+    Record,
+    /// The first key of a scan. Its record can be deleted.
+    ScanStart,
+}
+
+/// The action of a [`RecordRequest`].
+pub(crate) trait Action: Send + Sync + 'static {
+    /// Skips invalid keys, which the checks of the request reject.
+    fn visit_uuids(&mut self, _visit: &mut KeyVisitor<'_>) {}
+
+    /// The flag that requests the execution plan, in a search.
+    fn explain_mut(&mut self) -> Option<&mut bool> {
+        None
+    }
+}
+
+impl<T> RecordRequest<T> {
+    /// Creates a request with the default read options.
+    pub fn new(collection: impl Into<String>, filter: Option<Arc<Filter>>, action: T) -> RecordRequest<T> {
+        RecordRequest { collection: collection.into(), filter, read: ReadOptions::default(), action }
+    }
+
+    /// Rejects a filter that does not fit the collection, before any node is called.
+    pub(crate) fn check_filter(&self, spec: &CollectionSpec) -> Result<(), Status> {
+        self.filter.iter().try_for_each(|filter| CompiledFilter::new(filter, spec).map(drop)).map_err(invalid)
+    }
+
+    /// Encodes the filter for a call to a node.
+    pub(crate) fn node_filter(&self) -> Option<v1::Filter> {
+        self.filter.as_deref().map(filter_to_wire)
+    }
+}
+
+impl<T: Action> ScopedRequest for RecordRequest<T> {
+    fn target(&self) -> RequestTarget<'_> {
+        RequestTarget::Collection(&self.collection)
+    }
+
+    fn collection_name_mut(&mut self) -> Option<&mut String> {
+        Some(&mut self.collection)
+    }
+
+    fn filter(&self) -> Option<&Arc<Filter>> {
+        self.filter.as_ref()
+    }
+
+    fn explain_mut(&mut self) -> Option<&mut bool> {
+        self.action.explain_mut()
+    }
+}

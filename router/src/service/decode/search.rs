@@ -1,0 +1,132 @@
+//! Decodes searches and queries.
+
+use std::mem::take;
+use std::sync::Arc;
+
+use flotilla_model::Violation;
+use flotilla_model::action::RecordContent;
+use flotilla_model::filter::Filter;
+use flotilla_model::limits::FORMULA_CONDITIONS_MAX;
+use flotilla_model::schema::check_max;
+use flotilla_proto::api_error::ApiError;
+use flotilla_proto::convert::{QueryDraft, StageDraft, in_statistics_filter};
+use flotilla_proto::v1;
+use flotilla_proto::v1::query_stage::Kind;
+
+use super::{Decode, FilterDecoder};
+use crate::nodes::read_options::ReadOptions;
+use crate::query::search::{HighlightOptions, Output, SearchAction};
+use crate::request::record_request::RecordRequest;
+use crate::request::scope::{RequestTarget, ScopedRequest, impl_scoped_request};
+
+/// A search. An API with its own syntax of filters passes them beside the message, so that it need not encode
+/// them.
+#[derive(Clone, Debug, Default)]
+pub struct SearchMessage {
+    /// All other parts of the search.
+    pub options: v1::SearchRequest,
+    /// Instead of the field of `options`.
+    pub filter: Option<Arc<Filter>>,
+    /// Instead of the field of `options`.
+    pub statistics_filter: Option<Arc<Filter>>,
+}
+
+/// Like [`SearchMessage`], for a query with stages.
+#[derive(Debug)]
+pub struct QueryMessage {
+    /// All other parts of the query.
+    pub options: v1::QueryRequest,
+    /// Instead of the field of `options`.
+    pub stage: Option<StageDraft>,
+}
+
+impl_scoped_request!(in self: SearchMessage.options.collection, QueryMessage.options.collection);
+
+impl From<v1::SearchRequest> for SearchMessage {
+    fn from(options: v1::SearchRequest) -> SearchMessage {
+        SearchMessage { options, filter: None, statistics_filter: None }
+    }
+}
+
+/// Takes the [`Output`] from a message. Its fields have the same names in searches and in queries.
+macro_rules! take_output {
+    ($message:ident) => {
+        Output {
+            content: RecordContent {
+                with_payload: $message.with_payload,
+                with_vectors: $message.with_vectors,
+                fields: take(&mut $message.fields),
+            },
+            aggregations: take(&mut $message.aggregations),
+            aggregates_hits: aggregates_hits($message.aggregation_scope)?,
+            highlight: $message.highlight.as_ref().map(HighlightOptions::new).transpose()?,
+            with_total: $message.with_total,
+            explain: $message.explain,
+        }
+    };
+}
+
+fn aggregates_hits(scope: i32) -> Result<bool, Violation> {
+    let known = v1::AggregationScope::try_from(scope);
+    Ok(known.map_err(|_| Violation::range("aggregation_scope", 0, 2, scope))? == v1::AggregationScope::Hits)
+}
+
+impl Decode<SearchAction> for SearchMessage {
+    fn decode(self, filters: &mut FilterDecoder) -> Result<RecordRequest<SearchAction>, ApiError> {
+        let mut options = self.options;
+        let read = ReadOptions::new(options.read.as_ref())?;
+        let filter = filters.decode(options.filter.take())?.or(self.filter);
+        let statistics = filters.decode_at(options.statistics_filter.take(), &|violation| {
+            if violation.field == "filter.expression" { violation } else { in_statistics_filter(violation) }
+        })?;
+        let collection = take(&mut options.collection);
+        let output = take_output!(options);
+        let draft = QueryDraft::Search(options, statistics.or(self.statistics_filter));
+        Ok(RecordRequest { collection, filter, read, action: SearchAction { draft, output } })
+    }
+}
+
+impl Decode<SearchAction> for QueryMessage {
+    fn decode(self, filters: &mut FilterDecoder) -> Result<RecordRequest<SearchAction>, ApiError> {
+        let QueryMessage { mut options, mut stage } = self;
+        let read = ReadOptions::new(options.read.as_ref())?;
+        if let Some(root) = options.stage.take() {
+            stage = Some(decode_stage(root, "stage", filters)?);
+        }
+        let filter = stage.as_mut().and_then(|root| root.filter.take());
+        let collection = take(&mut options.collection);
+        let output = take_output!(options);
+        let draft = QueryDraft::Stages(options, stage.map(Box::new));
+        Ok(RecordRequest { collection, filter, read, action: SearchAction { draft, output } })
+    }
+}
+
+fn decode_stage(
+    wire: v1::QueryStage,
+    path: &str,
+    filters: &mut FilterDecoder,
+) -> Result<StageDraft, ApiError> {
+    let v1::QueryStage { kind, filter, limit, score_threshold, statistics_filter } = wire;
+    let mut stage = StageDraft { kind, limit, score_threshold, ..StageDraft::default() };
+    stage.filter = filters.decode_at(filter, &|error| error.with_prefix(path))?;
+    stage.statistics_filter =
+        filters.decode_at(statistics_filter, &|error| in_statistics_filter(error).with_prefix(path))?;
+    let Some(kind) = &mut stage.kind else { return Ok(stage) };
+    if let Kind::Rescore(rescore) = kind {
+        stage.late_filter = filters
+            .decode_at(rescore.filter.take(), &|error| error.with_prefix(format!("{path}.rescore")))?;
+    } else if let Kind::Formula(formula) = kind {
+        // Limits the work before the check of the query, which rejects the same number.
+        check_max("formula.conditions", "conditions", FORMULA_CONDITIONS_MAX, formula.conditions.len())
+            .map_err(|error| error.with_prefix(path))?;
+        for (name, condition) in take(&mut formula.conditions) {
+            let location = format!("{path}.formula.conditions[{name}]");
+            let condition = filters.decode_at(Some(condition), &|error| error.with_prefix(&location))?;
+            stage.conditions.extend(condition.map(|condition| (name, condition)));
+        }
+    }
+    for (index, input) in kind.take_inputs().into_iter().enumerate() {
+        stage.inputs.push(decode_stage(input, &kind.input_path(path, index), filters)?);
+    }
+    Ok(stage)
+}
