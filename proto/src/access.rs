@@ -174,12 +174,6 @@ impl Rights {
     }
 }
 
-/// Returns the right that the method `package.Service/Method` requires, or `None` if it has no row.
-pub fn required_right(method: &str) -> Option<Right> {
-    let row = RULES.binary_search_by(|(name, _)| (*name).cmp(method)).ok()?;
-    Some(RULES.get(row)?.1)
-}
-
 /// Returns the row of a method.
 ///
 /// # Errors

@@ -38,7 +38,9 @@ pub use encoded::{
 };
 pub use encoder::{FieldEncoder, ItemEncoder, ValueEncoder};
 pub use fields::{WireFields, fields_to_wire};
-pub use filter::{check_expression_bytes, expression_bytes, filter_from_wire, filter_to_wire};
+pub use filter::{
+    check_expression_bytes, expression_bytes, filter_from_wire, filter_to_wire, restricted_filter_to_wire,
+};
 pub use fulltext::text_query_from_wire;
 pub use order::{scan_order_from_wire, scan_to_wire};
 pub use patch::{

@@ -38,7 +38,7 @@ fn rules_match_the_service_methods() {
 #[test]
 fn rules_are_sorted_and_unique() {
     assert!(RULES.windows(2).all(|pair| pair[0].0 < pair[1].0));
-    assert!(RULES.iter().all(|(method, right)| required_right(method) == Some(*right)));
+    assert!(RULES.iter().all(|(method, right)| check_port(method, Rights::CLUSTER) == Ok((*method, *right))));
 }
 
 #[test]

@@ -24,14 +24,10 @@ pub fn spec_from_wire(spec: v1::CollectionSpec) -> Result<CollectionSpec, Violat
         spec.vectors.iter().filter(|(_, params)| params.idf).map(|(name, _)| name.clone()).collect();
     let target_recalls = target_recalls_from_wire("spec.vectors", &spec.vectors)?;
     let embeddings = embeddings_from_wire(&spec.vectors);
-    let vectors = spec
-        .vectors
-        .into_iter()
-        .map(|(name, params)| {
-            let vector = vector_from_wire(&name, params)?;
-            Ok((name, vector))
-        })
-        .collect::<Result<_, Violation>>()?;
+    let mut vectors = BTreeMap::new();
+    for (name, params) in spec.vectors {
+        vectors.insert(name.clone(), vector_from_wire(&name, params)?);
+    }
     let fields = WireFields { types: spec.fields, languages: spec.languages, analyzers: spec.analyzers };
     let fields = fields_from_wire("fields", fields).map_err(|error| error.with_prefix("spec"))?;
     let partitions = if spec.partitions == 0 { PARTITIONS_DEFAULT } else { spec.partitions };
@@ -39,15 +35,13 @@ pub fn spec_from_wire(spec: v1::CollectionSpec) -> Result<CollectionSpec, Violat
     let splits = splits.map(|(n, key)| key_from_wire(&format!("spec.split_points[{n}]"), Some(key)));
     let splits: Vec<Key> = splits.collect::<Result<_, _>>()?;
     let strategy = strategy_from_wire(spec.strategy, splits, &spec.shard_delimiter)?;
-    let strict = spec.strict;
-    let replication_factor = spec.replication_factor;
     Ok(CollectionSpec {
         name: spec.name,
         vectors,
         fields,
         partitions,
-        strict,
-        replication_factor,
+        strict: spec.strict,
+        replication_factor: spec.replication_factor,
         strategy,
         lenient_fields: spec.lenient_fields.into_iter().collect(),
         idf_vectors,
@@ -111,12 +105,7 @@ pub(super) fn vector_from_wire(name: &str, params: v1::VectorParams) -> Result<V
         Ok(v1::Distance::Euclidean) => Distance::Euclidean,
         Ok(v1::Distance::Manhattan) => Distance::Manhattan,
         Ok(v1::Distance::Hamming) => Distance::Hamming,
-        Err(_) => {
-            return Err(Violation::new(
-                format!("spec.vectors[{name}].distance"),
-                format!("{} is not a distance", params.distance),
-            ));
-        }
+        Err(_) => return Err(unknown_option(name, "distance", "a distance", params.distance)),
     };
     let index = match v1::IndexKind::try_from(params.index) {
         Ok(v1::IndexKind::Unspecified) if !matches!(form, VectorForm::Dense(_)) && params.hnsw.is_none() => {
@@ -132,10 +121,7 @@ pub(super) fn vector_from_wire(name: &str, params: v1::VectorParams) -> Result<V
                 Ok(v1::Quantization::Product) => IndexKind::Quantized(hnsw, Quantization::Product),
                 Ok(v1::Quantization::None) => IndexKind::Hnsw(hnsw),
                 Err(_) => {
-                    return Err(Violation::new(
-                        format!("spec.vectors[{name}].quantization"),
-                        format!("{} is not a quantization", params.quantization),
-                    ));
+                    return Err(unknown_option(name, "quantization", "a quantization", params.quantization));
                 }
             }
         }
@@ -148,12 +134,7 @@ pub(super) fn vector_from_wire(name: &str, params: v1::VectorParams) -> Result<V
                 fine: nonzero_or(given.fine, default.fine),
             })
         }
-        Err(_) => {
-            return Err(Violation::new(
-                format!("spec.vectors[{name}].index"),
-                format!("{} is not an index kind", params.index),
-            ));
-        }
+        Err(_) => return Err(unknown_option(name, "index", "an index kind", params.index)),
     };
     let mut spec = VectorSpec { dims: params.dims, distance, index, form };
     if !spec.has_codes()
@@ -170,12 +151,7 @@ fn form_from_wire(name: &str, params: &v1::VectorParams) -> Result<VectorForm, V
         Ok(v1::Datatype::F16) => Datatype::F16,
         Ok(v1::Datatype::I8) => Datatype::I8,
         Ok(v1::Datatype::Bit) => Datatype::Bit,
-        Err(_) => {
-            return Err(Violation::new(
-                format!("spec.vectors[{name}].datatype"),
-                format!("{} is not a datatype", params.datatype),
-            ));
-        }
+        Err(_) => return Err(unknown_option(name, "datatype", "a datatype", params.datatype)),
     };
     match v1::VectorKind::try_from(params.kind) {
         Ok(v1::VectorKind::Dense | v1::VectorKind::Unspecified) => Ok(VectorForm::Dense(datatype)),
@@ -185,11 +161,12 @@ fn form_from_wire(name: &str, params: &v1::VectorParams) -> Result<VectorForm, V
             format!("spec.vectors[{name}].datatype"),
             format!("is {}; sparse vectors require datatype f32", datatype.name()),
         )),
-        Err(_) => Err(Violation::new(
-            format!("spec.vectors[{name}].kind"),
-            format!("{} is not a kind of vector", params.kind),
-        )),
+        Err(_) => Err(unknown_option(name, "kind", "a kind of vector", params.kind)),
     }
+}
+
+fn unknown_option(vector: &str, option: &str, expected: &str, number: i32) -> Violation {
+    Violation::new(format!("spec.vectors[{vector}].{option}"), format!("{number} is not {expected}"))
 }
 
 fn hnsw_from_wire(name: &str, params: v1::HnswParams) -> Result<Hnsw, Violation> {

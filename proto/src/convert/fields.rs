@@ -212,29 +212,14 @@ fn language_from_wire(language: i32) -> Option<Option<Language>> {
     if language == v1::Language::Unspecified {
         return Some(None);
     }
-    Some(Some(Language::ALL.into_iter().find(|candidate| language_to_wire(*candidate) == language)?))
+    let name = language.as_str_name().strip_prefix("LANGUAGE_")?;
+    Language::ALL.into_iter().find(|known| known.name().eq_ignore_ascii_case(name)).map(Some)
 }
 
+/// A test checks that each language has a value of this name.
 fn language_to_wire(language: Language) -> v1::Language {
-    match language {
-        Language::Arabic => v1::Language::Arabic,
-        Language::Danish => v1::Language::Danish,
-        Language::Dutch => v1::Language::Dutch,
-        Language::English => v1::Language::English,
-        Language::Finnish => v1::Language::Finnish,
-        Language::French => v1::Language::French,
-        Language::German => v1::Language::German,
-        Language::Greek => v1::Language::Greek,
-        Language::Hungarian => v1::Language::Hungarian,
-        Language::Italian => v1::Language::Italian,
-        Language::Norwegian => v1::Language::Norwegian,
-        Language::Portuguese => v1::Language::Portuguese,
-        Language::Romanian => v1::Language::Romanian,
-        Language::Russian => v1::Language::Russian,
-        Language::Spanish => v1::Language::Spanish,
-        Language::Swedish => v1::Language::Swedish,
-        Language::Turkish => v1::Language::Turkish,
-    }
+    v1::Language::from_str_name(&format!("LANGUAGE_{}", language.name().to_ascii_uppercase()))
+        .unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -243,6 +228,13 @@ mod tests {
 
     use super::super::{spec_from_wire, spec_to_wire};
     use super::*;
+
+    #[test]
+    fn each_language_survives_conversion() {
+        for language in Language::ALL {
+            assert_eq!(language_from_wire(language_to_wire(language).into()), Some(Some(language)));
+        }
+    }
 
     #[test]
     fn field_types_survive_conversion() {

@@ -1,14 +1,16 @@
 //! Filters.
 
+use std::sync::Arc;
+
 use flotilla_model::Violation;
 use flotilla_model::filter::{Bounds, Filter, KeySlice, ValueSelector, ValueType, text};
 use flotilla_model::limits::{FILTER_DEPTH_MAX, FILTER_TEXT_BYTES_MAX, FILTER_VALUES_MAX};
-use flotilla_model::record::Value;
+use flotilla_model::record::{Key, Value};
 use flotilla_model::schema::check_max;
 
 use super::record::{key_from_wire, key_to_wire, value_from_wire, value_to_wire};
 use crate::v1;
-use crate::v1::filter::Kind;
+use crate::v1::filter::{self as wire, Kind};
 
 /// Converts a filter, and parses its expressions. Rejects an empty filter, and one nested deeper than
 /// [`FILTER_DEPTH_MAX`].
@@ -57,7 +59,7 @@ fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
         }
         Some(Kind::Range(r)) => Filter::Range(r.field.clone(), bounds_from_wire(r)?),
         Some(Kind::DatetimeRange(r)) => Filter::DatetimeRange(r.field.clone(), bounds_from_wire(r)?),
-        Some(Kind::Slice(v1::filter::Slice { index, total })) => Filter::Slice(KeySlice { index, total }),
+        Some(Kind::Slice(wire::Slice { index, total })) => Filter::Slice(KeySlice { index, total }),
         Some(Kind::HasNull(n)) => Filter::HasNull(n.field),
         Some(Kind::HasVector(v)) => Filter::HasVector(v.name),
         Some(Kind::ValueCount(c)) => Filter::ValueCount { field: c.field, min: c.min, max: c.max },
@@ -119,13 +121,13 @@ fn operands(field: &str, values: Vec<v1::Value>) -> Result<Vec<Value>, Violation
     values.into_iter().map(|value| operand(field, Some(value))).collect()
 }
 
-fn bounds_from_wire(range: v1::filter::Range) -> Result<Bounds, Violation> {
+fn bounds_from_wire(range: wire::Range) -> Result<Bounds, Violation> {
     let [gt, gte, lt, lte] = [range.gt, range.gte, range.lt, range.lte]
         .map(|bound| bound.map(|bound| operand(&range.field, Some(bound))).transpose());
     Ok(Bounds { gt: gt?, gte: gte?, lt: lt?, lte: lte? })
 }
 
-fn ring_from_wire(field: &str, ring: v1::filter::Ring) -> Result<Vec<[f64; 2]>, Violation> {
+fn ring_from_wire(field: &str, ring: wire::Ring) -> Result<Vec<[f64; 2]>, Violation> {
     match ring.degrees.as_chunks::<2>() {
         (corners, []) => Ok(corners.to_vec()),
         _ => Err(Violation::new(
@@ -142,87 +144,97 @@ pub fn filter_to_wire(filter: &Filter) -> v1::Filter {
         Filter::Any(parts) => Kind::Any(list_to_wire(parts)),
         Filter::Not(part) => Kind::Not(Box::new(filter_to_wire(part))),
         Filter::Equal(field, value) => {
-            Kind::Equal(v1::filter::Equal { field: field.clone(), value: Some(value_to_wire(value)) })
+            Kind::Equal(wire::Equal { field: field.clone(), value: Some(value_to_wire(value)) })
         }
-        Filter::In(field, values) => Kind::In(v1::filter::In {
-            field: field.clone(),
-            values: values.iter().map(value_to_wire).collect(),
-        }),
-        Filter::Except(field, values) => Kind::Except(v1::filter::Except {
+        Filter::In(field, values) => {
+            Kind::In(wire::In { field: field.clone(), values: values.iter().map(value_to_wire).collect() })
+        }
+        Filter::Except(field, values) => Kind::Except(wire::Except {
             field: field.clone(),
             values: values.iter().map(value_to_wire).collect(),
         }),
         Filter::Range(field, bounds) => Kind::Range(range_to_wire(field, bounds)),
         Filter::DatetimeRange(field, bounds) => Kind::DatetimeRange(range_to_wire(field, bounds)),
-        &Filter::Slice(KeySlice { index, total }) => Kind::Slice(v1::filter::Slice { index, total }),
-        Filter::HasNull(field) => Kind::HasNull(v1::filter::HasNull { field: field.clone() }),
-        Filter::HasVector(name) => Kind::HasVector(v1::filter::HasVector { name: name.clone() }),
-        Filter::ValueCount { field, min, max } => {
-            Kind::ValueCount(v1::filter::ValueCount { field: field.clone(), min: *min, max: *max })
+        &Filter::Slice(KeySlice { index, total }) => Kind::Slice(wire::Slice { index, total }),
+        Filter::HasNull(field) => Kind::HasNull(wire::HasNull { field: field.clone() }),
+        Filter::HasVector(name) => Kind::HasVector(wire::HasVector { name: name.clone() }),
+        &Filter::ValueCount { ref field, min, max } => {
+            Kind::ValueCount(wire::ValueCount { field: field.clone(), min, max })
         }
         Filter::AtLeast(count, parts) => {
-            Kind::AtLeast(v1::filter::AtLeast { count: *count, filters: list_to_wire(parts).filters })
+            Kind::AtLeast(wire::AtLeast { count: *count, filters: list_to_wire(parts).filters })
         }
         Filter::Element { field, index, filter } => {
             let filter = Some(Box::new(filter_to_wire(filter)));
-            Kind::Element(Box::new(v1::filter::Element { field: field.clone(), filter, index: *index }))
+            Kind::Element(Box::new(wire::Element { field: field.clone(), filter, index: *index }))
         }
-        Filter::ValueAt(selector, filter) => Kind::ValueAt(Box::new(v1::filter::ValueAt {
+        Filter::ValueAt(selector, filter) => Kind::ValueAt(Box::new(wire::ValueAt {
             path: selector.path.clone(),
             filter: Some(Box::new(filter_to_wire(filter))),
             types: selector.types.iter().map(|kind| value_type_to_wire(*kind).into()).collect(),
             enters_list: selector.enters_list,
         })),
         Filter::WithinPolygon(field, rings) => {
-            let mut rings =
-                rings.iter().map(|ring| v1::filter::Ring { degrees: ring.as_flattened().to_vec() });
+            let mut rings = rings.iter().map(|ring| wire::Ring { degrees: ring.as_flattened().to_vec() });
             let exterior = rings.next();
-            Kind::WithinPolygon(v1::filter::WithinPolygon {
+            Kind::WithinPolygon(wire::WithinPolygon {
                 field: field.clone(),
                 exterior,
                 holes: rings.collect(),
             })
         }
         Filter::Prefix(field, prefix) => {
-            Kind::Prefix(v1::filter::Prefix { field: field.clone(), prefix: prefix.clone() })
+            Kind::Prefix(wire::Prefix { field: field.clone(), prefix: prefix.clone() })
         }
         Filter::Glob(field, pattern) => {
-            Kind::Glob(v1::filter::Glob { field: field.clone(), pattern: pattern.clone() })
+            Kind::Glob(wire::Glob { field: field.clone(), pattern: pattern.clone() })
         }
         Filter::GlobIgnoringCase(field, pattern) => {
-            Kind::GlobIgnoringCase(v1::filter::Glob { field: field.clone(), pattern: pattern.clone() })
+            Kind::GlobIgnoringCase(wire::Glob { field: field.clone(), pattern: pattern.clone() })
         }
         Filter::Match { field, query, any } => {
-            Kind::Match(v1::filter::Match { field: field.clone(), query: query.clone(), any: *any })
+            Kind::Match(wire::Match { field: field.clone(), query: query.clone(), any: *any })
         }
         Filter::Phrase(field, query) => {
-            Kind::Phrase(v1::filter::Phrase { field: field.clone(), query: query.clone() })
+            Kind::Phrase(wire::Phrase { field: field.clone(), query: query.clone() })
         }
-        Filter::Exists(field) => Kind::Exists(v1::filter::Exists { field: field.clone() }),
-        Filter::Within { field, lat, lon, radius_m } => Kind::Within(v1::filter::Within {
-            field: field.clone(),
-            lat: *lat,
-            lon: *lon,
-            radius_m: *radius_m,
-        }),
-        Filter::WithinBox { field, top, left, bottom, right } => Kind::WithinBox(v1::filter::WithinBox {
-            field: field.clone(),
-            top: *top,
-            left: *left,
-            bottom: *bottom,
-            right: *right,
-        }),
-        Filter::Keys(keys) => Kind::Keys(v1::filter::Keys { keys: keys.iter().map(key_to_wire).collect() }),
+        Filter::Exists(field) => Kind::Exists(wire::Exists { field: field.clone() }),
+        &Filter::Within { ref field, lat, lon, radius_m } => {
+            Kind::Within(wire::Within { field: field.clone(), lat, lon, radius_m })
+        }
+        &Filter::WithinBox { ref field, top, left, bottom, right } => {
+            Kind::WithinBox(wire::WithinBox { field: field.clone(), top, left, bottom, right })
+        }
+        Filter::Keys(keys) => Kind::Keys(wire::Keys { keys: keys.iter().map(key_to_wire).collect() }),
     };
     v1::Filter { kind: Some(kind) }
 }
 
-fn list_to_wire(parts: &[Filter]) -> v1::filter::List {
-    v1::filter::List { filters: parts.iter().map(filter_to_wire).collect() }
+/// Returns the message for the records that match all filters, and that have one of the keys, if there is a
+/// list. Returns `None` for all records.
+pub fn restricted_filter_to_wire(filters: &[Arc<Filter>], keys: Option<&[Key]>) -> Option<v1::Filter> {
+    let mut parts: Vec<v1::Filter> = filters.iter().map(|filter| filter_to_wire(filter)).collect();
+    if let Some(keys) = keys {
+        let lists = keys.chunks(FILTER_VALUES_MAX).map(|keys| filter_to_wire(&Filter::Keys(keys.to_vec())));
+        parts.push(joined(lists.collect(), Kind::Any));
+    }
+    (!parts.is_empty()).then(|| joined(parts, Kind::All))
 }
 
-fn range_to_wire(field: &str, bounds: &Bounds) -> v1::filter::Range {
-    v1::filter::Range {
+/// Returns the only filter, or else a combination of them.
+fn joined(filters: Vec<v1::Filter>, combine: fn(wire::List) -> Kind) -> v1::Filter {
+    match <[v1::Filter; 1]>::try_from(filters) {
+        Ok([filter]) => filter,
+        Err(filters) => v1::Filter { kind: Some(combine(wire::List { filters })) },
+    }
+}
+
+fn list_to_wire(parts: &[Filter]) -> wire::List {
+    wire::List { filters: parts.iter().map(filter_to_wire).collect() }
+}
+
+fn range_to_wire(field: &str, bounds: &Bounds) -> wire::Range {
+    wire::Range {
         field: field.to_owned(),
         gt: bounds.gt.as_ref().map(value_to_wire),
         gte: bounds.gte.as_ref().map(value_to_wire),

@@ -160,7 +160,7 @@ impl<'a> QueryReader<'a> {
             }
             Some(Some(text)) => {
                 self.texts.clear();
-                self.text(text).map_err(|violation| violation.with_prefix("highlight"))?;
+                self.text(text).map_err(within("highlight"))?;
             }
         }
         if let Page::Groups(grouping) = &page {
@@ -177,22 +177,18 @@ impl<'a> QueryReader<'a> {
         path: String,
         ancestors: &Ancestors,
     ) -> Result<Stage, Violation> {
-        let (limit, mut lineage) =
-            self.common_fields(draft, filter, ancestors).map_err(|violation| violation.with_prefix(&path))?;
+        let (limit, mut lineage) = self.common_fields(draft, filter, ancestors).map_err(within(&path))?;
         let kind = draft
             .kind
             .as_ref()
             .ok_or_else(|| Violation::new(&path, "is empty: set a source or another kind"))?;
-        let mut operation = self
-            .operation(draft, kind, &path, ancestors)
-            .map_err(|violation| violation.with_prefix(&path))?;
-        self.limit_statistics(draft.statistics_filter.as_ref(), [&mut operation])
-            .map_err(|violation| violation.with_prefix(&path))?;
+        let mut operation = self.operation(draft, kind, &path, ancestors).map_err(within(&path))?;
+        self.limit_statistics(draft.statistics_filter.as_ref(), [&mut operation]).map_err(within(&path))?;
         if let Operation::Rescore(source, _) = &operation {
             // The examples must not take places in the inputs.
             lineage.filters.extend(without_examples(source));
         }
-        kind.check_input_count(draft.inputs.len()).map_err(|violation| violation.with_prefix(&path))?;
+        kind.check_input_count(draft.inputs.len()).map_err(within(&path))?;
         let mut inputs = Vec::new();
         for (index, input) in draft.inputs.iter().enumerate() {
             inputs.push(self.stage(input, input.filter.as_ref(), kind.input_path(&path, index), &lineage)?);
@@ -202,12 +198,12 @@ impl<'a> QueryReader<'a> {
             Operation::Rerank(reranker) => {
                 self.named_fields.extend_from_slice(&reranker.fields);
                 complete_reranker(reranker, &inputs, full_texts(&draft.inputs), self.spec)
-                    .map_err(|violation| violation.with_prefix(format!("{path}.rerank.by")))?
+                    .map_err(within(format!("{path}.rerank.by")))?
             }
             // Each filter is valid, but together they can be too large.
             Operation::Source(_) if lineage.filters.len() > 1 => {
                 let all = Filter::All(lineage.filters.iter().map(|filter| Filter::clone(filter)).collect());
-                CompiledFilter::new(&all, self.spec).map_err(|violation| violation.with_prefix(&path))?;
+                CompiledFilter::new(&all, self.spec).map_err(within(&path))?;
             }
             _ => {}
         }
@@ -266,20 +262,17 @@ impl<'a> QueryReader<'a> {
     ) -> Result<Operation, Violation> {
         Ok(match kind {
             Kind::Source(v1::Source { kind: Some(v1::source::Kind::Text(text)) }) if ancestors.count > 0 => {
-                return self
-                    .text_input(text)
-                    .map(Operation::Source)
-                    .map_err(|violation| violation.with_prefix("source"));
+                return self.text_input(text).map(Operation::Source).map_err(within("source"));
             }
             Kind::Source(source) => Operation::Source(self.source(Some(source), path, "source")?),
             Kind::Rescore(rescore) => {
                 let filter = self.filter(draft.late_filter.as_ref());
-                let filter = filter.map_err(|violation| violation.with_prefix("rescore"))?;
+                let filter = filter.map_err(within("rescore"))?;
                 Operation::Rescore(self.source(rescore.by.as_ref(), path, "rescore.by")?, filter)
             }
             Kind::Rerank(rerank) => {
                 let reranker = reranker_from_wire(rerank.by.as_ref());
-                Operation::Rerank(reranker.map_err(|violation| violation.with_prefix("rerank.by"))?)
+                Operation::Rerank(reranker.map_err(within("rerank.by"))?)
             }
             Kind::Fuse(fuse) => Operation::Fuse(fusion_from_wire(fuse, &draft.inputs)?),
             Kind::Formula(formula) => {
@@ -287,7 +280,7 @@ impl<'a> QueryReader<'a> {
             }
             Kind::Diversify(diversify) => {
                 let diversity = diversity_from_wire(diversify, self.spec);
-                Operation::Diversify(diversity.map_err(|violation| violation.with_prefix("diversify"))?)
+                Operation::Diversify(diversity.map_err(within("diversify"))?)
             }
         })
     }
@@ -297,20 +290,16 @@ impl<'a> QueryReader<'a> {
         use v1::source::Kind;
         let source = match wire.and_then(|wire| wire.kind.as_ref()) {
             None => Err(Violation::new("", "is empty: set nearest, text, scan, sample or examples")),
-            Some(Kind::Nearest(nearest)) => {
-                nearest_from_wire(nearest, self.spec).map_err(|violation| violation.with_prefix("nearest"))
-            }
+            Some(Kind::Nearest(nearest)) => nearest_from_wire(nearest, self.spec).map_err(within("nearest")),
             Some(Kind::Text(text)) => self.text(text),
-            Some(Kind::Scan(scan)) => {
-                scan_from_wire(scan, self.spec).map_err(|violation| violation.with_prefix("scan"))
-            }
+            Some(Kind::Scan(scan)) => scan_from_wire(scan, self.spec).map_err(within("scan")),
             Some(Kind::Sample(sample)) => Ok(Source::Sample(sample.seed)),
             Some(Kind::Examples(examples)) => {
                 examples_from_wire(examples, &format!("{path}.{name}.examples"), self.spec)
-                    .map_err(|violation| violation.with_prefix("examples"))
+                    .map_err(within("examples"))
             }
         };
-        let mut source = source.map_err(|violation| violation.with_prefix(name))?;
+        let mut source = source.map_err(within(name))?;
         if let Source::Scan(order) = &source {
             self.named_fields.extend(order.fields().cloned());
         }
@@ -373,6 +362,11 @@ impl<'a> QueryReader<'a> {
         }
         Source::Text(text)
     }
+}
+
+/// Returns a function that prepends `path` to the field of a violation.
+fn within(path: impl Into<String>) -> impl FnOnce(Violation) -> Violation {
+    |violation| violation.with_prefix(path)
 }
 
 /// Converts the path in the violation of a filter to that of the field `statistics_filter`.
@@ -467,8 +461,7 @@ fn formula_from_wire(
     let mut conditions = BTreeMap::new();
     for (name, filter) in &draft.conditions {
         let location = format!("formula.conditions[{name}]");
-        let filter =
-            CompiledFilter::new(filter, spec).map_err(|violation| violation.with_prefix(&location))?;
+        let filter = CompiledFilter::new(filter, spec).map_err(within(&location))?;
         conditions.insert(name.clone(), Arc::new(filter));
     }
     let mut defaults = BTreeMap::new();

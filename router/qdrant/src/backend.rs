@@ -130,12 +130,16 @@ impl_calls! {
     partitions = Cluster::partitions, "flotilla.v1.Cluster/Partitions", v1::PartitionsRequest => v1::PartitionsResponse;
     derive = PublicApi::derive, "flotilla.v1.Records/Upsert", DeriveRequest => DerivedRecords;
     get = Records::get, "flotilla.v1.Records/Get", v1::GetRequest => passed::GetResponse, coverage;
-    scan = PublicApi::run_scan, "flotilla.v1.Records/Scan", RecordRequest<Scan> => passed::ScanResponse, coverage;
-    count = PublicApi::run_count, "flotilla.v1.Records/Count", RecordRequest<Count> => v1::CountResponse, coverage;
+    scan = PublicApi::run_scan, "flotilla.v1.Records/Scan",
+        RecordRequest<Scan> => passed::ScanResponse, coverage;
+    count = PublicApi::run_count, "flotilla.v1.Records/Count",
+        RecordRequest<Count> => v1::CountResponse, coverage;
     aggregate = PublicApi::run_aggregate, "flotilla.v1.Records/Aggregate",
         RecordRequest<Aggregate> => v1::AggregateResponse, coverage;
-    search = PublicApi::run_search, "flotilla.v1.Search/Search", SearchMessage => passed::SearchResponse, coverage;
-    query = PublicApi::run_query, "flotilla.v1.Search/Query", QueryMessage => passed::SearchResponse, coverage;
+    search = PublicApi::run_search, "flotilla.v1.Search/Search",
+        SearchMessage => passed::SearchResponse, coverage;
+    query = PublicApi::run_query, "flotilla.v1.Search/Query",
+        QueryMessage => passed::SearchResponse, coverage;
     search_batch = PublicApi::run_batch, "flotilla.v1.Search/SearchBatch",
         Vec<SearchMessage> => passed::SearchBatchResponse;
 }

@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_model::ids::{NodeId, PartitionId};
-use flotilla_proto::api_error::{ApiError, invalid};
-use flotilla_proto::convert::{map_from_wire, schema_to_wire, tenancy_to_wire};
+use flotilla_proto::api_error::ApiError;
+use flotilla_proto::convert::{schema_to_wire, tenancy_to_wire};
 use flotilla_proto::shard::backups_client::BackupsClient;
 use flotilla_proto::{call_timeout, shard, v1};
 use futures::future::BoxFuture;
@@ -26,9 +26,7 @@ use tonic::{Request, Response, Status};
 use crate::Router;
 use crate::nodes::coverage::PartitionResponse;
 use crate::nodes::deadline::{Deadline, now_ms};
-use crate::nodes::fanout::{
-    CallError, PartitionCall, ReplicaSelector, ResendPolicy, run_all, run_all_or_fail,
-};
+use crate::nodes::fanout::{CallError, PartitionCall, ResendPolicy, run_all, run_all_or_fail};
 use crate::nodes::node_channel::NodeChannel;
 use crate::nodes::node_client::rpc;
 use crate::nodes::placement::PinnedPlacement;
@@ -75,7 +73,7 @@ where
     let map = router.placement.wait_for_map(deadline).await?;
     let member = map.node(NodeId(node)).ok_or_else(|| ApiError::NotFound("node", node.to_string()))?;
     let request = call_timeout::request(message, deadline.next_hop_timeout());
-    match send(router.fanout.backups(&member.address)?, request).await {
+    match send(router.fanout.pool.backups(&member.address)?, request).await {
         Ok(response) => Ok(response.into_inner()),
         // The caller's own connection is intact, so the error must not look like a failure of it.
         Err(status) if std::error::Error::source(&status).is_some() => {
@@ -137,9 +135,7 @@ async fn current_placements(
     names: &[String],
     deadline: Deadline,
 ) -> Result<Vec<PinnedPlacement>, Status> {
-    let described =
-        router.fanout.meta(deadline, ResendPolicy::Always, v1::DescribeRequest {}, rpc!(describe)).await?;
-    let map = Arc::new(map_from_wire(described.placement.unwrap_or_default()).map_err(invalid)?);
+    let map = Arc::new(super::cluster::current_map(router, deadline).await?);
     let mut placements = BTreeMap::new();
     let all = map.collections.iter().map(|collection| collection.spec.name.clone());
     for name in if names.is_empty() { all.collect() } else { names.to_vec() } {
@@ -267,18 +263,12 @@ fn pin<'a>(
         } else {
             deadline.capped(LEADER_TIMEOUT + Duration::from_millis(message.pause_ms))
         };
-        let call = PartitionCall {
-            operation: "cut",
-            placement,
-            partition,
-            replicas: ReplicaSelector::Leader,
-            deadline,
-        };
+        let call = PartitionCall::leader("cut", placement, partition, deadline);
         let pinned = router.fanout.call(call, move |_, call| {
-            let request = call.request(shard::PinRequest { target: call.target(), ..message.clone() });
-            async move {
-                router.fanout.backups(placement.address(call.node).unwrap_or_default())?.pin(request).await
-            }
+            let message = shard::PinRequest { target: Some(call.target), ..message.clone() };
+            let request = call_timeout::request(message, call.timeout);
+            let address = placement.address(call.node).unwrap_or_default();
+            async move { router.fanout.pool.backups(address)?.pin(request).await }
         });
         // A frozen node does not enforce the deadline itself.
         deadline.enforce(async { Ok(pinned.await) }).await?

@@ -4,8 +4,10 @@
 use flotilla_model::Violation;
 use flotilla_model::ids::Epoch;
 use flotilla_model::limits::NODES_MAX;
+use flotilla_model::placement::PlacementMap;
 use flotilla_model::schema::check_max;
 use flotilla_proto::api_error::invalid;
+use flotilla_proto::convert::map_from_wire;
 use flotilla_proto::v1;
 use tonic::Status;
 
@@ -21,8 +23,7 @@ pub(crate) async fn plan(
     deadline: Deadline,
 ) -> Result<v1::PlanResponse, Status> {
     let expects_scale = is_scale(&request);
-    let response: v1::PlanResponse =
-        router.fanout.meta(deadline, ResendPolicy::Always, request, rpc!(plan)).await?;
+    let response = router.fanout.meta(deadline, ResendPolicy::Always, request, rpc!(plan)).await?;
     if expects_scale && response.scale.is_none() {
         return Err(Status::unimplemented("scale: this goal requires the upgrade of all shard nodes"));
     }
@@ -43,8 +44,7 @@ pub(crate) async fn apply(
     if request.plan.as_ref().is_some_and(is_scale) {
         return Err(invalid(Violation::new("plan.scale", "is only for Plan: call Scale")));
     }
-    let response: v1::ApplyResponse =
-        router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(apply)).await?;
+    let response = router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(apply)).await?;
     router.summaries.clear();
     router.placement.wait_for(Epoch(response.epoch), deadline).await?;
     Ok(response)
@@ -56,8 +56,7 @@ pub(crate) async fn moves(
     request: v1::MovesRequest,
     deadline: Deadline,
 ) -> Result<v1::MovesResponse, Status> {
-    let response: v1::MovesResponse =
-        router.fanout.meta(deadline, ResendPolicy::Always, request, rpc!(moves)).await?;
+    let response = router.fanout.meta(deadline, ResendPolicy::Always, request, rpc!(moves)).await?;
     // When the caller sees a finished move, the router must already know the replica's new node.
     router.placement.wait_for(Epoch(response.epoch), deadline).await?;
     Ok(response)
@@ -74,16 +73,7 @@ pub(crate) async fn control(
     response
 }
 
-/// Returns the current, the recommended and the minimum number of shard nodes.
-pub(crate) async fn status(
-    router: &Router,
-    request: v1::StatusRequest,
-    deadline: Deadline,
-) -> Result<v1::StatusResponse, Status> {
-    router.fanout.meta(deadline, ResendPolicy::Always, request, rpc!(status)).await
-}
-
-/// Like [`status`], with the limits and the metrics of an operator.
+/// Returns the recommended number of shard nodes, with the limits and the metrics of an operator.
 pub(crate) async fn operate(
     router: &Router,
     request: v1::OperateRequest,
@@ -103,11 +93,9 @@ pub(crate) async fn nodes(router: &Router, deadline: Deadline) -> Result<v1::Nod
     Ok(router.monitor.report())
 }
 
-/// Requests fewer shard nodes, or cancels such a request. Idempotent.
-pub(crate) async fn scale(
-    router: &Router,
-    request: v1::ScaleRequest,
-    deadline: Deadline,
-) -> Result<v1::ScaleResponse, Status> {
-    router.fanout.meta(deadline, ResendPolicy::Always, request, rpc!(scale)).await
+/// Returns a map that contains all acknowledged changes. The router's own map can be older.
+pub(super) async fn current_map(router: &Router, deadline: Deadline) -> Result<PlacementMap, Status> {
+    let described =
+        router.fanout.meta(deadline, ResendPolicy::Always, v1::DescribeRequest {}, rpc!(describe));
+    map_from_wire(described.await?.placement.unwrap_or_default()).map_err(invalid)
 }

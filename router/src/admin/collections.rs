@@ -41,8 +41,7 @@ pub(crate) async fn create(
     let request = shard::CreateRequest { spec: Some(spec.clone()), tenancy };
     let spec = spec_from_wire(spec).map_err(invalid)?;
     spec.check().map_err(invalid)?;
-    let response: v1::CreateCollectionResponse =
-        router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(create)).await?;
+    let response = router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(create)).await?;
     check_text_options_applied(&spec.fields, spec.text_settings, response.collection.as_ref())?;
     check_embeddings_applied(&spec.embeddings, response.collection.as_ref())?;
     check_annotations_applied(&spec.annotations, response.collection.as_ref())?;
@@ -153,8 +152,7 @@ pub(crate) async fn update(
             return Err(invalid(Violation::range(format!("ef_search[{name}]"), 1, EF_MAX, ef)));
         }
     }
-    let response: v1::UpdateCollectionResponse =
-        router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(update)).await?;
+    let response = router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(update)).await?;
     check_text_options_applied(&change.add_fields, change.text_settings, response.collection.as_ref())?;
     check_embeddings_applied(&change.embeddings, response.collection.as_ref())?;
     check_annotations_applied(&change.annotations, response.collection.as_ref())?;
@@ -227,7 +225,7 @@ pub(crate) async fn update_aliases(
             names.insert(named.name);
         }
     }
-    let response: v1::UpdateAliasesResponse =
+    let response =
         router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(update_aliases)).await?;
     names.iter().for_each(|name| scope.audit_outcome(Some(name), Code::Ok));
     router.placement.wait_for(Epoch(response.epoch), deadline).await?;

@@ -8,16 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flotilla_model::placement::{Node, PlacementMap};
-use flotilla_proto::api_error::{ApiError, invalid, status_text};
-use flotilla_proto::convert::map_from_wire;
+use flotilla_proto::api_error::{ApiError, status_text};
 use flotilla_proto::{call_timeout, shard, v1};
 use futures::future::join_all;
 use tonic::{Code, Status};
 
 use crate::Router;
 use crate::nodes::deadline::Deadline;
-use crate::nodes::fanout::ResendPolicy;
-use crate::nodes::node_client::rpc;
 
 /// Timeout of a node in the first round. It waits at most 7 s for its replicas.
 const NODE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -30,9 +27,7 @@ pub(crate) async fn compact(
 ) -> Result<v1::CompactCollectionResponse, Status> {
     let v1::CompactCollectionRequest { name, mut log_indexes } = request;
     // The router's own map may lack an acknowledged deletion of a vector or a collection.
-    let described =
-        router.fanout.meta(deadline, ResendPolicy::Always, v1::DescribeRequest {}, rpc!(describe)).await?;
-    let map = map_from_wire(described.placement.unwrap_or_default()).map_err(invalid)?;
+    let map = super::cluster::current_map(router, deadline).await?;
     // Limits the copies for the nodes.
     let partitions: BTreeSet<u64> = map.partitions().map(|(_, partition)| partition.id.0).collect();
     log_indexes.retain(|partition, _| partitions.contains(partition));
@@ -80,7 +75,7 @@ async fn call_node(
 ) -> Result<v1::CompactCollectionResponse, Status> {
     let message = shard::CompactRequest { node: node.id.0, ..request.clone() };
     let request = call_timeout::request(message, deadline.next_hop_timeout());
-    let mut meta = router.fanout.meta_of(&node.address)?;
+    let mut meta = router.fanout.pool.meta(&node.address)?;
     Ok(deadline.enforce(meta.compact(request)).await?.into_inner())
 }
 

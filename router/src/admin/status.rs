@@ -57,9 +57,8 @@ pub(crate) async fn read_status(
         let placement = placements.next().await?;
         let context = ReadContext { router, placement: &placement, options, deadline };
         let calls = placement.partitions.iter().map(|partition| -> BoxFuture<'_, _> {
-            context.call("status", partition.id, |mut shard, call| {
-                let message = call.request(shard::StatusRequest { target: call.target() });
-                async move { shard.status(message).await }
+            context.call("status", partition.id, |shard, call| {
+                shard.status(call, shard::StatusRequest { target: None })
             })
         });
         let results = run_all(calls.collect()).await;

@@ -53,15 +53,8 @@ pub(crate) async fn usage(
     }
     let mut tenants = Vec::with_capacity(owners.len());
     for (tenant, (class, names)) in owners {
-        tenants.push(
-            tenant_usage(
-                router,
-                TenantIdentity { tenant, class, isolation: Isolation::None },
-                names,
-                deadline,
-            )
-            .await?,
-        );
+        let member = TenantIdentity { tenant, class, isolation: Isolation::None };
+        tenants.push(tenant_usage(router, member, names, deadline).await?);
     }
     Ok(v1::UsageResponse { tenants })
 }

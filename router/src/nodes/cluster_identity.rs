@@ -61,17 +61,13 @@ impl ClusterIdentity {
         });
         let mut clusters = Vec::new();
         let mut errors = Vec::new();
-        let mut has_answer = false;
         for (address, answer) in futures::future::join_all(calls).await {
             match answer {
-                Ok(node) => {
-                    has_answer = true;
-                    clusters.push((address, node.cluster));
-                }
+                Ok(node) => clusters.push((address, node.cluster)),
                 Err(error) => errors.push(error),
             }
         }
-        if !has_answer {
+        if clusters.is_empty() {
             return Err(no_answer(&errors));
         }
         clusters.retain(|(_, cluster)| !cluster.is_empty());

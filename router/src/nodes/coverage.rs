@@ -53,11 +53,11 @@ impl CoverageBuilder {
         partition: PartitionId,
         result: Result<PartitionResponse<T>, Status>,
         index: impl FnOnce(&T) -> LogIndex,
-    ) -> Option<PartitionResponse<T>> {
+    ) -> Option<T> {
         match result {
             Ok(response) => {
                 self.record_response(partition, index(&response.value), response.node);
-                Some(response)
+                Some(response.value)
             }
             Err(status) => {
                 self.record_missing(partition, &status);

@@ -39,9 +39,8 @@ use std::time::Duration;
 use flotilla_model::ids::{LogIndex, NodeId, PartitionId};
 use flotilla_model::placement::Partition;
 use flotilla_proto::api_error::{ApiError, status_text};
-use flotilla_proto::shard::backups_client::BackupsClient;
+use flotilla_proto::shard;
 use flotilla_proto::v1::Consistency;
-use flotilla_proto::{call_timeout, shard};
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, select};
 use futures::stream::FuturesUnordered;
@@ -57,8 +56,8 @@ use crate::nodes::deadline::{Deadline, deadline_exceeded};
 use crate::nodes::health::Health;
 use crate::nodes::hedge::Hedges;
 use crate::nodes::metrics::Metrics;
-use crate::nodes::node_channel::{INPROC, NodeChannel};
-use crate::nodes::node_client::NodeClient;
+use crate::nodes::node_channel::INPROC;
+use crate::nodes::node_client::{CallContext, NodeClient};
 use crate::nodes::node_monitor::NodeMonitor;
 use crate::nodes::node_wait::NodeCall;
 use crate::nodes::placement::{PinnedPlacement, Placement};
@@ -90,6 +89,15 @@ pub enum CallError {
 impl From<Status> for CallError {
     fn from(status: Status) -> CallError {
         CallError::Failed(status)
+    }
+}
+
+/// Returns `None` if the request must restart with a newer placement.
+pub(crate) fn unless_stale<T>(result: Result<T, CallError>) -> Result<Option<T>, Status> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(CallError::StalePlacement) => Ok(None),
+        Err(CallError::Failed(status)) => Err(status),
     }
 }
 
@@ -153,7 +161,17 @@ pub struct PartitionCall<'a> {
     pub deadline: Deadline,
 }
 
-impl PartitionCall<'_> {
+impl<'a> PartitionCall<'a> {
+    /// Creates a call that only the leader may answer.
+    pub(crate) fn leader(
+        operation: &'static str,
+        placement: &'a PinnedPlacement,
+        partition: PartitionId,
+        deadline: Deadline,
+    ) -> PartitionCall<'a> {
+        PartitionCall { operation, placement, partition, replicas: ReplicaSelector::Leader, deadline }
+    }
+
     /// The partition, the caller's epoch, and the required freshness.
     fn target(&self) -> shard::Target {
         shard::Target {
@@ -172,37 +190,10 @@ impl PartitionCall<'_> {
     }
 }
 
-/// The parts of a node request that are common to all operations.
-#[derive(Clone, Debug)]
-pub struct CallContext {
-    /// The partition, the caller's epoch, and the required freshness.
-    pub target: shard::Target,
-    /// The node that receives the request.
-    pub node: NodeId,
-    timeout: Duration,
-}
-
-impl CallContext {
-    /// Creates a request from `message`, with the deadline for the node.
-    pub fn request<M>(&self, message: M) -> tonic::Request<M> {
-        call_timeout::request(message, self.timeout)
-    }
-
-    /// Returns the time that the node has for the call.
-    pub fn timeout(&self) -> Duration {
-        self.timeout
-    }
-
-    /// Returns the target, in the form that request messages contain.
-    pub fn target(&self) -> Option<shard::Target> {
-        Some(self.target.clone())
-    }
-}
-
 /// Calls partitions and the meta group.
 #[derive(Debug)]
 pub struct Fanout {
-    pool: Arc<Pool>,
+    pub(crate) pool: Arc<Pool>,
     placement: Arc<Placement>,
     monitor: Arc<NodeMonitor>,
     metrics: Metrics,
@@ -303,11 +294,6 @@ impl Fanout {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         self.send(&call, node, call.target(), &send).await
-    }
-
-    /// Returns a client for the backup service of the node at `address`.
-    pub(crate) fn backups(&self, address: &str) -> Result<BackupsClient<NodeChannel>, Status> {
-        self.pool.backups(address)
     }
 
     /// Makes one attempt.

@@ -1,18 +1,15 @@
 //! gRPC without a network: in-memory pipes between a client and a server in one process.
 //!
-//! [`pair`] returns both ends. The [`Connector`] opens pipes, and the [`Listener`] passes them to tonic's
+//! [`pair`] returns both ends. The [`Connector`] opens pipes, and the listener passes them to tonic's
 //! `serve_with_incoming`. The backlog and the buffer of each pipe are bounded. The encoding is the same as
 //! over TCP, so an embedded database runs the same code as a cluster.
 
 use std::io;
-use std::pin::Pin;
-use std::task::{Context, Poll};
 
-use futures::Stream;
-use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 /// Maximum number of pipes that are opened and not yet accepted.
@@ -23,19 +20,14 @@ const PIPE_BYTES: usize = 1 << 20;
 /// The client end. Clones connect to the same listener.
 #[derive(Clone, Debug)]
 pub struct Connector {
-    dialled: mpsc::Sender<DuplexStream>,
+    dialled: mpsc::Sender<io::Result<DuplexStream>>,
 }
 
-/// The server end: a stream of pipes for `serve_with_incoming`. It ends when the last connector is dropped.
-#[derive(Debug)]
-pub struct Listener {
-    accepted: mpsc::Receiver<DuplexStream>,
-}
-
-/// Creates both ends for connections within the process.
-pub fn pair() -> (Connector, Listener) {
+/// Creates both ends for connections within the process. The listener ends when the last connector is
+/// dropped.
+pub fn pair() -> (Connector, ReceiverStream<io::Result<DuplexStream>>) {
     let (dialled, accepted) = mpsc::channel(BACKLOG);
-    (Connector { dialled }, Listener { accepted })
+    (Connector { dialled }, ReceiverStream::new(accepted))
 }
 
 impl Connector {
@@ -47,36 +39,19 @@ impl Connector {
         let (near, far) = tokio::io::duplex(PIPE_BYTES);
         let stopped =
             |_| io::Error::new(io::ErrorKind::ConnectionRefused, "the in-process server has stopped");
-        self.dialled.send(far).await.map_err(stopped)?;
+        self.dialled.send(Ok(far)).await.map_err(stopped)?;
         Ok(near)
     }
 
     /// Returns a channel that connects at the first call and reconnects when the pipe breaks.
     pub fn channel(&self) -> Channel {
-        Endpoint::from_static("http://inproc").connect_with_connector_lazy(self.clone())
-    }
-}
-
-impl tower::Service<Uri> for Connector {
-    type Response = TokioIo<DuplexStream>;
-    type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<TokioIo<DuplexStream>>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, _: Uri) -> Self::Future {
         let connector = self.clone();
-        Box::pin(async move { connector.connect().await.map(TokioIo::new) })
-    }
-}
-
-impl Stream for Listener {
-    type Item = io::Result<DuplexStream>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.accepted.poll_recv(cx).map(|pipe| pipe.map(Ok))
+        Endpoint::from_static("http://inproc").connect_with_connector_lazy(tower::service_fn(
+            move |_: Uri| {
+                let connector = connector.clone();
+                async move { connector.connect().await.map(TokioIo::new) }
+            },
+        ))
     }
 }
 

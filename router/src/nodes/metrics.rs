@@ -6,7 +6,6 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_proto::v1::Coverage;
 use flotilla_trace::{LatencyHistograms, MetricsPage};
 use futures::FutureExt as _;
 use futures::future::Either;
@@ -16,7 +15,6 @@ use prometheus::{IntCounter, IntCounterVec, IntGaugeVec, Opts};
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::nodes::coverage::CoverageBuilder;
 use crate::nodes::node_wait;
 
 /// Operations that may use any replica.
@@ -158,23 +156,6 @@ impl Metrics {
         });
         // Only the metrics of searches need the time that the request waits for nodes.
         if is_search { Either::Left(node_wait::measure(measured)) } else { Either::Right(measured) }
-    }
-
-    /// Converts the coverage of a response to `operation` to its wire form. Counts partial responses.
-    ///
-    /// # Errors
-    /// If no partition answered.
-    pub fn finish_coverage(
-        &self,
-        operation: &'static str,
-        builder: CoverageBuilder,
-    ) -> Result<Coverage, Status> {
-        let is_partial = builder.is_partial();
-        let coverage = builder.finish()?;
-        if is_partial {
-            self.partial_responses.with_label_values(&[operation]).inc();
-        }
-        Ok(coverage)
     }
 
     /// Records the duration of a successful request on a collection.

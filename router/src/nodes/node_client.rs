@@ -11,12 +11,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_model::ids::NodeId;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_port::budget::Reservation;
-use flotilla_proto::shard;
+use flotilla_proto::checked_records::CheckedRecords;
 use flotilla_proto::shard::shard_client::ShardClient;
 use flotilla_proto::shard::shard_server::Shard;
-use tonic::{Request, Response, Status};
+use flotilla_proto::{call_timeout, shard};
+use tonic::{Response, Status};
 
 use crate::nodes::node_channel::NodeChannel;
 use crate::nodes::write_queue::WriteQueue;
@@ -29,7 +31,19 @@ macro_rules! rpc {
 }
 pub(crate) use rpc;
 
+/// The parts of a node request that are common to all operations.
+#[derive(Clone, Debug)]
+pub struct CallContext {
+    /// The partition, the caller's epoch, and the required freshness.
+    pub target: shard::Target,
+    /// The node that receives the request.
+    pub node: NodeId,
+    /// The time that the node has for the call.
+    pub timeout: Duration,
+}
+
 /// A client for the partition service of a node; see the module.
+#[derive(Clone)]
 pub enum NodeClient {
     /// A node in another process, with its queue of small writes. Or a traced call to the node in this
     /// process.
@@ -65,24 +79,34 @@ impl NodeClient {
     }
 
     /// Like [`NodeClient::write`], but a small write can share a message with other writes. A write of an
-    /// exported trace has its own call, so that the trace contains the spans of the node. `timeout` is the
-    /// timeout of the request.
+    /// exported trace has its own call, so that the trace contains the spans of the node. A node in this
+    /// process uses the `decoded` records.
     ///
     /// # Errors
     /// The node's refusal, or a failure to reach the node.
     pub async fn write_batched(
-        &mut self,
-        request: Request<shard::WriteRequest>,
-        timeout: Duration,
+        self,
+        call: CallContext,
+        mut write: shard::WriteRequest,
+        decoded: Option<&CheckedRecords>,
     ) -> Result<Response<shard::WriteResponse>, Status> {
-        if let NodeClient::Remote(_, Some(queue)) = &*self
-            && WriteQueue::accepts(request.get_ref())
-            && flotilla_trace::exported_trace_id().is_none()
-        {
-            // Boxed for the same reason as the calls below.
-            return Box::pin(queue.write(request.into_inner(), timeout)).await.map(Response::new);
+        write.target = Some(call.target.clone());
+        match self {
+            NodeClient::Remote(_, Some(queue))
+                if WriteQueue::accepts(&write) && flotilla_trace::exported_trace_id().is_none() =>
+            {
+                // Boxed for the same reason as the calls below.
+                Box::pin(queue.write(write, call.timeout)).await.map(Response::new)
+            }
+            NodeClient::Remote(..) => self.write(call, write).await,
+            NodeClient::Local(service) => {
+                let mut request = call_timeout::request(write, call.timeout);
+                if let Some(records) = decoded {
+                    request.extensions_mut().insert(records.clone());
+                }
+                service.write(request).await
+            }
         }
-        self.write(request).await
     }
 }
 
@@ -100,26 +124,31 @@ macro_rules! calls {
     ($($verb:ident: $request:ident -> $response:ident $(=> $reserve:expr)?),* $(,)?) => {
         impl NodeClient {
             $(
-                /// Calls the method of this name.
+                /// Calls the method of this name, with the target and the timeout of `call`.
                 ///
                 /// # Errors
                 /// The node's refusal, or a failure to reach the node.
-                pub async fn $verb(
-                    &mut self,
-                    request: Request<shard::$request>,
-                ) -> Result<Response<shard::$response>, Status> {
-                    match self {
-                        // Boxed, so that calls to the node in this process do not reserve space for the
-                        // larger future.
-                        NodeClient::Remote(client, _) => {
-                            let response = Box::pin(client.$verb(request)).await;
-                            $(let response = response.and_then(|mut response| {
-                                let reserve: fn(&mut shard::$response) -> Result<(), Status> = $reserve;
-                                reserve(response.get_mut()).map(|()| response)
-                            });)?
-                            response
+                pub fn $verb(
+                    self,
+                    call: CallContext,
+                    mut message: shard::$request,
+                ) -> impl Future<Output = Result<Response<shard::$response>, Status>> {
+                    message.target = Some(call.target);
+                    let request = call_timeout::request(message, call.timeout);
+                    async move {
+                        match self {
+                            // Boxed, so that calls to the node in this process do not reserve space for the
+                            // larger future.
+                            NodeClient::Remote(mut client, _) => {
+                                let response = Box::pin(client.$verb(request)).await;
+                                $(let response = response.and_then(|mut response| {
+                                    let reserve: fn(&mut shard::$response) -> Result<(), Status> = $reserve;
+                                    reserve(response.get_mut()).map(|()| response)
+                                });)?
+                                response
+                            }
+                            NodeClient::Local(service) => service.$verb(request).await,
                         }
-                        NodeClient::Local(service) => service.$verb(request).await,
                     }
                 }
             )*

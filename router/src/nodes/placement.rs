@@ -33,7 +33,7 @@ use tonic::Status;
 
 use crate::nodes::backoff::Backoff;
 use crate::nodes::cluster_identity::{ClusterIdentity, ConnectionFailure, no_answer};
-use crate::nodes::deadline::Deadline;
+use crate::nodes::deadline::{Deadline, deadline_exceeded};
 use crate::nodes::node_channel::INPROC;
 use crate::nodes::pool::{Pool, is_simulated};
 use crate::nodes::random::RandomSource;
@@ -270,9 +270,7 @@ impl Placement {
                 return Ok(map);
             }
             if !matches!(tokio::time::timeout_at(deadline.at(), installed.changed()).await, Ok(Ok(()))) {
-                return Err(crate::nodes::deadline::deadline_exceeded(
-                    "the placement map did not arrive in time",
-                ));
+                return Err(deadline_exceeded("the placement map did not arrive in time"));
             }
         }
     }
@@ -342,15 +340,10 @@ impl Placement {
     /// Replaces the map by the result of `next` and notifies waiting tasks.
     fn update_map(&self, next: impl Fn(&Option<Arc<PlacementMap>>) -> Option<Arc<PlacementMap>>) {
         let mut changed = false;
-        self.map.rcu(|current| match next(current) {
-            Some(map) => {
-                changed = true;
-                Some(map)
-            }
-            None => {
-                changed = false;
-                current.clone()
-            }
+        self.map.rcu(|current| {
+            let next = next(current);
+            changed = next.is_some();
+            next.or_else(|| current.clone())
         });
         if changed {
             self.installed.send_modify(|count| *count += 1);
@@ -377,9 +370,7 @@ impl Placement {
     pub async fn refresh(&self, deadline: Deadline) -> Result<(), Status> {
         let before = *self.installed.borrow();
         let Ok(_guard) = tokio::time::timeout_at(deadline.at(), self.refresh_lock.lock()).await else {
-            return Err(crate::nodes::deadline::deadline_exceeded(
-                "deadline exceeded while requesting the placement map",
-            ));
+            return Err(deadline_exceeded("deadline exceeded while requesting the placement map"));
         };
         if *self.installed.borrow() != before {
             return Ok(());
@@ -572,9 +563,7 @@ impl PlacementSequence<'_> {
             placement = self.placement.pinned(&self.name, self.deadline).await?;
         }
         if self.deadline.remaining().is_zero() {
-            return Err(crate::nodes::deadline::deadline_exceeded(
-                "deadline exceeded while the placement was changing",
-            ));
+            return Err(deadline_exceeded("deadline exceeded while the placement was changing"));
         }
         self.last = Some(placement_version(&placement));
         if self.name != placement.spec.name {

@@ -51,7 +51,7 @@ struct Relay {
 }
 
 /// The connections to the nodes.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Pool {
     inproc: Option<NodeChannel>,
     trust: ClusterTrust,
@@ -66,13 +66,7 @@ impl Pool {
     /// Creates a pool. `inproc` connects to the node within this process, if there is one. `trust` contains
     /// the credentials and TLS settings for the other nodes.
     pub fn new(inproc: Option<NodeChannel>, trust: ClusterTrust) -> Pool {
-        Pool {
-            inproc,
-            trust,
-            channels: Mutex::default(),
-            relays: RwLock::default(),
-            foreign: RwLock::default(),
-        }
+        Pool { inproc, trust, ..Pool::default() }
     }
 
     /// Returns the transport to the node at `address`: its relay, or else its own connection.

@@ -49,6 +49,7 @@ pub(crate) async fn run_cancellable<T: Send + 'static>(
 }
 
 /// A task that is aborted when its caller drops the call.
+#[derive(Debug)]
 pub(crate) struct AbortOnDrop<T>(pub(crate) JoinHandle<T>);
 
 impl<T> Drop for AbortOnDrop<T> {

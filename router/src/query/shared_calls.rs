@@ -12,8 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tonic::{Response, Status};
 
-use crate::nodes::fanout::CallContext;
-use crate::nodes::node_client::NodeClient;
+use crate::nodes::node_client::{CallContext, NodeClient};
 
 /// The requests of up to [`PARTITION_SEARCHES_MAX`] searches that are not sent yet.
 #[derive(Debug, Default)]
@@ -38,7 +37,7 @@ impl SharedCalls {
     /// Searches the current state of a partition.
     pub(crate) async fn search(
         &self,
-        mut client: NodeClient,
+        client: NodeClient,
         call: CallContext,
         request: &shard::SearchRequest,
     ) -> Result<Response<shard::SearchResponse>, Status> {
@@ -48,8 +47,8 @@ impl SharedCalls {
         let (searches, senders): (Vec<_>, Vec<_>) =
             batch.into_iter().map(|search| (search.request, search.response_tx)).unzip();
         if searches.len() > 1 {
-            let message = shard::SearchBatchRequest { target: call.target(), searches, view: 0 };
-            let responses = client.search_batch(call.request(message)).await;
+            let message = shard::SearchBatchRequest { target: None, searches, view: 0 };
+            let responses = client.clone().search_batch(call.clone(), message).await;
             let responses = responses.map(|response| response.into_inner().responses).unwrap_or_default();
             // A search that was canceled has dropped its receiver.
             senders.into_iter().zip(responses).for_each(|(sender, response)| drop(sender.send(response)));
@@ -58,11 +57,7 @@ impl SharedCalls {
         }
         match response_rx.await {
             Ok(response) => Ok(Response::new(response)),
-            Err(_) => {
-                client
-                    .search(call.request(shard::SearchRequest { target: call.target(), ..request.clone() }))
-                    .await
-            }
+            Err(_) => client.search(call, request.clone()).await,
         }
     }
 

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use flotilla_model::Violation;
-use flotilla_model::action::{Count, Get};
+use flotilla_model::action::{Count, Get, RecordContent};
 use flotilla_model::ids::PartitionId;
 use flotilla_model::limits::{BATCH_MAX, MESSAGE_BYTES_MAX};
 use flotilla_model::projection::Projection;
@@ -25,7 +25,7 @@ use tonic::Status;
 use crate::Router;
 use crate::nodes::coverage::CoverageBuilder;
 use crate::nodes::deadline::Deadline;
-use crate::nodes::fanout::CallError;
+use crate::nodes::fanout::{CallError, unless_stale};
 use crate::nodes::placement::PinnedPlacement;
 use crate::request::read_context::ReadContext;
 use crate::request::record_request::RecordRequest;
@@ -54,15 +54,9 @@ pub async fn get(
     loop {
         let placement = placements.next().await?;
         let context = ReadContext { router, placement: &placement, options: &request.read, deadline };
-        match get_once(context, &request.action).await {
-            Ok(mut response) => {
-                if let Some(coverage) = &mut response.coverage {
-                    coverage.warnings.extend(warnings);
-                }
-                return Ok(response);
-            }
-            Err(CallError::StalePlacement) => {}
-            Err(CallError::Failed(status)) => return Err(status),
+        if let Some(mut response) = unless_stale(get_once(context, &request.action).await)? {
+            response.coverage.get_or_insert_default().warnings.extend(warnings);
+            return Ok(response);
         }
     }
 }
@@ -89,16 +83,12 @@ async fn get_once(context: ReadContext<'_>, get: &Get) -> Result<passed::GetResp
     let chunks = split_keys(context.placement, keys, content.with_vectors)?;
     let partitions: Vec<PartitionId> = chunks.iter().map(|(partition, _)| *partition).collect();
     let calls = chunks.into_iter().map(|(partition, keys)| -> BoxFuture<'_, _> {
-        context.call("get", partition, move |mut shard, call| {
-            let message = call.request(shard::GetRequest {
-                target: call.target(),
-                keys: keys.iter().copied().map(key_to_wire).collect(),
-                with_payload: content.with_payload,
-                with_vectors: content.with_vectors,
-                view: 0,
-                fields: content.fields.clone(),
-            });
-            async move { shard.get(message).await }
+        context.call("get", partition, move |shard, call| {
+            let keys = keys.iter().copied().map(key_to_wire).collect();
+            let RecordContent { with_payload, with_vectors, fields } = content.clone();
+            let message =
+                shard::GetRequest { target: None, keys, with_payload, with_vectors, view: 0, fields };
+            shard.get(call, message)
         })
     });
     let results = context.gather(calls.collect()).await?;
@@ -107,7 +97,7 @@ async fn get_once(context: ReadContext<'_>, get: &Get) -> Result<passed::GetResp
     for (partition, result) in partitions.into_iter().zip(results) {
         let response =
             coverage.record_result(partition, result, |response: &shard::GetResponse| response.log_index);
-        found.push(response.map_or_else(Vec::new, |response| response.value.records));
+        found.push(response.map_or_else(Vec::new, |response| response.records));
     }
     let records = match <[Vec<Bytes>; 1]>::try_from(found) {
         // A node returns the records in the requested order.
@@ -156,26 +146,13 @@ pub async fn count(
         let placement = placements.next().await?;
         request.check_filter(&placement.spec)?;
         let context = ReadContext { router, placement: &placement, options: &request.read, deadline };
-        let calls = placement.partitions.iter().map(|partition| -> BoxFuture<'_, _> {
-            context.call("count", partition.id, |mut shard, call| {
-                let message = shard::CountRequest { target: call.target(), filter: request.node_filter() };
-                let message = call.request(message);
-                async move { shard.count(message).await }
-            })
+        let log_index = |response: &shard::CountResponse| response.log_index;
+        let calls = context.call_all("count", log_index, |shard, call| {
+            shard.count(call, shard::CountRequest { target: None, filter: request.node_filter() })
         });
-        let results = match context.gather(calls.collect()).await {
-            Ok(results) => results,
-            Err(CallError::StalePlacement) => continue,
-            Err(CallError::Failed(status)) => return Err(status),
-        };
-        let mut coverage = CoverageBuilder::default();
-        let mut count = 0;
-        for (partition, result) in placement.partitions.iter().zip(results) {
-            let response = coverage
-                .record_result(partition.id, result, |response: &shard::CountResponse| response.log_index);
-            count += response.map_or(0, |response| response.value.count);
-        }
-        let mut coverage = Some(router.finish_coverage("count", coverage)?);
+        let Some((responses, coverage)) = unless_stale(calls.await)? else { continue };
+        let count = responses.iter().map(|response| response.count).sum();
+        let mut coverage = Some(coverage);
         context.add_warnings(&mut coverage, RequestFields::of_filter(request.filter.as_deref())).await;
         return Ok(v1::CountResponse { count, coverage });
     }

@@ -49,7 +49,7 @@ use self::registration::Registration;
 use crate::Router;
 use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
 use crate::nodes::deadline::{Deadline, deadline_exceeded};
-use crate::nodes::fanout::{CallError, PartitionCall, ReplicaSelector, run_all};
+use crate::nodes::fanout::{CallError, PartitionCall, run_all};
 use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
 use crate::records::derived_vectors::{self, Derivation, DerivationWarnings};
@@ -362,12 +362,8 @@ impl Replacement {
         let mut next_part_at = Instant::now() + PART_INTERVAL;
         for records in records.chunks_mut(EMBEDDED_RECORDS_MAX) {
             let deadline = router.admission.within(None);
-            let context = ReadContext {
-                router,
-                placement: &self.placement,
-                options: &ReadOptions::default(),
-                deadline,
-            };
+            let options = &ReadOptions::default();
+            let context = ReadContext { router, placement: &self.placement, options, deadline };
             deadline.enforce(derivation.add_to_records(context, records)).await?;
             if Instant::now() >= next_part_at {
                 self.send_all(buffers).await?;
@@ -380,10 +376,7 @@ impl Replacement {
 
     /// Sends a part to each partition.
     async fn send_all(&self, buffers: &mut BTreeMap<PartitionId, PartitionBuffer>) -> Result<(), Status> {
-        let sends = buffers.iter_mut().map(|(partition, buffer)| {
-            let send: futures::future::BoxFuture<'_, _> = Box::pin(self.send(*partition, buffer));
-            send
-        });
+        let sends = buffers.iter_mut().map(|(partition, buffer)| self.send(*partition, buffer).boxed());
         run_all(sends.collect()).await.into_iter().collect()
     }
 
@@ -499,22 +492,13 @@ impl Replacement {
             if !is_committed || placement.id != self.placement.id {
                 self.check_placement(&placement)?;
             }
-            let partition_call = PartitionCall {
-                operation: "write",
-                placement: &placement,
-                partition,
-                replicas: ReplicaSelector::Leader,
-                deadline,
-            };
-            let sent = router.fanout.call(partition_call, |mut shard, call| {
-                let mut target = call.target();
-                if let Some(target) = &mut target {
-                    target.epoch = target.epoch.max(self.epoch);
-                }
+            let partition_call = PartitionCall::leader("write", &placement, partition, deadline);
+            let sent = router.fanout.call(partition_call, |shard, mut call| {
+                call.target.epoch = call.target.epoch.max(self.epoch);
                 let command = Some(command.clone());
-                let write = shard::WriteRequest { target, request: Some(*id), content_hash: 0, command };
-                let message = call.request(write);
-                async move { shard.write(message).await }
+                let message =
+                    shard::WriteRequest { target: None, request: Some(*id), content_hash: 0, command };
+                shard.write(call, message)
             });
             match sent.await {
                 Ok(response) => return Ok(response),

@@ -10,7 +10,7 @@ use tonic::Status;
 use crate::Router;
 use crate::nodes::coverage::PartitionResponse;
 use crate::nodes::deadline::Deadline;
-use crate::nodes::fanout::{CallError, PartitionCall, ReplicaSelector, run_all};
+use crate::nodes::fanout::{CallError, PartitionCall, run_all};
 
 /// Compares the replicas of each partition, one collection after another. All collections share the caller's
 /// deadline, because a deep comparison reads every record.
@@ -45,16 +45,9 @@ async fn verify_one(
     loop {
         let placement = placements.next().await?;
         let calls = placement.partitions.iter().map(|partition| -> BoxFuture<'_, _> {
-            let partition_call = PartitionCall {
-                operation: "digests",
-                placement: &placement,
-                partition: partition.id,
-                replicas: ReplicaSelector::Leader,
-                deadline,
-            };
-            Box::pin(router.fanout.call(partition_call, move |mut shard, call| {
-                let message = call.request(shard::DigestsRequest { target: call.target(), deep });
-                async move { shard.digests(message).await }
+            let partition_call = PartitionCall::leader("digests", &placement, partition.id, deadline);
+            Box::pin(router.fanout.call(partition_call, move |shard, call| {
+                shard.digests(call, shard::DigestsRequest { target: None, deep })
             }))
         });
         let results = run_all(calls.collect()).await;

@@ -37,7 +37,7 @@ use self::pending::{PendingWrite, WritePart};
 use crate::Router;
 use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
 use crate::nodes::deadline::Deadline;
-use crate::nodes::fanout::{CallError, PartitionCall, ReplicaSelector, run_all};
+use crate::nodes::fanout::{CallError, PartitionCall, run_all};
 use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
 use crate::records::derived_vectors::{self, Derivation};
@@ -275,19 +275,11 @@ impl WriteContext<'_> {
     ) -> Result<Vec<WritePart>, Status> {
         let WriteContext { router, id, deadline, content_hash, .. } = *self;
         let calls = parts.iter().map(|&(partition, ref items)| -> BoxFuture<'_, _> {
-            let replicas = ReplicaSelector::Leader;
-            let partition_call =
-                PartitionCall { operation: "write", placement, partition, replicas, deadline };
-            Box::pin(router.fanout.call(partition_call, move |mut shard, call| {
-                let timeout = call.timeout();
+            let partition_call = PartitionCall::leader("write", placement, partition, deadline);
+            Box::pin(router.fanout.call(partition_call, move |shard, call| {
                 let command = Some(pending.command(items));
-                let write =
-                    shard::WriteRequest { target: call.target(), request: Some(id), content_hash, command };
-                let mut message = call.request(write);
-                if let Some(records) = &self.records {
-                    message.extensions_mut().insert(records.clone());
-                }
-                async move { shard.write_batched(message, timeout).await }
+                let write = shard::WriteRequest { target: None, request: Some(id), content_hash, command };
+                shard.write_batched(call, write, self.records.as_ref())
             }))
         });
         let outcomes = run_all(calls.collect()).await;

@@ -1,15 +1,15 @@
 //! The common parameters of all calls of one read.
 
-use flotilla_model::ids::PartitionId;
+use flotilla_model::ids::{LogIndex, PartitionId};
 use flotilla_proto::v1;
 use futures::future::BoxFuture;
 use tonic::{Response, Status};
 
 use crate::Router;
-use crate::nodes::coverage::PartitionResponse;
+use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
 use crate::nodes::deadline::Deadline;
-use crate::nodes::fanout::{CallContext, CallError, PartitionCall, ReplicaSelector, run_all_or_fail};
-use crate::nodes::node_client::NodeClient;
+use crate::nodes::fanout::{CallError, PartitionCall, ReplicaSelector, run_all_or_fail};
+use crate::nodes::node_client::{CallContext, NodeClient};
 use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
 use crate::request::unknown_fields::RequestFields;
@@ -66,6 +66,26 @@ impl<'a> ReadContext<'a> {
         if let Some(coverage) = coverage.as_mut().filter(|coverage| coverage.missing.is_empty()) {
             coverage.warnings.extend(router.field_warnings(placement, options, deadline, &fields).await);
         }
+    }
+
+    /// Calls all partitions. Returns the responses of those that answer, and their coverage.
+    pub(crate) async fn call_all<T: Send, F>(
+        self,
+        operation: &'static str,
+        log_index: fn(&T) -> LogIndex,
+        send: impl Fn(NodeClient, CallContext) -> F + Sync,
+    ) -> Result<(Vec<T>, v1::Coverage), CallError>
+    where
+        F: Future<Output = Result<Response<T>, Status>> + Send,
+    {
+        let partitions = &self.placement.partitions;
+        let calls = partitions.iter().map(|partition| self.call(operation, partition.id, &send)).collect();
+        let mut coverage = CoverageBuilder::default();
+        let mut responses = Vec::with_capacity(partitions.len());
+        for (partition, result) in partitions.iter().zip(self.gather(calls).await?) {
+            responses.extend(coverage.record_result(partition.id, result, log_index));
+        }
+        Ok((responses, self.router.finish_coverage(operation, coverage)?))
     }
 
     /// Runs the calls as [`run_all_or_fail`] does. Partitions may be missing if the options allow it.

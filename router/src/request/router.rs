@@ -31,6 +31,7 @@ use crate::nodes::random::RandomSource;
 use crate::nodes::read_options::ReadOptions;
 use crate::nodes::reports::ReportCollector;
 use crate::nodes::summary_cache::SummaryCache;
+use crate::nodes::task::AbortOnDrop;
 use crate::nodes::traffic::Traffic;
 use crate::request::admission::{Admission, Arrival, Class, Limits, Permit};
 use crate::request::request_ids::RequestIds;
@@ -163,9 +164,7 @@ pub struct Router {
     pub(crate) reports: ReportCollector,
     pub(crate) summaries: SummaryCache,
     pub(crate) traffic: Arc<Traffic>,
-    traffic_task: tokio::task::JoinHandle<()>,
-    map_task: tokio::task::JoinHandle<()>,
-    monitor_task: tokio::task::JoinHandle<()>,
+    _tasks: [AbortOnDrop<()>; 3],
 }
 
 impl Router {
@@ -194,10 +193,15 @@ impl Router {
         let monitor = Arc::new(NodeMonitor::new(pool.clone(), cluster, placement.clone()));
         let Options { limits, deadline_default, deadline_max, .. } = options;
         let traffic = Arc::new(Traffic::default());
+        let tasks = [
+            tokio::spawn(traffic.clone().publish(pool.clone(), placement.clone())),
+            tokio::spawn(placement.clone().follow()),
+            tokio::spawn(monitor.clone().run()),
+        ];
         Ok(Arc::new(Router {
+            _tasks: tasks.map(AbortOnDrop),
             reports: ReportCollector::new(pool.clone(), monitor.clone()),
             summaries: SummaryCache::default(),
-            traffic_task: tokio::spawn(traffic.clone().publish(pool.clone(), placement.clone())),
             fanout: Fanout::new(
                 pool,
                 placement.clone(),
@@ -215,8 +219,6 @@ impl Router {
             logged_duplicates: parking_lot::Mutex::default(),
             slow_queries: SlowQueries::new(options.slow_query, traffic.clone()),
             traffic,
-            map_task: tokio::spawn(placement.clone().follow()),
-            monitor_task: tokio::spawn(monitor.clone().run()),
             monitor,
             placement,
             admission: Admission::new(limits, deadline_default, deadline_max, metrics.queues.clone()),
@@ -355,7 +357,12 @@ impl Router {
     ) -> Result<Coverage, Status> {
         #[cfg(feature = "sim")]
         let coverage = crate::planted_bug::reported_coverage(coverage);
-        self.metrics.finish_coverage(operation, coverage)
+        let is_partial = coverage.is_partial();
+        let coverage = coverage.finish()?;
+        if is_partial {
+            self.metrics.partial_responses.with_label_values(&[operation]).inc();
+        }
+        Ok(coverage)
     }
 
     /// Returns a warning for each of `fields` that neither the schema nor any record has, and for implausible
@@ -565,13 +572,5 @@ impl Router {
     /// The deadline of a request: the caller's `grpc-timeout`, or the default.
     pub(crate) fn deadline(&self, metadata: &MetadataMap) -> Deadline {
         self.admission.deadline(metadata)
-    }
-}
-
-impl Drop for Router {
-    fn drop(&mut self) {
-        self.traffic_task.abort();
-        self.map_task.abort();
-        self.monitor_task.abort();
     }
 }

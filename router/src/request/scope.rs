@@ -196,7 +196,8 @@ macro_rules! impl_scoped_request {
     ($about:ident unless $($message:ident . $field:ident),*) => {
         $(impl ScopedRequest for v1::$message {
             fn target(&self) -> RequestTarget<'_> {
-                if self.$field.is_empty() { RequestTarget::$about } else { RequestTarget::Collection(&self.$field) }
+                let name = &self.$field;
+                if name.is_empty() { RequestTarget::$about } else { RequestTarget::Collection(name) }
             }
 
             fn collection_name_mut(&mut self) -> Option<&mut String> {
@@ -237,7 +238,8 @@ impl_scoped_request!(Cluster: ApplyRequest, ControlRequest, OperateRequest, Plan
 impl_scoped_request!(Cluster: BackupJobsRequest, CreateBackupRequest, ListBackupsRequest, RestoreBackupRequest);
 impl_scoped_request!(Cluster: CommitRestoreRequest, CutRequest, DescribeCutRequest, KeepCutRequest, ReadCutRequest, StageRequest);
 impl_scoped_request!(Visible: DescribeRequest, ListCollectionsRequest, ListModelsRequest, MovesRequest);
-impl_scoped_request!(Visible: NodesRequest, StatusRequest, SummaryRequest, UpdateAliasesRequest, UsageRequest, WatchRequest);
+impl_scoped_request!(Visible: NodesRequest, StatusRequest, SummaryRequest);
+impl_scoped_request!(Visible: UpdateAliasesRequest, UsageRequest, WatchRequest);
 
 impl ScopedRequest for v1::CreateCollectionRequest {
     fn resolves_alias(&self) -> bool {

@@ -233,7 +233,8 @@ mod tests {
     use flotilla_proto::passed;
 
     use super::*;
-    use crate::Write;
+    use crate::request::record_request::Action;
+    use crate::{RecordRequest, Write};
 
     struct Explain(bool);
 

@@ -17,9 +17,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use flotilla_model::tenant::{ClassLimits, Isolation, TenantClass, TenantLimit, check_tenant};
+use flotilla_model::tenant::{ClassLimits, Isolation, Tenancy, TenantClass, TenantLimit, check_tenant};
 use flotilla_proto::access::{Caller, Right};
 use flotilla_proto::api_error::ApiError;
+use flotilla_proto::convert::tenancy_to_wire;
 use flotilla_proto::v1;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -91,17 +92,10 @@ impl TenantIdentity {
 
     /// Returns the ownership data for a collection that this tenant creates.
     pub fn tenancy(&self) -> v1::Tenancy {
-        let isolation = match self.isolation {
-            Isolation::None => v1::TenantIsolation::None,
-            Isolation::Collection => v1::TenantIsolation::Collection,
-            Isolation::Storage => v1::TenantIsolation::Storage,
-        };
-        v1::Tenancy {
-            tenant: self.tenant.clone(),
-            class: self.class.name().to_owned(),
-            isolation: isolation.into(),
-            ..Default::default()
-        }
+        let TenantIdentity { tenant, class, isolation } = self.clone();
+        let tenancy = Tenancy { tenant, class, isolation, limits: class.limits(), is_full: false };
+        // The meta group sets the limits.
+        v1::Tenancy { limits: None, ..tenancy_to_wire(&tenancy) }
     }
 }
 

@@ -19,9 +19,8 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::nodes::coverage::PartitionResponse;
 use crate::nodes::deadline::Deadline;
-use crate::nodes::fanout::{CallError, Fanout, PartitionCall, ReplicaSelector, run_all_or_fail};
+use crate::nodes::fanout::{Fanout, PartitionCall, ReplicaSelector, run_all_or_fail};
 use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
 use crate::request::{datetime_warning, pattern_warning};
@@ -183,15 +182,24 @@ impl FieldChecker {
         let started = Instant::now();
         // The request itself must not time out because of a warning.
         let deadline = deadline.capped(TIMEOUT.min(deadline.remaining() / 2));
-        let names: Vec<String> = to_search.keys().cloned().collect();
-        let calls = call_partitions(fanout, placement, options, deadline, &names);
-        let responses: Option<Vec<shard::UnknownFieldsResponse>> =
-            match tokio::time::timeout_at(deadline.at(), calls).await {
-                Ok(Ok(responses)) => {
-                    Some(responses.into_iter().flatten().map(|response| response.value).collect())
-                }
-                _ => None,
+        let request =
+            shard::UnknownFieldsRequest { target: None, fields: to_search.keys().cloned().collect() };
+        let calls = placement.partitions.iter().map(|partition| -> BoxFuture<'_, _> {
+            let replicas = ReplicaSelector::AllowedBy(options);
+            let call = PartitionCall {
+                operation: "unknown_fields",
+                placement,
+                partition: partition.id,
+                replicas,
+                deadline,
             };
+            Box::pin(fanout.call(call, |shard, call| shard.unknown_fields(call, request.clone())))
+        });
+        let results = tokio::time::timeout_at(deadline.at(), run_all_or_fail(calls.collect(), false)).await;
+        let responses: Option<Vec<shard::UnknownFieldsResponse>> = match results {
+            Ok(Ok(results)) => Some(results.into_iter().flatten().map(|response| response.value).collect()),
+            _ => None,
+        };
         let now = Instant::now();
         let mut searched = self.searched.lock();
         let mut warnings = Vec::new();
@@ -259,30 +267,6 @@ impl FieldPresence {
 fn is_declared(declared: &BTreeMap<String, FieldType>, name: &str) -> bool {
     declared.contains_key(name)
         || declared.keys().any(|path| path.strip_prefix(name).is_some_and(|rest| rest.starts_with('.')))
-}
-
-async fn call_partitions(
-    fanout: &Fanout,
-    placement: &PinnedPlacement,
-    options: &ReadOptions,
-    deadline: Deadline,
-    fields: &[String],
-) -> Result<Vec<Result<PartitionResponse<shard::UnknownFieldsResponse>, tonic::Status>>, CallError> {
-    let calls = placement.partitions.iter().map(|partition| -> BoxFuture<'_, _> {
-        let partition_call = PartitionCall {
-            operation: "unknown_fields",
-            placement,
-            partition: partition.id,
-            replicas: ReplicaSelector::AllowedBy(options),
-            deadline,
-        };
-        Box::pin(fanout.call(partition_call, move |mut shard, call| {
-            let message = shard::UnknownFieldsRequest { target: call.target(), fields: fields.to_vec() };
-            let message = call.request(message);
-            async move { shard.unknown_fields(message).await }
-        }))
-    });
-    run_all_or_fail(calls.collect(), false).await
 }
 
 fn warning(name: &str, is_negated: bool, similar: Option<&str>) -> String {

@@ -12,6 +12,8 @@ use tonic::{Code, Request, Response, Status};
 use super::{PublicApi, Reply};
 use crate::Router;
 use crate::admin::cluster;
+use crate::nodes::fanout::ResendPolicy;
+use crate::nodes::node_client::rpc;
 use crate::request::router::Operation;
 use crate::request::scope::Scope;
 
@@ -56,7 +58,10 @@ impl Cluster for PublicApi {
     }
 
     async fn status(&self, request: Request<v1::StatusRequest>) -> Reply<v1::StatusResponse> {
-        self.0.run(Operation::system("status"), request, cluster::status).await
+        let response = self.0.run(Operation::system("status"), request, |router, message, deadline| {
+            router.fanout.meta(deadline, ResendPolicy::Always, message, rpc!(status))
+        });
+        response.await
     }
 
     async fn nodes(&self, request: Request<v1::NodesRequest>) -> Reply<v1::NodesResponse> {
@@ -83,7 +88,10 @@ impl Cluster for PublicApi {
     }
 
     async fn scale(&self, request: Request<v1::ScaleRequest>) -> Reply<v1::ScaleResponse> {
-        self.0.run(Operation::change("scale"), request, cluster::scale).await
+        let response = self.0.run(Operation::change("scale"), request, |router, message, deadline| {
+            router.fanout.meta(deadline, ResendPolicy::Always, message, rpc!(scale))
+        });
+        response.await
     }
 
     async fn operate(&self, request: Request<v1::OperateRequest>) -> Reply<v1::StatusResponse> {

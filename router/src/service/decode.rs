@@ -176,6 +176,8 @@ fn checked_keys(keys: Vec<v1::Key>) -> Result<Vec<Key>, Violation> {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_model::filter::text;
+    use flotilla_proto::convert::filter_to_wire;
 
     use super::*;
 

@@ -17,7 +17,9 @@ use super::source::{
     check_model_query, checked_candidates, checked_vector, derived_field, examples_field,
     recommend_from_wire, vector_field,
 };
-use super::{QueryReader, check_threshold, checked_limit, grouped_page, offset_page, without_examples};
+use super::{
+    QueryReader, check_threshold, checked_limit, grouped_page, offset_page, within, without_examples,
+};
 use crate::v1;
 
 const SHIFTED_PAGE: &str = "this page reranks more hits than the previous one, so it may repeat or omit hits: set the same \
@@ -56,15 +58,7 @@ pub(super) fn query_from_search(
             let text_filters = filters.iter().cloned().chain(without_examples(&by_vector)).collect();
             for (source, filters) in [(by_vector, filters.clone()), (reader.text_input(text)?, text_filters)]
             {
-                let operation = Operation::Source(source);
-                inputs.push(Stage {
-                    path: String::new(),
-                    operation,
-                    inputs: Vec::new(),
-                    filters,
-                    limit,
-                    threshold: None,
-                });
+                inputs.push(unnamed_stage(Operation::Source(source), filters, limit));
             }
             Operation::Fuse(fusion_of(fusion)?)
         }
@@ -78,7 +72,7 @@ pub(super) fn query_from_search(
     let operations = inputs.iter_mut().map(|input| &mut input.operation).chain([&mut operation]);
     reader.limit_statistics(statistics_filter, operations)?;
     let root =
-        Stage { path: String::new(), operation, inputs, filters, limit, threshold: request.score_threshold };
+        Stage { inputs, threshold: request.score_threshold, ..unnamed_stage(operation, filters, limit) };
     let mut query = reader.finish(with_reranking(root, request, spec)?, page, request.highlight.as_ref())?;
     query.named_fields.extend(request.rerank.iter().flat_map(|reranker| reranker.fields.clone()));
     if request.offset > 0
@@ -89,6 +83,11 @@ pub(super) fn query_from_search(
         query.warnings.push(SHIFTED_PAGE.to_owned());
     }
     Ok(query)
+}
+
+/// The stages of a search have no path, because the request contains their fields directly.
+fn unnamed_stage(operation: Operation, filters: Vec<Arc<Filter>>, limit: usize) -> Stage {
+    Stage { path: String::new(), operation, inputs: Vec::new(), filters, limit, threshold: None }
 }
 
 /// Appends the rerank stage, if the request has one. It receives the limit and the threshold of `input`.
@@ -119,19 +118,10 @@ fn with_reranking(
     let threshold = input.threshold.take();
     let filters = input.filters.clone();
     let inputs = vec![input];
-    let mut reranker =
-        reranker_from_wire(request.rerank.as_ref()).map_err(|violation| violation.with_prefix("rerank"))?;
+    let mut reranker = reranker_from_wire(request.rerank.as_ref()).map_err(within("rerank"))?;
     let full_texts = request.text.iter().map(|text| text.query.as_str()).collect();
-    complete_reranker(&mut reranker, &inputs, full_texts, spec)
-        .map_err(|violation| violation.with_prefix("rerank"))?;
-    Ok(Stage {
-        path: String::new(),
-        operation: Operation::Rerank(reranker),
-        inputs,
-        filters,
-        limit,
-        threshold,
-    })
+    complete_reranker(&mut reranker, &inputs, full_texts, spec).map_err(within("rerank"))?;
+    Ok(Stage { inputs, threshold, ..unnamed_stage(Operation::Rerank(reranker), filters, limit) })
 }
 
 /// Checks the ranges of `ef`, `target_recall` and `oversampling`, and rejects invalid combinations.

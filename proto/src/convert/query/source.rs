@@ -9,6 +9,7 @@ use flotilla_model::schema::{
     CollectionSpec, Datatype, TargetRecall, VectorForm, VectorSpec, check_key, check_max,
 };
 
+use super::within;
 use crate::convert::order::scan_order_from_wire;
 use crate::convert::record::{key_from_wire, vector_from_wire};
 use crate::v1;
@@ -142,7 +143,7 @@ fn effort_from_wire(wire: Option<&v1::Effort>) -> Result<Effort, Violation> {
             TargetRecall::from_field("target_recall", share).map(|_| Effort::TargetRecall(share))
         }
     };
-    effort.map_err(|violation| violation.with_prefix("effort"))
+    effort.map_err(within("effort"))
 }
 
 pub(super) fn checked_candidates(ef: u32, oversampling: Option<f32>) -> Result<Effort, Violation> {
@@ -210,8 +211,7 @@ fn checked_examples(
 ) -> Result<Examples, Violation> {
     let mut examples = Vec::with_capacity(wire.len());
     for (name, example) in wire {
-        let example =
-            example_from_wire(&name, example, spec).map_err(|violation| violation.with_prefix(path))?;
+        let example = example_from_wire(&name, example, spec).map_err(within(path))?;
         examples.push((name, example));
     }
     Ok(Examples { path: path.to_owned(), objective, examples })

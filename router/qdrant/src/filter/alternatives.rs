@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use flotilla_model::filter::{Filter, Scalar};
 use flotilla_model::limits::FILTER_VALUES_MAX;
-use flotilla_model::record::Key;
 use flotilla_model::schema::CollectionSpec;
 
 /// The property that a list of values applies to.

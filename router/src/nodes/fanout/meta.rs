@@ -25,11 +25,6 @@ pub(crate) enum ResendPolicy {
 }
 
 impl Fanout {
-    /// Returns a client for the meta service of the node at `address`, for calls that every node answers.
-    pub(crate) fn meta_of(&self, address: &str) -> Result<MetaClient<NodeChannel>, Status> {
-        self.pool.meta(address)
-    }
-
     /// Calls the leader of the meta group. Tries the node that answered last, then the voters of the meta
     /// group, then all other nodes.
     pub(crate) async fn meta<T, F, M>(

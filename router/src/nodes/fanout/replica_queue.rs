@@ -6,7 +6,7 @@
 use flotilla_model::ids::NodeId;
 
 /// The replicas of one call.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ReplicaQueue {
     order: Vec<NodeId>,
     named_leader: Option<NodeId>,
@@ -17,13 +17,7 @@ pub(super) struct ReplicaQueue {
 
 impl ReplicaQueue {
     pub(super) fn new(order: Vec<NodeId>) -> ReplicaQueue {
-        ReplicaQueue {
-            order,
-            named_leader: None,
-            called: Vec::new(),
-            running: Vec::new(),
-            damaged: Vec::new(),
-        }
+        ReplicaQueue { order, ..ReplicaQueue::default() }
     }
 
     fn is_free(&self, node: &NodeId) -> bool {

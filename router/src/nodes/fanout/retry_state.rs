@@ -14,7 +14,6 @@ use super::{
     ATTEMPT_TIMEOUT_DIVISOR, CallError, Fanout, PartitionCall, ROUND_PAUSE, ReplicaSelector, timeout_error,
 };
 use crate::nodes::backoff::Backoff;
-use crate::nodes::deadline::Deadline;
 
 /// A leader with damaged data resigns. For this long, other replicas may still name it as the leader.
 const ELECTION_MAX: Duration = Duration::from_secs(4);
@@ -34,8 +33,6 @@ enum RetryTimer {
 pub(super) struct RetryState<'a> {
     fanout: &'a Fanout,
     call: PartitionCall<'a>,
-    deadline: Deadline,
-    operation: &'static str,
     queue: ReplicaQueue,
     backoff: Backoff,
     /// Whether another replica should be called now.
@@ -60,8 +57,6 @@ impl<'a> RetryState<'a> {
         RetryState {
             fanout,
             call: *call,
-            deadline: call.deadline,
-            operation: call.operation,
             queue: ReplicaQueue::new(order),
             backoff: Backoff::new(ROUND_PAUSE.0, ROUND_PAUSE.1),
             should_call: true,
@@ -97,7 +92,7 @@ impl<'a> RetryState<'a> {
                     return Err(error);
                 }
                 let pause = self.backoff.next_pause(&self.fanout.random);
-                if self.queue.is_idle() && self.deadline.remaining() <= pause {
+                if self.queue.is_idle() && self.call.deadline.remaining() <= pause {
                     return Err(self.final_error());
                 }
                 self.timer = Some((now + pause, RetryTimer::NextRound));
@@ -118,7 +113,7 @@ impl<'a> RetryState<'a> {
             self.hedge = Some(node);
         }
         let attempt_timeout = self.attempt_timeout();
-        self.timer = match self.fanout.hedges.delay(self.operation) {
+        self.timer = match self.fanout.hedges.delay(self.call.operation) {
             _ if self.queue.is_exhausted() => None,
             hedge_delay if hedge_delay < attempt_timeout && self.can_hedge(now) => {
                 Some((now + hedge_delay, RetryTimer::Hedge))
@@ -130,8 +125,8 @@ impl<'a> RetryState<'a> {
     /// Returns how long to wait for a replica before the next one is called as well.
     fn attempt_timeout(&self) -> Duration {
         match self.call.replicas {
-            ReplicaSelector::OnlyView(..) => self.deadline.remaining() / ATTEMPT_TIMEOUT_DIVISOR,
-            _ => self.fanout.attempt_timeout(self.deadline),
+            ReplicaSelector::OnlyView(..) => self.call.deadline.remaining() / ATTEMPT_TIMEOUT_DIVISOR,
+            _ => self.fanout.attempt_timeout(self.call.deadline),
         }
     }
 
@@ -153,7 +148,7 @@ impl<'a> RetryState<'a> {
                 let is_granted = self.can_hedge(now) && self.fanout.hedges.take();
                 self.is_hedged = true;
                 if is_granted {
-                    self.fanout.metrics.hedges.with_label_values(&[self.operation]).inc();
+                    self.fanout.metrics.hedges.with_label_values(&[self.call.operation]).inc();
                 } else {
                     self.should_call = false;
                     self.timer = Some((now + self.attempt_timeout(), RetryTimer::Unresponsive));
@@ -180,9 +175,9 @@ impl<'a> RetryState<'a> {
         let now = Instant::now();
         self.queue.mark_ended(node);
         self.fanout.health.record_response(node, Some(time), now);
-        self.fanout.hedges.record_latency(self.operation, time);
+        self.fanout.hedges.record_latency(self.call.operation, time);
         if self.hedge == Some(node) {
-            self.fanout.metrics.hedges_won.with_label_values(&[self.operation]).inc();
+            self.fanout.metrics.hedges_won.with_label_values(&[self.call.operation]).inc();
             // Hedges can hide a node that never answers: count it as unresponsive. One response resets this.
             self.mark_unresponsive(now);
         }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flotilla_model::Violation;
 use flotilla_model::fulltext::TermQuery;
-use flotilla_model::ids::PartitionId;
 use flotilla_model::query::{Query, Text};
 use flotilla_model::record::{Key, Vector};
 use flotilla_proto::{passed, v1};
@@ -150,10 +149,11 @@ impl<'a> Execution<'a> {
     }
 
     /// Adds the plan of a search in `partition` to those of the earlier ones.
-    pub(super) fn add_partition_plan(&mut self, partition: PartitionId, plan: Option<v1::PartitionPlan>) {
+    pub(super) fn add_partition_plan(&mut self, partition: usize, plan: Option<v1::PartitionPlan>) {
         if !self.output.explain {
             return;
         }
+        let partition = self.views.context.placement.partitions[partition].id;
         let plan = plan.unwrap_or_default();
         let Some(sum) = self.response.plans.iter_mut().find(|sum| sum.partition == partition.0) else {
             return self.response.plans.push(v1::PartitionPlan { partition: partition.0, ..plan });

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use flotilla_model::filter::Filter;
 use flotilla_model::fulltext::TermQuery;
-use flotilla_model::limits::{FILTER_VALUES_MAX, LIMIT_MAX, PARTITION_SEARCHES_MAX};
+use flotilla_model::limits::{LIMIT_MAX, PARTITION_SEARCHES_MAX};
 use flotilla_model::query::{Candidate, Effort, Text, VectorField};
-use flotilla_model::record::Vector;
+use flotilla_model::record::{Key, Vector};
 use flotilla_model::schema::VectorSpec;
 use flotilla_proto::convert::{
-    filter_to_wire, key_from_wire, key_to_wire, term_query_to_wire, vector_to_wire,
+    filter_to_wire, key_from_wire, restricted_filter_to_wire, term_query_to_wire, vector_to_wire,
 };
 use flotilla_proto::{legacy_text, shard, v1};
 use tonic::Status;
@@ -31,7 +31,7 @@ pub(super) struct RecordScope {
     /// Conditions that all hold. They can be large, so only the requests to the nodes contain copies.
     pub(super) filters: Vec<Arc<Filter>>,
     /// Only these records, by partition. `None`: all records.
-    keys: Option<Arc<BTreeMap<usize, Vec<v1::Key>>>>,
+    keys: Option<Arc<BTreeMap<usize, Vec<Key>>>>,
 }
 
 impl RecordScope {
@@ -44,9 +44,9 @@ impl RecordScope {
         let mut hits: Vec<&Candidate> = hits.into_iter().collect();
         hits.sort_unstable_by_key(|hit| &hit.key);
         hits.dedup_by_key(|hit| &hit.key);
-        let mut keys: BTreeMap<usize, Vec<v1::Key>> = BTreeMap::new();
+        let mut keys: BTreeMap<usize, Vec<Key>> = BTreeMap::new();
         for hit in hits {
-            keys.entry(hit.partition).or_default().push(key_to_wire(&hit.key));
+            keys.entry(hit.partition).or_default().push(hit.key.clone());
         }
         RecordScope { keys: Some(Arc::new(keys)), ..self }
     }
@@ -63,23 +63,8 @@ impl RecordScope {
 
     /// Returns the filter for a partition.
     pub(super) fn filter_for(&self, partition: usize) -> Option<v1::Filter> {
-        use v1::filter::{Keys, Kind};
-        let mut filters: Vec<v1::Filter> = self.filters.iter().map(|filter| filter_to_wire(filter)).collect();
-        if let Some(keys) = &self.keys {
-            let chunks = keys.get(&partition).into_iter().flat_map(|keys| keys.chunks(FILTER_VALUES_MAX));
-            let lists =
-                chunks.map(|keys| v1::Filter { kind: Some(Kind::Keys(Keys { keys: keys.to_vec() })) });
-            filters.push(joined(lists.collect(), |filters| Kind::Any(v1::filter::List { filters })));
-        }
-        (!filters.is_empty()).then(|| joined(filters, |filters| Kind::All(v1::filter::List { filters })))
-    }
-}
-
-/// Returns the only filter, or else a combination of them.
-fn joined(filters: Vec<v1::Filter>, combine: impl FnOnce(Vec<v1::Filter>) -> v1::filter::Kind) -> v1::Filter {
-    match <[v1::Filter; 1]>::try_from(filters) {
-        Ok([filter]) => filter,
-        Err(filters) => v1::Filter { kind: Some(combine(filters)) },
+        let keys = self.keys.as_ref().map(|keys| keys.get(&partition).map_or(&[][..], Vec::as_slice));
+        restricted_filter_to_wire(&self.filters, keys)
     }
 }
 
@@ -264,33 +249,21 @@ pub(super) async fn call_partitions(
     let shared = execution.shared;
     let requests: Vec<_> =
         requests.iter().map(|&(partition, search)| (partition, (partition, search))).collect();
-    let responses =
-        execution.views.call("search", &requests, |(partition, search), view, mut shard, call| {
-            let request = search.request(*partition, explain);
-            async move {
-                match shared.filter(|_| view == 0) {
-                    // Boxed, so that single searches do not reserve space for it.
-                    Some(shared) => Box::pin(shared.search(shard, call, &request)).await,
-                    None => {
-                        shard
-                            .search(call.request(shard::SearchRequest {
-                                target: call.target(),
-                                view,
-                                ..request
-                            }))
-                            .await
-                    }
-                }
+    let responses = execution.views.call("search", &requests, |(partition, search), view, shard, call| {
+        let request = search.request(*partition, explain);
+        async move {
+            match shared.filter(|_| view == 0) {
+                // Boxed, so that single searches do not reserve space for it.
+                Some(shared) => Box::pin(shared.search(shard, call, &request)).await,
+                None => shard.search(call, shard::SearchRequest { view, ..request }).await,
             }
-        });
+        }
+    });
     let responses = responses.await?;
     let mut answered = Vec::with_capacity(responses.len());
     for ((partition, _), response) in requests.iter().zip(responses) {
         if let Some(mut response) = response {
-            execution.add_partition_plan(
-                execution.views.context.placement.partitions[*partition].id,
-                response.plan.take(),
-            );
+            execution.add_partition_plan(*partition, response.plan.take());
             answered.push((*partition, response));
         }
     }
@@ -332,11 +305,10 @@ async fn search_batch(
     let mut requests: Vec<_> =
         (0..execution.views.partition_count()).map(|partition| (partition, partition)).collect();
     requests.retain(|(partition, _)| batch.iter().any(|search| search.scope.includes(*partition)));
-    let responses = execution.views.call("search", &requests, |partition, view, mut shard, call| {
+    let responses = execution.views.call("search", &requests, |partition, view, shard, call| {
         let included = batch.iter().filter(|search| search.scope.includes(*partition));
         let searches = included.map(|search| search.request(*partition, explain)).collect();
-        let message = call.request(shard::SearchBatchRequest { target: call.target(), searches, view });
-        async move { shard.search_batch(message).await }
+        shard.search_batch(call, shard::SearchBatchRequest { target: None, searches, view })
     });
     let responses = responses.await?;
     // For each search, the hits of each partition.
@@ -348,10 +320,7 @@ async fn search_batch(
         {
             let response =
                 responses.next().ok_or_else(|| invalid_response("a search of a batch has no response"))?;
-            execution.add_partition_plan(
-                execution.views.context.placement.partitions[partition].id,
-                response.plan,
-            );
+            execution.add_partition_plan(partition, response.plan);
             lists.push(partition_hits(partition, response.hits)?);
         }
     }

@@ -99,14 +99,8 @@ pub(super) async fn read(
     for (partition, keys) in &keys_by_partition {
         requests.extend(keys.chunks(keys_per_call).map(|keys| (*partition, keys)));
     }
-    let responses = execution.views.call("fetch", &requests, |keys, view, mut shard, call| {
-        let message = call.request(shard::GetRequest {
-            target: call.target(),
-            keys: keys.to_vec(),
-            view,
-            ..parts.clone()
-        });
-        async move { shard.get(message).await }
+    let responses = execution.views.call("fetch", &requests, |keys, view, shard, call| {
+        shard.get(call, shard::GetRequest { keys: keys.to_vec(), view, ..parts.clone() })
     });
     let mut records = HashMap::with_capacity(keys.len());
     for record in responses.await?.into_iter().flatten().flat_map(|response| response.records) {

@@ -36,9 +36,8 @@ pub(super) async fn first_records(
             let request = shard::ScanRequest { filter, limit: limit as u32, ..scan_to_wire(order) };
             requests.push((partition, starting_after(request, last)));
         }
-        let responses = execution.views.call("scan", &requests, |request, view, mut shard, call| {
-            let message = call.request(shard::ScanRequest { target: call.target(), view, ..request.clone() });
-            async move { shard.scan(message).await }
+        let responses = execution.views.call("scan", &requests, |request, view, shard, call| {
+            shard.scan(call, shard::ScanRequest { view, ..request.clone() })
         });
         let responses = responses.await?;
         for (&(partition, _), response) in requests.iter().zip(responses) {

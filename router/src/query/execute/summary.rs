@@ -4,22 +4,18 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use flotilla_model::Violation;
-use flotilla_model::aggregate::PartialResult;
 use flotilla_model::filter::{CompiledFilter, Filter};
 use flotilla_model::limits::{LIMIT_MAX, QUERY_HITS_MAX};
 use flotilla_model::query::Candidate;
 use flotilla_model::query::matches::{self, ListedPart};
-use flotilla_port::budget::RequestAccount;
-use flotilla_proto::convert::{aggregate_response_to_wire, aggregations_from_wire};
+use flotilla_proto::convert::aggregations_from_wire;
 use flotilla_proto::{shard, v1};
-use tonic::Status;
 
 use super::execution::Execution;
 use super::node_search::RecordScope;
 use super::stage;
-use super::views::{Interruption, invalid_response};
-use crate::nodes::task::TimeSlice;
-use crate::query::aggregate::{RESULT_FACTOR, ignored_warnings};
+use super::views::Interruption;
+use crate::query::aggregate::merge;
 
 /// Adds the requested total and aggregations to the response. `fetched` are its hits.
 pub(super) async fn add(
@@ -107,24 +103,11 @@ async fn aggregate(
     let aggregations = aggregations_from_wire(wire.clone(), &execution.views.context.placement.spec)?;
     let partitions = (0..execution.views.partition_count()).filter(|partition| scope.includes(*partition));
     let requests: Vec<_> = partitions.map(|partition| (partition, partition)).collect();
-    let responses = execution.views.call("aggregate", &requests, |partition, view, mut shard, call| {
+    let responses = execution.views.call("aggregate", &requests, |partition, view, shard, call| {
         let filter = scope.filter_for(*partition);
-        let message = call.request(shard::AggregateRequest {
-            target: call.target(),
-            filter,
-            aggregations: wire.clone(),
-            view,
-        });
-        async move { shard.aggregate(message).await }
+        let message = shard::AggregateRequest { target: None, filter, aggregations: wire.clone(), view };
+        shard.aggregate(call, message)
     });
-    let mut merged = PartialResult::new(&aggregations);
-    let mut slice = TimeSlice::start();
-    for response in responses.await?.into_iter().flatten() {
-        slice.yield_if_over().await;
-        RequestAccount::reserve_for_response(response.counted.len() * RESULT_FACTOR).map_err(Status::from)?;
-        let partial = PartialResult::decode(&response.counted, &aggregations).map_err(invalid_response)?;
-        merged.merge(partial).map_err(invalid_response)?;
-    }
-    execution.warnings.extend(ignored_warnings(&aggregations, &merged));
-    Ok(aggregate_response_to_wire(&aggregations, merged)?)
+    let responses = responses.await?.into_iter().flatten().collect();
+    Ok(merge(&aggregations, responses, &mut execution.warnings).await?)
 }

@@ -84,10 +84,8 @@ async fn call_partitions(
         legacy_text::downgrade_stats_request(&mut request);
     }
     let requests = views.for_each_partition(&request);
-    let responses = views.call("text_stats", &requests, |request, view, mut shard, call| {
-        let message =
-            call.request(shard::TextStatsRequest { target: call.target(), view, ..(*request).clone() });
-        async move { shard.text_stats(message).await }
+    let responses = views.call("text_stats", &requests, |request, view, shard, call| {
+        shard.text_stats(call, shard::TextStatsRequest { view, ..(*request).clone() })
     });
     let mut sums: Vec<FieldCounts> = request.sources.iter().map(zero_counts).collect();
     let mut is_cut = false;

@@ -9,8 +9,8 @@ use flotilla_proto::{legacy_text, shard, v1};
 use tonic::{Code, Response, Status};
 
 use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
-use crate::nodes::fanout::{CallContext, CallError, ReplicaSelector};
-use crate::nodes::node_client::NodeClient;
+use crate::nodes::fanout::{CallError, ReplicaSelector};
+use crate::nodes::node_client::{CallContext, NodeClient};
 use crate::request::read_context::ReadContext;
 
 /// Why an attempt of a query ended without a result.

@@ -456,10 +456,9 @@ impl Cursors {
                 ReplicaSelector::OnlyView(shown.node, shown.log_index)
             });
             let view = shown_view.map_or(0, |shown| shown.log_index);
-            context.call_by("scan", id, replicas, move |mut shard, call| {
-                let message = shard::ScanRequest { target: call.target(), limit, view, ..request.clone() };
-                let message = call.request(starting_after(message, last));
-                async move { shard.scan(message).await }
+            context.call_by("scan", id, replicas, move |shard, call| {
+                let message = shard::ScanRequest { limit, view, ..request.clone() };
+                shard.scan(call, starting_after(message, last))
             })
         });
         let results: Vec<Result<PartitionResponse<shard::ScanResponse>, Status>> =
@@ -568,7 +567,6 @@ pub(crate) fn starting_after(
 
 #[cfg(test)]
 mod tests {
-    use flotilla_model::action::Scan;
     use flotilla_proto::v1;
     use prost::Message as _;
 

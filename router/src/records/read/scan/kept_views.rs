@@ -50,15 +50,10 @@ impl ScanState {
             let replicas = ReplicaSelector::OnlyView(node, log_index);
             let partition_call =
                 PartitionCall { operation: "scan", placement, partition, replicas, deadline };
-            Box::pin(router.fanout.call_node(partition_call, node, move |mut shard, call| {
-                let message = call.request(shard::ScanRequest {
-                    target: call.target(),
-                    limit: 1,
-                    view: log_index,
-                    keep: true,
-                    ..Default::default()
-                });
-                async move { shard.scan(message).await }
+            Box::pin(router.fanout.call_node(partition_call, node, move |shard, call| {
+                let message =
+                    shard::ScanRequest { limit: 1, view: log_index, keep: true, ..Default::default() };
+                shard.scan(call, message)
             }))
         });
         let calls = run_all(calls.collect());
