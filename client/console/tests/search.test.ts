@@ -6,7 +6,8 @@ import { promisify } from "node:util";
 import { type Client, parseJson, type v1 } from "flotilla-db";
 import type { Locator, Page } from "playwright-core";
 
-import { keyText, parseKeys, parseVector } from "../src/pages/search/request";
+import { keyText } from "../src/pages/collections/values";
+import { parseKeys, parseVector } from "../src/pages/search/request";
 import { compareRanks, ranksOf, scoreShares, stageTree } from "../src/pages/search/response";
 import { checkPage, columnTexts, consoleTest, eventually } from "./support/harness";
 import { PROGRAM } from "./support/server";

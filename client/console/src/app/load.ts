@@ -14,7 +14,7 @@ export interface Load<T> {
   reload(): void;
 }
 
-export interface LoadOptions {
+interface LoadOptions {
   /** The pause between the end of a call and the start of the next one. */
   pollMs?: number;
   enabled?: boolean;
@@ -131,29 +131,21 @@ function requestKey(request: unknown): string {
   }
 }
 
-export interface Action<A extends unknown[], T> {
-  /** Never rejects: after a failure, the result is undefined and `error` is set. */
-  run(...args: A): Promise<T | undefined>;
-  isRunning: boolean;
-  error?: Error;
-  reset(): void;
-}
+export type Action = ReturnType<typeof useAction<[]>>;
 
-/** Tracks a call that the user starts. It is never repeated automatically. */
-export function useAction<A extends unknown[], T>(action: (...args: A) => Promise<T>): Action<A, T> {
+/** Tracks a call that the user starts. It is never repeated automatically, and `run` never rejects. */
+export function useAction<A extends unknown[]>(action: (...args: A) => Promise<unknown>) {
   const [state, setState] = useState<{ isRunning: boolean; error?: Error }>({ isRunning: false });
   return {
     ...state,
-    async run(...args) {
+    async run(...args: A) {
       setState({ isRunning: true });
       try {
-        const result = await action(...args);
+        await action(...args);
         setState({ isRunning: false });
-        return result;
       } catch (error) {
         reportFailure(error);
         setState({ isRunning: false, error: toError(error) });
-        return undefined;
       }
     },
     reset: () => setState(({ isRunning }) => ({ isRunning })),

@@ -25,6 +25,10 @@ export function collectionHref(name: string, tab = "records", params?: Params): 
   return href(`/collections/${encodeURIComponent(name)}/${tab}`, params);
 }
 
+export function partitionHref(id: number | bigint): string {
+  return href(`/partitions/${id}`);
+}
+
 export function navigate(target: string): void {
   location.hash = target;
 }

@@ -55,6 +55,17 @@ export function useCaller(): Caller {
   return useStore(caller)!;
 }
 
+/** Whether the caller has the right on any collection. It only hides buttons: the server checks each call. */
+export function useRight(right: "write" | "admin"): boolean {
+  return useCaller().grants.some(({ rights }) => rights.includes(right));
+}
+
+/** Whether the caller has a right for the whole cluster. It only disables controls: the server decides. */
+export function useClusterRight(right: "admin" | "backup"): boolean {
+  const { tenant, grants } = useCaller();
+  return !tenant && grants.some((grant) => grant.has_all_collections && grant.rights.includes(right));
+}
+
 /** Changes nothing if the server rejects the key. */
 export async function signIn(key: string): Promise<void> {
   const candidate = createClient(key);

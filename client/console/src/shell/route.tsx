@@ -1,11 +1,15 @@
+import "../pages/collections/collections.css";
+
 import { Compass } from "lucide-preact";
 
-import { CollectionList, CollectionPage, ImportPage } from "../pages/collections";
+import { COLLECTION_TABS, CollectionPage } from "../pages/collection-page";
+import { CollectionList } from "../pages/collections/collection-list";
+import { ImportPage } from "../pages/collections/import/import-page";
 import { OperationsPage } from "../pages/operations/operations-page";
 import { OverviewPage } from "../pages/overview/overview-page";
 import { PartitionPage } from "../pages/ring/partition-page";
 import { RingPage } from "../pages/ring/ring-page";
-import { Button, Card, EmptyState, PageHeader, truncate } from "../ui";
+import { Button, EmptyCard, PageHeader, truncate } from "../ui";
 
 const PAGES = new Map([
   ["/", OverviewPage],
@@ -14,7 +18,6 @@ const PAGES = new Map([
   ["/ring", RingPage],
   ["/operations", OperationsPage],
 ]);
-const COLLECTION_TABS = ["records", "schema", "search", "map"] as const;
 
 export function Route({ path }: { path: string }) {
   const Page = PAGES.get(path);
@@ -22,7 +25,7 @@ export function Route({ path }: { path: string }) {
     return <Page />;
   }
   const [, section, name = "", tabName] = decodeSegments(path);
-  const tab = COLLECTION_TABS.find((tab) => tab === (tabName || "records"));
+  const tab = COLLECTION_TABS.find(({ id }) => id === (tabName || "records"))?.id;
   if (section === "collections" && name && tab) {
     return <CollectionPage key={name} name={name} tab={tab} />;
   }
@@ -32,15 +35,13 @@ export function Route({ path }: { path: string }) {
   return (
     <>
       <PageHeader title="Page not found" />
-      <Card>
-        <EmptyState
-          icon={Compass}
-          title="No page has this address"
-          actions={<Button href="#/">Open the overview</Button>}
-        >
-          <code>{truncate(path, 100)}</code>
-        </EmptyState>
-      </Card>
+      <EmptyCard
+        icon={Compass}
+        title="No page has this address"
+        actions={<Button href="#/">Open the overview</Button>}
+      >
+        <code>{truncate(path, 100)}</code>
+      </EmptyCard>
     </>
   );
 }

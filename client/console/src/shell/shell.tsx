@@ -8,7 +8,7 @@ import { useErrorBoundary, useLayoutEffect, useRef } from "preact/hooks";
 import { usePath } from "../app/router";
 import { caller, isSignInOpen } from "../app/session";
 import { useStore } from "../app/store";
-import { Button, Card, ConnectionNotice, describeError, EmptyState, PageHeader, ToastRegion } from "../ui";
+import { Button, ConnectionNotice, describeError, EmptyCard, PageHeader, ToastRegion } from "../ui";
 import { Route } from "./route";
 import { Sidebar } from "./sidebar";
 import { SignInDialog, StartPage } from "./sign-in";
@@ -63,15 +63,13 @@ function ErrorBoundary({ path }: { path: string }) {
   return (
     <>
       <PageHeader title="Error" />
-      <Card>
-        <EmptyState
-          icon={Bug}
-          title="The console cannot show this page"
-          actions={<Button onClick={reset}>Retry</Button>}
-        >
-          This is a bug. Please report it with this message: {describeError(error)}
-        </EmptyState>
-      </Card>
+      <EmptyCard
+        icon={Bug}
+        title="The console cannot show this page"
+        actions={<Button onClick={reset}>Retry</Button>}
+      >
+        This is a bug. Please report it with this message: {describeError(error)}
+      </EmptyCard>
     </>
   );
 }

@@ -4,7 +4,7 @@ import { useEffect, useRef, useState } from "preact/hooks";
 import { useAction } from "../app";
 import { connection, hasKey, isSignInOpen, probeError, signIn } from "../app/session";
 import { useStore } from "../app/store";
-import { Button, describeError, Dialog, Field, Input, Loading, Notice } from "../ui";
+import { Button, describeError, Dialog, Form, Input, Loading, Notice } from "../ui";
 import { Brand } from "./sidebar";
 
 /** The page until the server has accepted the caller. */
@@ -57,34 +57,26 @@ function KeyForm() {
   const input = useRef<HTMLInputElement>(null);
   useEffect(() => input.current?.focus(), []);
 
-  function submit(event: Event) {
-    event.preventDefault();
-    void action.run(key.trim());
-  }
-
   return (
-    <form class="stack" onSubmit={submit}>
+    <Form class="stack" onSubmit={() => action.run(key.trim())}>
       {!isSecureContext && (
         <Notice tone="warning">This connection has no TLS, so others on the network can read the key.</Notice>
       )}
-      <Field
+      <Input
         label="API key"
         hint="Or a JSON Web Token. Only this browser tab stores it."
         error={action.error && describeRejection(action.error)}
-      >
-        <Input
-          ref={input}
-          type="password"
-          autocomplete="current-password"
-          required
-          value={key}
-          onValue={setKey}
-        />
-      </Field>
+        ref={input}
+        type="password"
+        autocomplete="current-password"
+        required
+        value={key}
+        onValue={setKey}
+      />
       <Button type="submit" variant="primary" busy={action.isRunning}>
         Sign in
       </Button>
-    </form>
+    </Form>
   );
 }
 

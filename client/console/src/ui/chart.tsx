@@ -4,7 +4,7 @@ import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import uPlot from "uplot";
 
 import { Swatch } from "./layout";
-import { categoryColor, resolveColor, useTheme } from "./theme";
+import { resolveColor, useTheme } from "./theme";
 
 /** Returns the width of an element in pixels, or 0 before the first layout. */
 export function useWidth(ref: { current: Element | null }): number {
@@ -21,14 +21,14 @@ export function useWidth(ref: { current: Element | null }): number {
 
 interface ChartProps {
   label: string;
-  height?: number;
+  height: number;
   data: uPlot.AlignedData;
   /** Called again after a change of the theme or of `deps`. */
   options(): Partial<uPlot.Options>;
-  deps?: readonly unknown[];
+  deps: readonly unknown[];
 }
 
-export function Chart({ label, height = 180, data, options, deps = [] }: ChartProps) {
+export function Chart({ label, height, data, options, deps }: ChartProps) {
   const container = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot>(null);
   const width = useWidth(container);
@@ -70,7 +70,7 @@ interface TimeChartProps {
   /** Unix time in seconds, ascending. */
   times: number[];
   /** A null value is a gap in the line. */
-  series: { label: string; values: (number | null)[]; color?: string }[];
+  series: { label: string; values: (number | null)[]; color: string }[];
   format(value: number): string;
 }
 
@@ -83,7 +83,7 @@ export function TimeChart({ label, times, series, format }: TimeChartProps) {
     () => [times, ...series.map(({ values }) => values)],
     [times, series],
   );
-  const colors = series.map(({ color }, index) => color ?? categoryColor(index));
+  const colors = series.map(({ color }) => color);
 
   function options(): Partial<uPlot.Options> {
     return {

@@ -4,21 +4,22 @@ import { X } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { useId, useLayoutEffect, useRef } from "preact/hooks";
 
-import { IconButton } from "./button";
+import type { Action } from "../app/load";
+import { Button, IconButton } from "./button";
 import { classes } from "./classes";
-import { ConnectionNotice } from "./feedback";
+import { ConnectionNotice, ErrorNotice } from "./feedback";
+import { Form } from "./field";
 
 interface DialogProps {
   title: ComponentChildren;
   /** Requests the closing. The dialog stays open until the caller unmounts it. */
   onClose(): void;
   footer?: ComponentChildren;
-  wide?: boolean;
   class?: string;
   children: ComponentChildren;
 }
 
-export function Dialog({ title, onClose, footer, wide, children, ...rest }: DialogProps) {
+export function Dialog({ title, onClose, footer, children, ...rest }: DialogProps) {
   const ref = useRef<HTMLDialogElement>(null);
   const id = useId();
   useLayoutEffect(() => {
@@ -38,7 +39,7 @@ export function Dialog({ title, onClose, footer, wide, children, ...rest }: Dial
   return (
     <dialog
       ref={ref}
-      class={classes("dialog", wide && "dialog-wide", rest.class)}
+      class={classes("dialog", rest.class)}
       aria-labelledby={id}
       onCancel={onCancel}
       // Browsers close a dialog at the second Escape, even if it contains unsaved edits.
@@ -56,6 +57,34 @@ export function Dialog({ title, onClose, footer, wide, children, ...rest }: Dial
       </div>
       {footer && <div class="dialog-footer row">{footer}</div>}
     </dialog>
+  );
+}
+
+interface ActionDialogProps extends Omit<DialogProps, "footer"> {
+  action: Action;
+  /** The label of the button that starts the action. */
+  verb: string;
+  variant?: "primary" | "danger";
+}
+
+/** A form that starts an action, and shows its error. */
+export function ActionDialog({ action, verb, variant = "primary", children, ...rest }: ActionDialogProps) {
+  const formId = useId();
+  const footer = (
+    <>
+      <Button onClick={rest.onClose}>Cancel</Button>
+      <Button type="submit" form={formId} variant={variant} busy={action.isRunning}>
+        {verb}
+      </Button>
+    </>
+  );
+  return (
+    <Dialog {...rest} footer={footer}>
+      <Form id={formId} class="stack" onSubmit={action.run}>
+        {children}
+        <ErrorNotice error={action.error} />
+      </Form>
+    </Dialog>
   );
 }
 

@@ -8,9 +8,8 @@ import type { Load } from "../app/load";
 import { connection, isSignInOpen, serverUrl } from "../app/session";
 import { useStore } from "../app/store";
 import { Button } from "./button";
-import { classes } from "./classes";
 import { sentence, truncate } from "./format";
-import { Prose } from "./layout";
+import { Card, Prose } from "./layout";
 
 export type Tone = "neutral" | "info" | "success" | "warning" | "danger";
 
@@ -22,9 +21,13 @@ const ICONS = {
   danger: CircleAlert,
 };
 
-export function Badge(props: { tone?: Tone; dot?: boolean; children: ComponentChildren }) {
-  const { tone = "neutral", dot, children } = props;
-  return <span class={classes("badge", `tone-${tone}`, dot && "badge-dot")}>{children}</span>;
+export function Badge({ tone = "neutral", children }: { tone?: Tone; children: ComponentChildren }) {
+  return <span class={`badge tone-${tone}`}>{children}</span>;
+}
+
+/** A badge for the health of a component. */
+export function Status({ tone, children }: { tone: Tone; children: ComponentChildren }) {
+  return <span class={`badge badge-dot tone-${tone}`}>{children}</span>;
 }
 
 /** `value` is 0 to 1, or undefined if the total is unknown. */
@@ -55,6 +58,15 @@ export function Notice({ tone = "info", title, actions, children }: MessageProps
       {actions && <div class="row">{actions}</div>}
     </div>
   );
+}
+
+/** The warnings of a response. */
+export function Warnings({ warnings = [] }: { warnings?: string[] }) {
+  return warnings.map((warning) => (
+    <Notice tone="warning">
+      <Prose text={sentence(warning)} />
+    </Notice>
+  ));
 }
 
 export function describeError(error: unknown): string {
@@ -115,6 +127,14 @@ export function EmptyState({ icon: Icon, title, actions, children }: MessageProp
       {children && <div class="muted">{children}</div>}
       {actions && <div class="row">{actions}</div>}
     </div>
+  );
+}
+
+export function EmptyCard(props: MessageProps & { icon: LucideIcon }) {
+  return (
+    <Card>
+      <EmptyState {...props} />
+    </Card>
   );
 }
 

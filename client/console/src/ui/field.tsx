@@ -1,39 +1,50 @@
-// Form controls. A `Field` connects its label, hint and error to the control inside it.
+// Form controls. Those without a visible `label` need an `aria-label`.
 
 import { ChevronDown, type LucideIcon } from "lucide-preact";
-import {
-  type ComponentChildren,
-  type ComponentProps,
-  createContext,
-  type InputHTMLAttributes,
-  type SelectHTMLAttributes,
-  type TextareaHTMLAttributes,
-} from "preact";
-import { useContext, useId } from "preact/hooks";
+import type { ComponentChildren, ComponentProps, InputHTMLAttributes, SelectHTMLAttributes } from "preact";
+import { useId } from "preact/hooks";
 
 import { classes } from "./classes";
 
-const ControlAttributes = createContext<{ id?: string }>({});
+/** Returns a function that connects a control to one member of `values`. */
+export function binder<T>(values: T, onChange: (values: T) => void) {
+  return <K extends keyof T>(name: K) => ({
+    value: values[name],
+    onValue: (value: T[K]) => onChange({ ...values, [name]: value }),
+  });
+}
+
+/** A form that does not load another page. */
+export function Form({ onSubmit, ...rest }: ComponentProps<"form"> & { onSubmit(): void }) {
+  function submit(event: Event) {
+    event.preventDefault();
+    onSubmit();
+  }
+  return <form {...rest} onSubmit={submit} />;
+}
 
 interface FieldProps {
-  label: string;
+  label?: string;
   hint?: ComponentChildren;
   error?: ComponentChildren;
   hideLabel?: boolean;
-  class?: string;
-  children: ComponentChildren;
+  fieldClass?: string;
 }
 
-export function Field({ label, hint, error, hideLabel, children, ...rest }: FieldProps) {
+/** Connects a control to its label, hint and error. `control` receives all other attributes. */
+function useField<P extends FieldProps>(props: P, control: (attributes: object) => ComponentChildren) {
+  const { label, hint, error, hideLabel, fieldClass, ...rest } = props;
   const id = useId();
+  if (!label) {
+    return control(rest);
+  }
   const noteId = error || hint ? `${id}-note` : undefined;
-  const attributes = { id, "aria-describedby": noteId, "aria-invalid": Boolean(error) };
   return (
-    <div class={classes("field", rest.class)}>
+    <div class={classes("field", fieldClass)}>
       <label for={id} class={hideLabel ? "sr-only" : "field-label"}>
         {label}
       </label>
-      <ControlAttributes.Provider value={attributes}>{children}</ControlAttributes.Provider>
+      {control({ id, "aria-describedby": noteId, "aria-invalid": Boolean(error), ...rest })}
       {noteId && (
         <p id={noteId} class={error ? "field-error" : "small muted"} role={error ? "alert" : undefined}>
           {error || hint}
@@ -43,44 +54,43 @@ export function Field({ label, hint, error, hideLabel, children, ...rest }: Fiel
   );
 }
 
-interface TextProps {
-  onValue?(value: string): void;
-  mono?: boolean;
+interface TextProps extends FieldProps {
+  onValue(value: string): void;
 }
 
-export function Input({ onValue, mono, ...rest }: TextProps & InputHTMLAttributes<HTMLInputElement>) {
-  return (
-    <input
-      autocomplete="off"
-      spellcheck={false}
-      onInput={(event) => onValue?.(event.currentTarget.value)}
-      {...useContext(ControlAttributes)}
-      {...(rest as ComponentProps<"input">)}
-      class={classes("input", mono && "mono", rest.class)}
-    />
-  );
+type InputProps = TextProps & InputHTMLAttributes<HTMLInputElement> & { suggestions?: string[] };
+
+export function Input({ onValue, suggestions, ...rest }: InputProps) {
+  const listId = useId();
+  const options = suggestions?.map((value) => <option key={value} value={value} />);
+  return useField({ ...rest, list: suggestions && listId }, (attributes) => (
+    <>
+      <input
+        autocomplete="off"
+        spellcheck={false}
+        onInput={(event) => onValue(event.currentTarget.value)}
+        {...attributes}
+        class={classes("input", rest.class)}
+      />
+      {options && <datalist id={listId}>{options}</datalist>}
+    </>
+  ));
 }
 
-export function TextArea({
-  onValue,
-  mono,
-  ...rest
-}: TextProps & TextareaHTMLAttributes<HTMLTextAreaElement>) {
-  return (
+export function TextArea({ onValue, ...rest }: TextProps & ComponentProps<"textarea">) {
+  return useField(rest, (attributes) => (
     <textarea
+      class="input mono"
       spellcheck={false}
-      onInput={(event) => onValue?.(event.currentTarget.value)}
-      {...useContext(ControlAttributes)}
-      {...rest}
-      class={classes("input", mono && "mono", rest.class)}
+      onInput={(event) => onValue(event.currentTarget.value)}
+      {...attributes}
     />
-  );
+  ));
 }
 
-interface Choice<T> {
-  value: T;
+interface Choice {
+  value: string;
   label: string;
-  disabled?: boolean;
   /** Replaces the label in `Segmented`. */
   icon?: LucideIcon;
 }
@@ -88,34 +98,30 @@ interface Choice<T> {
 interface ChoiceProps<T> {
   value: T;
   onValue(value: NoInfer<T>): void;
-  options: readonly (string | Choice<string>)[];
+  options: readonly (string | Choice)[];
 }
 
-function toChoice(option: string | Choice<string>): Choice<string> {
+function toChoice(option: string | Choice): Choice {
   return typeof option === "string" ? { value: option, label: option } : option;
 }
 
-type SelectProps<T> = ChoiceProps<T> &
+type SelectProps<T> = FieldProps &
+  ChoiceProps<T> &
   Omit<SelectHTMLAttributes<HTMLSelectElement>, "value" | "role" | "size" | "multiple">;
 
 export function Select<T extends string>({ onValue, options, ...rest }: SelectProps<T>) {
-  return (
+  return useField(rest, (attributes) => (
     <span class={classes("select", rest.class)}>
-      <select
-        onChange={(event) => onValue(event.currentTarget.value as T)}
-        {...useContext(ControlAttributes)}
-        {...rest}
-        class="input"
-      >
-        {options.map(toChoice).map(({ value, label, disabled }) => (
-          <option key={value} value={value} disabled={disabled}>
+      <select onChange={(event) => onValue(event.currentTarget.value as T)} {...attributes} class="input">
+        {options.map(toChoice).map(({ value, label }) => (
+          <option key={value} value={value}>
             {label}
           </option>
         ))}
       </select>
       <ChevronDown />
     </span>
-  );
+  ));
 }
 
 /** Radio buttons in a row, for 2 to 5 short options. */
@@ -123,13 +129,13 @@ export function Segmented<T extends string>(props: ChoiceProps<T> & { label: str
   const name = useId();
   return (
     <div class="segmented" role="radiogroup" aria-label={props.label}>
-      {props.options.map(toChoice).map(({ value, label, disabled, icon: Icon }) => (
+      {props.options.map(toChoice).map(({ value, label, icon: Icon }) => (
         <label key={value} title={Icon && label}>
           <input
             type="radio"
             name={name}
             checked={value === props.value}
-            disabled={disabled}
+
             aria-label={Icon && label}
             onChange={() => props.onValue(value as T)}
           />

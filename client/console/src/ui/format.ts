@@ -37,6 +37,10 @@ export function formatDuration(ms: Numeric): string {
   return `${formatNumber(Number(ms) / size)} ${unit}`;
 }
 
+export function formatSchedule(intervalSeconds: Numeric): string {
+  return intervalSeconds ? `every ${formatDuration(Number(intervalSeconds) * 1_000)}` : "no schedule";
+}
+
 /** Never rounds an incomplete share up to 100 %. */
 export function formatPercent(share: Numeric): string {
   const permille = Math.round(Number(share) * 1000);
@@ -55,7 +59,7 @@ export function formatAge(ms: number): string {
   return `${Math.floor(ms / size)} ${unit}`;
 }
 
-export function formatAgo(unixMs: Numeric, nowMs: Numeric = Date.now()): string {
+export function formatAgo(unixMs: Numeric, nowMs: Numeric): string {
   const elapsedMs = Number(nowMs) - Number(unixMs);
   return elapsedMs < 1_000 ? "just now" : `${formatAge(elapsedMs)} ago`;
 }

@@ -38,10 +38,13 @@ export function PageHeader({ title, description, crumbs, badge, actions }: PageH
   );
 }
 
-interface CardProps {
+export interface CardHeader {
   title?: ComponentChildren;
   description?: ComponentChildren;
   actions?: ComponentChildren;
+}
+
+interface CardProps extends CardHeader {
   /** Removes the padding, for a table or a list. */
   flush?: boolean;
   class?: string;

@@ -5,18 +5,24 @@ import { useState } from "preact/hooks";
 import { IconButton } from "./button";
 import { classes } from "./classes";
 import { formatCount } from "./format";
+import { Card, type CardHeader } from "./layout";
 
 export interface Column<T> {
-  id: string;
   header: ComponentChildren;
   cell(row: T): ComponentChildren;
   numeric?: boolean;
-  sortable?: boolean;
+  /** Makes the column sortable. */
+  sortId?: string;
   /** Hidden on narrow screens. */
   wide?: boolean;
 }
 
-export interface Sort {
+/** The last column of a table, with a button for each row. */
+export function actionsColumn<T>(cell: Column<T>["cell"]): Column<T> {
+  return { header: <span class="sr-only">Actions</span>, numeric: true, cell };
+}
+
+interface Sort {
   id: string;
   descending: boolean;
 }
@@ -30,7 +36,8 @@ interface SortProps {
 interface TableProps<T> extends SortProps {
   label: string;
   rows: readonly T[];
-  rowKey(row: T, index: number): string | number | bigint;
+  /** Keeps the focus on the controls of a row that moves. Default: the position. */
+  rowKey?(row: T): string | number | bigint;
   columns: readonly Column<T>[];
   /** A shortcut for the mouse. For the keyboard, a cell must contain a link or a button. */
   onRowClick?(row: T): void;
@@ -41,13 +48,12 @@ interface TableProps<T> extends SortProps {
 
 export function Table<T>(props: TableProps<T>) {
   const { label, rows, columns, onRowClick, pageSize = 100, empty = "No entries." } = props;
-  const [chosenPage, setPage] = useState(0);
+  const [offset, setOffset] = useState(0);
   if (rows.length === 0) {
     return <div class={classes(typeof empty === "string" && "table-empty")}>{empty}</div>;
   }
   const lastPage = Math.ceil(rows.length / pageSize) - 1;
-  const page = Math.min(chosenPage, lastPage);
-  const start = page * pageSize;
+  const start = Math.min(offset, lastPage * pageSize);
   const visible = rows.slice(start, start + pageSize);
   return (
     <div>
@@ -56,19 +62,19 @@ export function Table<T>(props: TableProps<T>) {
           <thead>
             <tr>
               {columns.map((column) => (
-                <HeaderCell key={column.id} column={column} sort={props.sort} onSort={props.onSort} />
+                <HeaderCell key={column.sortId} column={column} sort={props.sort} onSort={props.onSort} />
               ))}
             </tr>
           </thead>
           <tbody>
             {visible.map((row, index) => (
               <tr
-                key={props.rowKey(row, start + index)}
+                key={props.rowKey?.(row) ?? start + index}
                 class={classes(onRowClick && "is-clickable", props.isSelected?.(row) && "is-selected")}
                 onClick={onRowClick && ((event) => isRowClick(event) && onRowClick(row))}
               >
                 {columns.map((column) => (
-                  <td key={column.id} class={cellClass(column)}>
+                  <td key={column.sortId} class={cellClass(column)}>
                     {column.cell(row)}
                   </td>
                 ))}
@@ -78,14 +84,36 @@ export function Table<T>(props: TableProps<T>) {
         </table>
       </div>
       {lastPage > 0 && (
-        <Pager
-          onPrevious={page > 0 ? () => setPage(page - 1) : undefined}
-          onNext={page < lastPage ? () => setPage(page + 1) : undefined}
-        >
-          {formatCount(start + 1)}–{formatCount(start + visible.length)} of {formatCount(rows.length)}
-        </Pager>
+        <OffsetPager offset={start} size={pageSize} total={rows.length} onOffset={setOffset} />
       )}
     </div>
+  );
+}
+
+/** A card with only a table. The label of the table is also the default title. */
+export function TableCard<T>({ title, description, actions, ...table }: CardHeader & TableProps<T>) {
+  return (
+    <Card flush title={title ?? table.label} description={description} actions={actions}>
+      <Table {...table} />
+    </Card>
+  );
+}
+
+export function OffsetPager(props: {
+  offset: number;
+  size: number;
+  total: number;
+  onOffset(offset: number): void;
+}) {
+  const { offset, size, total, onOffset } = props;
+  const end = Math.min(offset + size, total);
+  return (
+    <Pager
+      onPrevious={offset > 0 ? () => onOffset(Math.max(offset - size, 0)) : undefined}
+      onNext={end < total ? () => onOffset(end) : undefined}
+    >
+      {offset < total && `${formatCount(offset + 1)}–${formatCount(end)} of ${formatCount(total)}`}
+    </Pager>
   );
 }
 
@@ -108,16 +136,14 @@ export function Pager(props: { onPrevious?(): void; onNext?(): void; children: C
 }
 
 function HeaderCell<T>({ column, sort, onSort }: SortProps & { column: Column<T> }) {
-  const isSorted = sort?.id === column.id;
+  const id = column.sortId;
+  const isSorted = sort !== undefined && sort.id === id;
   const Arrow = sort?.descending ? ArrowDown : ArrowUp;
   const direction = sort?.descending ? "descending" : "ascending";
   return (
     <th scope="col" class={cellClass(column)} aria-sort={isSorted ? direction : undefined}>
-      {column.sortable && onSort ? (
-        <button
-          type="button"
-          onClick={() => onSort({ id: column.id, descending: isSorted && !sort.descending })}
-        >
+      {id !== undefined && onSort ? (
+        <button type="button" onClick={() => onSort({ id, descending: isSorted && !sort.descending })}>
           {column.header}
           {isSorted ? <Arrow /> : <ChevronsUpDown />}
         </button>

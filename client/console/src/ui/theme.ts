@@ -2,7 +2,7 @@
 
 import { persistentStore, Store, useStore } from "../app/store";
 
-export const CATEGORY_COUNT = 10;
+const CATEGORY_COUNT = 10;
 
 /** "light", "dark", or empty for the scheme of the operating system. */
 export const themeChoice = persistentStore("localStorage", "flotilla.theme");

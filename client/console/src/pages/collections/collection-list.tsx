@@ -4,9 +4,17 @@ import type { v1 } from "flotilla-db";
 import { Database, Plus, Upload } from "lucide-preact";
 import { useState } from "preact/hooks";
 
-import { collectionHref, href, navigate, setParams, useCall, useDebounced, useParam } from "../../app";
 import {
-  Badge,
+  collectionHref,
+  href,
+  navigate,
+  setParams,
+  useCall,
+  useDebounced,
+  useParam,
+  useRight,
+} from "../../app";
+import {
   Button,
   Card,
   type Column,
@@ -16,13 +24,13 @@ import {
   formatPercent,
   Input,
   Loaded,
+  OffsetPager,
   PageHeader,
-  Pager,
+  Status,
   Table,
   truncate,
 } from "../../ui";
 import { CreateDialog } from "./create-dialog";
-import { useRight } from "./rights";
 import { own } from "./values";
 
 const PAGE_SIZE = 50;
@@ -37,7 +45,6 @@ interface Entry {
 
 const COLUMNS: Column<Entry>[] = [
   {
-    id: "name",
     header: "Name",
     cell: ({ spec, aliases }) => (
       <>
@@ -47,35 +54,25 @@ const COLUMNS: Column<Entry>[] = [
     ),
   },
   {
-    id: "state",
     header: "State",
     cell: ({ size }) =>
       size && <StateBadge progress={Number(size.index_progress)} isPartial={size.partitions_missing > 0} />,
   },
-  {
-    id: "vectors",
-    header: "Vectors",
-    wide: true,
-    cell: ({ spec }) => <span class="muted">{describeVectors(spec)}</span>,
-  },
-  { id: "records", header: "Records", numeric: true, cell: ({ size }) => size && formatCount(size.records) },
-  { id: "size", header: "Size", numeric: true, cell: ({ size }) => size && formatBytes(size.stored_bytes) },
-  { id: "partitions", header: "Partitions", numeric: true, wide: true, cell: ({ spec }) => spec.partitions },
-  { id: "replicas", header: "Replicas", numeric: true, wide: true, cell: ({ replicas }) => replicas },
+  { header: "Vectors", wide: true, cell: ({ spec }) => <span class="muted">{describeVectors(spec)}</span> },
+  { header: "Records", numeric: true, cell: ({ size }) => size && formatCount(size.records) },
+  { header: "Size", numeric: true, cell: ({ size }) => size && formatBytes(size.stored_bytes) },
+  { header: "Partitions", numeric: true, wide: true, cell: ({ spec }) => spec.partitions },
+  { header: "Replicas", numeric: true, wide: true, cell: ({ replicas }) => replicas },
 ];
 
 export function StateBadge({ progress, isPartial }: { progress: number; isPartial: boolean }) {
   if (isPartial) {
-    return (
-      <Badge dot tone="danger">
-        Partitions unavailable
-      </Badge>
-    );
+    return <Status tone="danger">Partitions unavailable</Status>;
   }
   return (
-    <Badge dot tone={progress < 1 ? "info" : "success"}>
+    <Status tone={progress < 1 ? "info" : "success"}>
       {progress < 1 ? `Indexing ${formatPercent(progress)}` : "Ready"}
-    </Badge>
+    </Status>
   );
 }
 
@@ -98,9 +95,10 @@ function entriesOf({ collections, sizes, aliases }: v1.ListCollectionsResponse):
 
 export function CollectionList() {
   const [query] = useParam("name");
-  const [offsetText, setOffset] = useParam("offset", "0");
+  const [offsetText] = useParam("offset", "0");
   const [isCreating, setCreating] = useState(false);
   const offset = Number(offsetText) || 0;
+  const setOffset = (next: number) => setParams({ offset: next || undefined });
   const request = {
     name_contains: useDebounced(query.trim(), 150),
     offset,
@@ -154,17 +152,7 @@ export function CollectionList() {
                 empty={empty}
               />
               {data.total > 0 && (
-                <Pager
-                  onPrevious={
-                    offset > 0 ? () => setOffset(String(Math.max(offset - PAGE_SIZE, 0))) : undefined
-                  }
-                  onNext={
-                    offset + PAGE_SIZE < data.total ? () => setOffset(String(offset + PAGE_SIZE)) : undefined
-                  }
-                >
-                  {offset < data.total &&
-                    `${formatCount(offset + 1)}–${formatCount(Math.min(offset + PAGE_SIZE, data.total))} of ${formatCount(data.total)}`}
-                </Pager>
+                <OffsetPager offset={offset} size={PAGE_SIZE} total={data.total} onOffset={setOffset} />
               )}
             </>
           )}

@@ -1,11 +1,11 @@
 import type { v1 } from "flotilla-db";
 import { Plus, X } from "lucide-preact";
 import type { ComponentChildren } from "preact";
-import { useId, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 
 import { client, collectionHref, navigate, useAction, useModels } from "../../app";
-import { Button, Dialog, ErrorNotice, Field, IconButton, Input, Select, sentence, toast } from "../../ui";
-import { toEmbedding } from "./embeddings";
+import { ActionDialog, binder, Button, IconButton, Input, Select, sentence, toast } from "../../ui";
+import { toEmbedding } from "./schema";
 
 export const FIELD_TYPES: v1.FieldType[] = [
   "keyword",
@@ -23,7 +23,6 @@ const NEW_VECTOR = { name: "default", dims: "384", distance: "cosine" as v1.Dist
 const NEW_EMBEDDING = { name: "default", model: "", fields: "text" };
 
 export function CreateDialog({ onClose }: { onClose(): void }) {
-  const formId = useId();
   const [name, setName] = useState("");
   const [fields, setFields] = useState<(typeof NEW_FIELD)[]>([]);
   const [vectors, setVectors] = useState<(typeof NEW_VECTOR)[]>([]);
@@ -31,8 +30,7 @@ export function CreateDialog({ onClose }: { onClose(): void }) {
   const models = useModels();
   const [partitions, setPartitions] = useState("");
   const [replicas, setReplicas] = useState("0");
-  const create = useAction(async (event: Event) => {
-    event.preventDefault();
+  const create = useAction(async () => {
     const spec = {
       name: name.trim(),
       fields: byName(fields, ({ type }) => type),
@@ -48,115 +46,82 @@ export function CreateDialog({ onClose }: { onClose(): void }) {
     toast([`Created ${spec.name}.`, ...warnings.map(sentence)].join(" "));
     navigate(collectionHref(spec.name));
   });
-  const footer = (
-    <>
-      <Button onClick={onClose}>Cancel</Button>
-      <Button type="submit" form={formId} variant="primary" busy={create.isRunning}>
-        Create
-      </Button>
-    </>
-  );
   return (
-    <Dialog title="New collection" onClose={onClose} footer={footer}>
-      <form id={formId} class="stack" onSubmit={create.run}>
-        <Field label="Name" hint="Letters, digits, _, - and dots.">
-          <Input required autofocus value={name} onValue={setName} />
-        </Field>
-        {models[0] && (
-          <Declarations
-            noun="embedding"
-            title="Embeddings"
-            hint="Vectors that the server derives from text."
-            blank={{ ...NEW_EMBEDDING, model: models[0] }}
-            items={embeddings}
-            onItems={setEmbeddings}
-          >
-            {(embedding, change) => (
-              <>
-                <Field label="Vector name">
-                  <Input required value={embedding.name} onValue={(name) => change({ name })} />
-                </Field>
-                <Field label="Model">
-                  <Select options={models} value={embedding.model} onValue={(model) => change({ model })} />
-                </Field>
-                <Field label="Text fields">
-                  <Input
-                    required
-                    placeholder="title, body"
-                    value={embedding.fields}
-                    onValue={(fields) => change({ fields })}
-                  />
-                </Field>
-              </>
-            )}
-          </Declarations>
+    <ActionDialog title="New collection" verb="Create" action={create} onClose={onClose}>
+      <Input
+        label="Name"
+        hint="Letters, digits, _, - and dots."
+        required
+        autofocus
+        value={name}
+        onValue={setName}
+      />
+      {models[0] && (
+        <Declarations
+          noun="embedding"
+          title="Embeddings"
+          hint="Vectors that the server derives from text."
+          blank={{ ...NEW_EMBEDDING, model: models[0] }}
+          items={embeddings}
+          onItems={setEmbeddings}
+        >
+          {(bind) => (
+            <>
+              <Input label="Vector name" required {...bind("name")} />
+              <Select label="Model" options={models} {...bind("model")} />
+              <Input label="Text fields" required placeholder="title, body" {...bind("fields")} />
+            </>
+          )}
+        </Declarations>
+      )}
+      <Declarations
+        noun="vector"
+        title="Vectors"
+        hint="For search by similarity."
+        blank={NEW_VECTOR}
+        items={vectors}
+        onItems={setVectors}
+      >
+        {(bind) => (
+          <>
+            <Input label="Vector name" required {...bind("name")} />
+            <Input label="Dimensions" required type="number" min={1} {...bind("dims")} />
+            <Select label="Distance" options={DISTANCES} {...bind("distance")} />
+          </>
         )}
-        <Declarations
-          noun="vector"
-          title="Vectors"
-          hint="For search by similarity."
-          blank={NEW_VECTOR}
-          items={vectors}
-          onItems={setVectors}
-        >
-          {(vector, change) => (
-            <>
-              <Field label="Vector name">
-                <Input required value={vector.name} onValue={(name) => change({ name })} />
-              </Field>
-              <Field label="Dimensions">
-                <Input
-                  required
-                  type="number"
-                  min={1}
-                  value={vector.dims}
-                  onValue={(dims) => change({ dims })}
-                />
-              </Field>
-              <Field label="Distance">
-                <Select
-                  options={DISTANCES}
-                  value={vector.distance}
-                  onValue={(distance) => change({ distance })}
-                />
-              </Field>
-            </>
-          )}
-        </Declarations>
-        <Declarations
-          noun="field"
-          title="Indexed fields"
-          hint="Records can also have other fields."
-          blank={NEW_FIELD}
-          items={fields}
-          onItems={setFields}
-        >
-          {(field, change) => (
-            <>
-              <Field label="Field name">
-                <Input required value={field.name} onValue={(name) => change({ name })} />
-              </Field>
-              <Field label="Type">
-                <Select options={FIELD_TYPES} value={field.type} onValue={(type) => change({ type })} />
-              </Field>
-            </>
-          )}
-        </Declarations>
-        <div class="collections-fields">
-          <Field label="Partitions">
-            <Input type="number" min={1} placeholder="Automatic" value={partitions} onValue={setPartitions} />
-          </Field>
-          <Field label="Replicas">
-            <Select
-              options={[{ value: "0", label: "Automatic" }, "1", "2", "3", "5"]}
-              value={replicas}
-              onValue={setReplicas}
-            />
-          </Field>
-        </div>
-        <ErrorNotice error={create.error} />
-      </form>
-    </Dialog>
+      </Declarations>
+      <Declarations
+        noun="field"
+        title="Indexed fields"
+        hint="Records can also have other fields."
+        blank={NEW_FIELD}
+        items={fields}
+        onItems={setFields}
+      >
+        {(bind) => (
+          <>
+            <Input label="Field name" required {...bind("name")} />
+            <Select label="Type" options={FIELD_TYPES} {...bind("type")} />
+          </>
+        )}
+      </Declarations>
+      <div class="collections-fields">
+        <Input
+          label="Partitions"
+          type="number"
+          min={1}
+          placeholder="Automatic"
+          value={partitions}
+          onValue={setPartitions}
+        />
+        <Select
+          label="Replicas"
+          options={[{ value: "0", label: "Automatic" }, "1", "2", "3", "5"]}
+          value={replicas}
+          onValue={setReplicas}
+        />
+      </div>
+    </ActionDialog>
   );
 }
 
@@ -175,7 +140,7 @@ interface DeclarationsProps<T> {
   blank: T;
   items: T[];
   onItems(items: T[]): void;
-  children(item: T, change: (part: Partial<T>) => void): ComponentChildren;
+  children(bind: ReturnType<typeof binder<T>>): ComponentChildren;
 }
 
 function Declarations<T>({ noun, title, hint, blank, items, onItems, children }: DeclarationsProps<T>) {
@@ -192,7 +157,7 @@ function Declarations<T>({ noun, title, hint, blank, items, onItems, children }:
       </div>
       {items.map((item, index) => (
         <div class="collections-fields" key={index}>
-          {children(item, (part) => onItems(items.with(index, { ...item, ...part })))}
+          {children(binder(item, (changed) => onItems(items.with(index, changed))))}
           <IconButton
             icon={X}
             label={`Remove ${noun} ${index + 1}`}

@@ -2,7 +2,7 @@ import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 
 import { useAction } from "../../app";
-import { Button, Dialog, ErrorNotice, Field, Input } from "../../ui";
+import { Button, Dialog, ErrorNotice, Input } from "../../ui";
 
 interface DeleteDialogProps {
   title: string;
@@ -30,9 +30,7 @@ export function DeleteDialog({ title, confirmation = "", onDelete, onClose, chil
     <Dialog title={title} onClose={() => action.isRunning || onClose()} footer={footer}>
       <p>{children} You cannot undo this.</p>
       {confirmation && (
-        <Field label={`Type ${confirmation} to confirm`}>
-          <Input autofocus value={typed} onValue={setTyped} />
-        </Field>
+        <Input label={`Type ${confirmation} to confirm`} autofocus value={typed} onValue={setTyped} />
       )}
       <ErrorNotice error={action.error} />
     </Dialog>

@@ -2,17 +2,15 @@
 
 import type { v1 } from "flotilla-db";
 import { Plus, Trash2 } from "lucide-preact";
-import { useId, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 
-import { client, useAction, useModels } from "../../app";
+import { client, useAction, useModels, useRight } from "../../app";
 import {
+  ActionDialog,
+  actionsColumn,
   Badge,
   Button,
-  Card,
   type Column,
-  Dialog,
-  ErrorNotice,
-  Field,
   formatCount,
   IconButton,
   Input,
@@ -22,27 +20,21 @@ import {
   Prose,
   Select,
   sentence,
-  Table,
+  TableCard,
   toast,
 } from "../../ui";
 import { DeleteDialog } from "./delete-dialog";
-import { derivedVectors, embeddedFields, toEmbedding } from "./embeddings";
-import { useRight } from "./rights";
+import { derivedVectors, embeddedFields, toEmbedding } from "./schema";
 import { own } from "./values";
 
 type EmbeddingRow = v1.Embedding & Partial<v1.EmbeddingStatus> & { name: string };
 
 const COLUMNS: Column<EmbeddingRow>[] = [
-  { id: "name", header: "Vector", cell: ({ name }) => <span class="mono">{name}</span> },
-  { id: "progress", header: "Progress", cell: (row) => <FillProgress {...row} /> },
-  { id: "model", header: "Model", cell: ({ model, identity }) => <span title={identity}>{model}</span> },
+  { header: "Vector", cell: ({ name }) => <span class="mono">{name}</span> },
+  { header: "Progress", cell: (row) => <FillProgress {...row} /> },
+  { header: "Model", cell: ({ model, identity }) => <span title={identity}>{model}</span> },
+  { header: "Text fields", cell: ({ fields }) => <span class="mono">{fields.join(", ")}</span> },
   {
-    id: "fields",
-    header: "Text fields",
-    cell: ({ fields }) => <span class="mono">{fields.join(", ")}</span>,
-  },
-  {
-    id: "limit",
     header: "Length limit",
     wide: true,
     cell: ({ max_tokens }) => (max_tokens ? plural(max_tokens, "token") : "–"),
@@ -84,14 +76,9 @@ export function EmbeddingsCard({ spec, status, onChange }: SchemaProps & { statu
     ...own(status.embeddings, name),
     name,
   }));
-  const dropColumn: Column<EmbeddingRow> = {
-    id: "drop",
-    header: <span class="sr-only">Actions</span>,
-    numeric: true,
-    cell: ({ name }) => (
-      <IconButton small icon={Trash2} label={`Delete the vector ${name}`} onClick={() => setDropped(name)} />
-    ),
-  };
+  const dropColumn = actionsColumn<EmbeddingRow>(({ name }) => (
+    <IconButton small icon={Trash2} label={`Delete the vector ${name}`} onClick={() => setDropped(name)} />
+  ));
 
   async function drop() {
     await client()
@@ -114,9 +101,8 @@ export function EmbeddingsCard({ spec, status, onChange }: SchemaProps & { statu
             </Notice>
           ),
       )}
-      <Card
-        flush
-        title="Embeddings"
+      <TableCard
+        label="Embeddings"
         description="To change the model, add an embedding of the same fields. Searches switch when it is complete."
         actions={
           canAdd && (
@@ -125,15 +111,11 @@ export function EmbeddingsCard({ spec, status, onChange }: SchemaProps & { statu
             </Button>
           )
         }
-      >
-        <Table
-          label="Embeddings"
-          rows={rows}
-          rowKey={({ name }) => name}
-          columns={isAdmin ? [...COLUMNS, dropColumn] : COLUMNS}
-          empty="No vector is derived from text. An embedding lets you search by meaning."
-        />
-      </Card>
+        rows={rows}
+        rowKey={({ name }) => name}
+        columns={isAdmin ? [...COLUMNS, dropColumn] : COLUMNS}
+        empty="No vector is derived from text. An embedding lets you search by meaning."
+      />
       {isAdding && (
         <AddDialog spec={spec} models={models} onChange={onChange} onClose={() => setAdding(false)} />
       )}
@@ -152,41 +134,35 @@ export function EmbeddingsCard({ spec, status, onChange }: SchemaProps & { statu
 }
 
 function AddDialog({ spec, models, onChange, onClose }: SchemaProps & { models: string[]; onClose(): void }) {
-  const formId = useId();
   const [name, setName] = useState("");
   const [model, setModel] = useState(models[0]!);
   const [fields, setFields] = useState(embeddedFields(spec).join(", "));
-  const add = useAction(async (event: Event) => {
-    event.preventDefault();
+  const add = useAction(async () => {
     await client()
       .collection(spec.name)
       .update({ add_vectors: { [name.trim()]: { embedding: toEmbedding(model, fields) } } });
     onChange();
     onClose();
   });
-  const footer = (
-    <>
-      <Button onClick={onClose}>Cancel</Button>
-      <Button type="submit" form={formId} variant="primary" busy={add.isRunning}>
-        Add
-      </Button>
-    </>
-  );
   return (
-    <Dialog title="New embedding" onClose={onClose} footer={footer}>
-      <form id={formId} class="stack" onSubmit={add.run}>
-        <p>The cluster embeds all existing records in the background, and new ones with each write.</p>
-        <Field label="Vector name">
-          <Input required autofocus value={name} onValue={setName} />
-        </Field>
-        <Field label="Model" hint="The first use of a local model can wait for its download.">
-          <Select options={models} value={model} onValue={setModel} />
-        </Field>
-        <Field label="Text fields" hint="Separated by commas.">
-          <Input required placeholder="title, body" value={fields} onValue={setFields} />
-        </Field>
-        <ErrorNotice error={add.error} />
-      </form>
-    </Dialog>
+    <ActionDialog title="New embedding" verb="Add" action={add} onClose={onClose}>
+      <p>The cluster embeds all existing records in the background, and new ones with each write.</p>
+      <Input label="Vector name" required autofocus value={name} onValue={setName} />
+      <Select
+        label="Model"
+        hint="The first use of a local model can wait for its download."
+        options={models}
+        value={model}
+        onValue={setModel}
+      />
+      <Input
+        label="Text fields"
+        hint="Separated by commas."
+        required
+        placeholder="title, body"
+        value={fields}
+        onValue={setFields}
+      />
+    </ActionDialog>
   );
 }

@@ -4,7 +4,7 @@ import type { v1 } from "flotilla-db";
 import { Trash2 } from "lucide-preact";
 import { useState } from "preact/hooks";
 
-import { client, href, navigate } from "../../app";
+import { client, href, navigate, partitionHref, useRight } from "../../app";
 import {
   Badge,
   Button,
@@ -21,33 +21,23 @@ import {
   sentence,
   Stat,
   Stats,
-  Table,
+  TableCard,
   toast,
 } from "../../ui";
 import { DeleteDialog } from "./delete-dialog";
 import { EmbeddingsCard } from "./embeddings-card";
-import { useRight } from "./rights";
 import { own } from "./values";
 
 type VectorRow = v1.VectorParams & { name: string; status?: v1.VectorStatus };
 
 const VECTOR_COLUMNS: Column<VectorRow>[] = [
-  { id: "name", header: "Name", cell: ({ name }) => <span class="mono">{name}</span> },
-  { id: "recall", header: "Measured recall", cell: ({ status }) => <MeasuredRecall status={status} /> },
+  { header: "Name", cell: ({ name }) => <span class="mono">{name}</span> },
+  { header: "Measured recall", cell: ({ status }) => <MeasuredRecall status={status} /> },
+  { header: "Target", cell: ({ status }) => status?.recall && formatPercent(Number(status.recall.target)) },
+  { header: "Shape", cell: ({ kind, dims, datatype }) => (dims ? `${kind}, ${dims} × ${datatype}` : kind) },
+  { header: "Distance", cell: ({ distance }) => distance },
+  { header: "Index", cell: describeIndex },
   {
-    id: "target",
-    header: "Target",
-    cell: ({ status }) => status?.recall && formatPercent(Number(status.recall.target)),
-  },
-  {
-    id: "shape",
-    header: "Shape",
-    cell: ({ kind, dims, datatype }) => (dims ? `${kind}, ${dims} × ${datatype}` : kind),
-  },
-  { id: "distance", header: "Distance", cell: ({ distance }) => distance },
-  { id: "index", header: "Index", cell: describeIndex },
-  {
-    id: "size",
     header: "Index size",
     numeric: true,
     cell: ({ status }) =>
@@ -59,20 +49,12 @@ const VECTOR_COLUMNS: Column<VectorRow>[] = [
 
 const PARTITION_COLUMNS: Column<v1.PartitionIndexing>[] = [
   {
-    id: "id",
     header: "Partition",
-    cell: ({ partition }) => <a href={href(`/partitions/${partition}`)}>Partition {String(partition)}</a>,
+    cell: ({ partition }) => <a href={partitionHref(partition)}>Partition {String(partition)}</a>,
   },
-  { id: "records", header: "Records", numeric: true, cell: ({ records }) => formatCount(records) },
+  { header: "Records", numeric: true, cell: ({ records }) => formatCount(records) },
+  { header: "Pending vectors", numeric: true, wide: true, cell: (row) => formatCount(row.waiting_vectors) },
   {
-    id: "waiting",
-    header: "Pending vectors",
-    numeric: true,
-    wide: true,
-    cell: (row) => formatCount(row.waiting_vectors),
-  },
-  {
-    id: "progress",
     header: "Indexed",
     cell: ({ partition, progress }) => (
       <div class="schema-progress">
@@ -172,47 +154,40 @@ export function SchemaTab({
         <Stat label="Indexed" value={formatPercent(Number(status.index_progress))} hint={indexHint(status)} />
       </Stats>
       {vectors.length > 0 && (
-        <Card
-          flush
-          title="Vectors"
+        <TableCard
+          label="Vectors"
           description="Recall is the share of the nearest records that a search returns. The server measures it on a sample of your searches."
-        >
-          <Table label="Vectors" rows={vectors} rowKey={({ name }) => name} columns={VECTOR_COLUMNS} />
-        </Card>
+          rows={vectors}
+          columns={VECTOR_COLUMNS}
+        />
       )}
       <EmbeddingsCard spec={spec} status={status} onChange={onChange} />
       <div class="columns schema-columns">
-        <Card flush title="Indexed fields">
-          <Table
-            label="Indexed fields"
-            rows={Object.keys(spec.fields)}
-            rowKey={(path) => path}
-            empty="The collection declares no fields, so filters read the payloads."
-            columns={[
-              { id: "path", header: "Field", cell: (path) => <span class="mono">{path}</span> },
-              {
-                id: "type",
-                header: "Type",
-                cell: (path) => (
-                  <>
-                    <Badge>{spec.fields[path]}</Badge>{" "}
-                    <span class="muted small">{fieldOptions(spec, path)}</span>
-                  </>
-                ),
-              },
-            ]}
-          />
-        </Card>
+        <TableCard
+          label="Indexed fields"
+          rows={Object.keys(spec.fields)}
+          empty="The collection declares no fields, so filters read the payloads."
+          columns={[
+            { header: "Field", cell: (path) => <span class="mono">{path}</span> },
+            {
+              header: "Type",
+              cell: (path) => (
+                <>
+                  <Badge>{spec.fields[path]}</Badge>{" "}
+                  <span class="muted small">{fieldOptions(spec, path)}</span>
+                </>
+              ),
+            },
+          ]}
+        />
         <div class="stack">
-          <Card flush title="Index progress">
-            <Table
-              label="Index progress"
-              rows={status.indexing}
-              rowKey={({ partition }) => partition}
-              columns={PARTITION_COLUMNS}
-              pageSize={10}
-            />
-          </Card>
+          <TableCard
+            label="Index progress"
+            rows={status.indexing}
+            rowKey={({ partition }) => partition}
+            columns={PARTITION_COLUMNS}
+            pageSize={10}
+          />
           <Card
             title="Settings"
             actions={

@@ -1,6 +1,8 @@
 // Reads and formats the values of records. A preview reads only the start of texts and lists.
 
-import { RawJson, stringifyJson } from "flotilla-db";
+import { RawJson, stringifyJson, type v1 } from "flotilla-db";
+
+import { truncate } from "../../ui/format";
 
 export type Fields = Record<string, unknown>;
 
@@ -83,13 +85,17 @@ export function addPaths(known: string[], payloads: Fields[]): string[] {
   return [...paths];
 }
 
+/** Formats a key as an element of a list in the search form. */
+export function keyText(key: v1.Key): string {
+  return /^[^\s,"]+$/.test(String(key)) ? String(key) : JSON.stringify(key);
+}
+
 /** Returns the start of a value. A text has no quotes, unless it is empty or within a list or map. */
 export function previewText(value: unknown, charsMax = 120): string {
   if (value === undefined) {
     return "";
   }
-  const text = typeof value === "string" && value !== "" ? value : jsonStart(value, charsMax);
-  return text.length > charsMax ? `${text.slice(0, charsMax).replace(/[\ud800-\udbff]$/, "")}…` : text;
+  return truncate(typeof value === "string" && value !== "" ? value : jsonStart(value, charsMax), charsMax);
 }
 
 /** The result is either complete or longer than `chars`. */

@@ -2,48 +2,46 @@
 
 import "./map.css";
 
+import type { v1 } from "flotilla-db";
 import { ChartScatter, Shuffle } from "lucide-preact";
 
 import { useParam } from "../../app";
 import {
   Button,
   Card,
+  EmptyCard,
   EmptyState,
   ErrorNotice,
   formatCount,
-  Notice,
   plural,
   Progress,
-  Prose,
   Select,
-  sentence,
+  Warnings,
 } from "../../ui";
-import type { CollectionProps } from "../collections/collection-page";
 import { FilterInput } from "../collections/filter/filter-input";
 import { isFilterError } from "../collections/filter/text";
-import { vectorNames } from "../search/request";
+import { vectorNames } from "../collections/schema";
 import { MapView } from "./map-view";
 import { useMap } from "./use-map";
 
 const SIZES = [1_000, 5_000, 10_000, 20_000];
 const SIZE_DEFAULT = 5_000;
 
+type MapProps = { name: string; info: v1.GetCollectionResponse };
 type MapJob = ReturnType<typeof useMap>;
 
-export function MapTab(props: CollectionProps) {
+export function MapTab(props: MapProps) {
   if (vectorNames(props.info.collection!.spec!).length > 0) {
     return <VectorMap {...props} />;
   }
   return (
-    <Card>
-      <EmptyState icon={ChartScatter} title="This collection has no vectors">
-        The map places records with similar vectors near each other.
-      </EmptyState>
-    </Card>
+    <EmptyCard icon={ChartScatter} title="This collection has no vectors">
+      The map places records with similar vectors near each other.
+    </EmptyCard>
   );
 }
 
-function VectorMap({ name, info }: CollectionProps) {
+function VectorMap({ name, info }: MapProps) {
   const spec = info.collection!.spec!;
   const vectors = vectorNames(spec);
   const [vectorText, setVector] = useParam("using");
@@ -73,11 +71,7 @@ function VectorMap({ name, info }: CollectionProps) {
         </Button>
       </div>
       {!isFilterError(error) && <ErrorNotice error={error} onRetry={job.restart} />}
-      {sample?.warnings.map((warning) => (
-        <Notice tone="warning">
-          <Prose text={sentence(warning)} />
-        </Notice>
-      ))}
+      <Warnings warnings={sample?.warnings} />
       <Card
         flush
         class="map"

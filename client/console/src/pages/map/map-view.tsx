@@ -5,14 +5,14 @@ import { Table2 } from "lucide-preact";
 import { useMemo, useState } from "preact/hooks";
 
 import { useCall, useDebounced, useParam } from "../../app";
-import { Button, ErrorNotice, Field, formatCount, Loading, plural, Select, Swatch, truncate } from "../../ui";
+import { Button, ErrorNotice, formatCount, Loading, plural, Select, Swatch, truncate } from "../../ui";
 import { RecordDrawer } from "../collections/records/record-drawer";
 import { showSelection } from "../collections/records/selection";
+import { textFields } from "../collections/schema";
 import { addPaths, previewText, valueAt } from "../collections/values";
-import { textFields } from "../search/request";
 import { CATEGORIES_MAX, formatValue, type Group, groupPoints } from "./groups";
 import type { Layout } from "./projection";
-import { Scatter } from "./scatter";
+import { Scatter, type SelectionProps } from "./scatter";
 import { useValues } from "./use-map";
 
 const PROBE_RECORDS = 20;
@@ -72,9 +72,7 @@ export function MapView({ spec, keys, layout }: { spec: v1.CollectionSpec; keys:
         )}
       />
       <div class="map-panel stack">
-        <Field label="Color by">
-          <Select value={choice} onValue={setChoice} options={options} />
-        </Field>
+        <Select label="Color by" value={choice} onValue={setChoice} options={options} />
         <ErrorNotice error={values.error} onRetry={values.reload} />
         {values.isLoading ? (
           <Loading />
@@ -113,15 +111,7 @@ export function MapView({ spec, keys, layout }: { spec: v1.CollectionSpec; keys:
   );
 }
 
-function Legend({
-  groups,
-  selected,
-  onSelect,
-}: {
-  groups: Group[];
-  selected: Set<number>;
-  onSelect(points: Set<number>): void;
-}) {
+function Legend({ groups, selected, onSelect }: SelectionProps) {
   const isSelected = (group: Group) => group.points.every((point) => selected.has(point));
 
   function toggle(group: Group) {

@@ -26,11 +26,14 @@ const HOVER_RADIUS_PX = 12;
 const BRUSH_RADIUS_PX = 48;
 const DRAG_STEP_PX = 4;
 
-interface ScatterProps {
-  layout: Layout;
+export interface SelectionProps {
   groups: Group[];
   selected: Set<number>;
   onSelect(points: Set<number>): void;
+}
+
+interface ScatterProps extends SelectionProps {
+  layout: Layout;
   onOpen(point: number): void;
   describe(point: number): ComponentChildren;
 }

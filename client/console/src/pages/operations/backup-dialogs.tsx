@@ -1,12 +1,10 @@
 import type { RequestOf, v1 } from "flotilla-db";
-import type { ComponentChildren } from "preact";
-import { useId, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 
 import { client, useCall, useDebounced, useLoad } from "../../app";
 import {
   Card,
   type Column,
-  Field,
   formatBytes,
   formatCount,
   formatTime,
@@ -18,19 +16,15 @@ import {
   toast,
   truncate,
 } from "../../ui";
-import { PlanDialog, PlanWarnings } from "./plan-dialog";
+import { type OperationProps, PlanDialog, PlanWarnings } from "./plan-dialog";
 
 /** A plan reads the repository and asks each partition. */
 const TIMEOUT_MS = 120_000;
 const TYPING_PAUSE_MS = 500;
 
-interface JobDialogProps<M extends "backups/create" | "backups/restore"> {
-  title: string;
-  startLabel: string;
+interface JobDialogProps<M extends "backups/create" | "backups/restore"> extends OperationProps {
   method: M;
   request: RequestOf<M>;
-  children: ComponentChildren;
-  onClose(): void;
 }
 
 function JobDialog({
@@ -64,10 +58,10 @@ function JobDialog({
 }
 
 const PLAN_COLUMNS: Column<v1.PlannedCollection>[] = [
-  { id: "name", header: "Collection", cell: ({ name }) => truncate(name, 50) },
-  { id: "partitions", header: "Partitions", cell: ({ partitions }) => partitions, numeric: true, wide: true },
-  { id: "records", header: "Records", cell: ({ records }) => formatCount(records), numeric: true },
-  { id: "bytes", header: "Size", cell: ({ bytes }) => formatBytes(bytes), numeric: true },
+  { header: "Collection", cell: ({ name }) => truncate(name, 50) },
+  { header: "Partitions", cell: ({ partitions }) => partitions, numeric: true, wide: true },
+  { header: "Records", cell: ({ records }) => formatCount(records), numeric: true },
+  { header: "Size", cell: ({ bytes }) => formatBytes(bytes), numeric: true },
 ];
 
 function JobPlan({ collections, collection_count, records, bytes, transfer_bytes, warnings }: v1.BackupPlan) {
@@ -86,7 +80,6 @@ function JobPlan({ collections, collection_count, records, bytes, transfer_bytes
         <Table
           label="Planned collections"
           rows={collections}
-          rowKey={({ name }) => name}
           columns={PLAN_COLUMNS}
           pageSize={8}
           empty="There are no collections."
@@ -106,17 +99,15 @@ function splitNames(text: string): string[] {
 }
 
 function CollectionsField(props: { value: string; onValue(value: string): void; suggestions: string[] }) {
-  const listId = useId();
   const prefix = props.value.replace(LAST_NAME, "");
   return (
-    <Field label="Collections" hint="Separate the names by commas.">
-      <Input placeholder="All collections" list={listId} value={props.value} onValue={props.onValue} />
-      <datalist id={listId}>
-        {props.suggestions.map((name) => (
-          <option key={name} value={prefix + name} />
-        ))}
-      </datalist>
-    </Field>
+    <Input
+      {...props}
+      label="Collections"
+      hint="Separate the names by commas."
+      placeholder="All collections"
+      suggestions={props.suggestions.map((name) => prefix + name)}
+    />
   );
 }
 
@@ -127,8 +118,7 @@ export function BackupDialog({ onClose }: { onClose(): void }) {
   const suggestions = matches.data?.collections.map(({ spec }) => spec!.name) ?? [];
   return (
     <JobDialog
-      title="Back up"
-      startLabel="Back up"
+      verb="Back up"
       method="backups/create"
       request={{ collections: splitNames(text) }}
       onClose={onClose}
@@ -148,26 +138,20 @@ export function RestoreDialog({ backup, onClose }: { backup: v1.StoredBackup; on
   const isSingle = collections.length === 1;
   const request = { backup: backup.id, collections, name: isSingle ? name.trim() : "" };
   return (
-    <JobDialog
-      title="Restore"
-      startLabel="Restore"
-      method="backups/restore"
-      request={request}
-      onClose={onClose}
-    >
+    <JobDialog verb="Restore" method="backups/restore" request={request} onClose={onClose}>
       <p class="muted">
         Creates collections from the backup of {formatTime(backup.time_ms)}. A restore never changes an
         existing collection.
       </p>
       <CollectionsField value={text} onValue={setText} suggestions={backup.collections} />
-      <Field label="New name" hint="Restores a single collection beside its original.">
-        <Input
-          placeholder="Original name"
-          disabled={!isSingle}
-          value={isSingle ? name : ""}
-          onValue={setName}
-        />
-      </Field>
+      <Input
+        label="New name"
+        hint="Restores a single collection beside its original."
+        placeholder="Original name"
+        disabled={!isSingle}
+        value={isSingle ? name : ""}
+        onValue={setName}
+      />
     </JobDialog>
   );
 }

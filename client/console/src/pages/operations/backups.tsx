@@ -5,8 +5,9 @@ import { Archive, Lock, RefreshCw } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { useEffect, useState } from "preact/hooks";
 
-import { useCall } from "../../app";
+import { useCall, useClusterRight } from "../../app";
 import {
+  actionsColumn,
   Badge,
   Button,
   Card,
@@ -16,6 +17,7 @@ import {
   formatCaller,
   formatCount,
   formatDuration,
+  formatSchedule,
   formatTime,
   IconButton,
   Loaded,
@@ -27,10 +29,8 @@ import {
   Table,
   truncate,
 } from "../../ui";
-import { ACTIONS_COLUMN } from "./actions-column";
 import { BackupDialog, RestoreDialog } from "./backup-dialogs";
 import { listNodes } from "./move-dialogs";
-import { useClusterRight } from "./rights";
 
 const PAGE_SIZE = 10;
 
@@ -89,7 +89,7 @@ function Repository() {
           label="Backups"
           rows={backups}
           rowKey={({ id }) => id}
-          columns={[...BACKUP_COLUMNS, { ...ACTIONS_COLUMN, cell: renderRestore }]}
+          columns={[...BACKUP_COLUMNS, actionsColumn(renderRestore)]}
           empty="No backups yet."
         />
         {(total > PAGE_SIZE || cursors.length > 0) && (
@@ -147,10 +147,7 @@ function describeRepository({
   is_continuous,
   interval_seconds,
 }: v1.BackupRepository): string {
-  const schedule = interval_seconds
-    ? `every ${formatDuration(Number(interval_seconds) * 1_000)}`
-    : "no schedule";
-  return [url, is_encrypted && "encrypted", schedule, is_continuous && "continuous"]
+  return [url, is_encrypted && "encrypted", formatSchedule(interval_seconds), is_continuous && "continuous"]
     .filter(Boolean)
     .join(" · ");
 }
@@ -163,7 +160,6 @@ function listCollections(names: string[], count = names.length): string {
 
 const BACKUP_COLUMNS: Column<v1.StoredBackup>[] = [
   {
-    id: "time",
     header: "Created",
     cell: ({ error, time_ms, omitted_count }) => (
       <>
@@ -175,21 +171,14 @@ const BACKUP_COLUMNS: Column<v1.StoredBackup>[] = [
       </>
     ),
   },
-  { id: "id", header: "Id", cell: ({ id }) => <span class="mono">{id}</span>, wide: true },
+  { header: "Id", cell: ({ id }) => <span class="mono">{id}</span>, wide: true },
   {
-    id: "collections",
     header: "Collections",
     cell: (backup) => listCollections(backup.collections, backup.collection_count),
     wide: true,
   },
-  {
-    id: "records",
-    header: "Records",
-    cell: ({ records }) => formatCount(records),
-    numeric: true,
-    wide: true,
-  },
-  { id: "bytes", header: "Size", cell: ({ bytes }) => formatBytes(bytes), numeric: true, wide: true },
+  { header: "Records", cell: ({ records }) => formatCount(records), numeric: true, wide: true },
+  { header: "Size", cell: ({ bytes }) => formatBytes(bytes), numeric: true, wide: true },
 ];
 
 function JobState({ state, kind, done_bytes, total_bytes, error, warnings }: v1.BackupJob) {
@@ -213,20 +202,18 @@ function JobState({ state, kind, done_bytes, total_bytes, error, warnings }: v1.
 }
 
 const JOB_COLUMNS: Column<v1.BackupJob>[] = [
-  { id: "kind", header: "Job", cell: ({ kind }) => sentence(kind) },
-  { id: "state", header: "State", cell: JobState },
-  { id: "collections", header: "Collections", cell: (job) => listCollections(job.collections) || "All" },
-  { id: "started", header: "Started", cell: (job) => formatTime(job.started_ms), wide: true },
-  { id: "caller", header: "By", cell: (job) => formatCaller(job.caller) || "–", wide: true },
+  { header: "Job", cell: ({ kind }) => sentence(kind) },
+  { header: "State", cell: JobState },
+  { header: "Collections", cell: (job) => listCollections(job.collections) || "All" },
+  { header: "Started", cell: (job) => formatTime(job.started_ms), wide: true },
+  { header: "By", cell: (job) => formatCaller(job.caller) || "–", wide: true },
   {
-    id: "records",
     header: "Records",
     cell: (job) => (job.state === "succeeded" ? formatCount(job.records) : "–"),
     numeric: true,
     wide: true,
   },
   {
-    id: "duration",
     header: "Duration",
     cell: (job) => (job.finished_ms ? formatDuration(Number(job.finished_ms) - Number(job.started_ms)) : "–"),
     numeric: true,
@@ -240,14 +227,7 @@ function JobTable({ jobs, silent_nodes }: v1.BackupJobsResponse) {
       {silent_nodes.length > 0 && (
         <Notice tone="warning">No response from {listNodes(silent_nodes)}, so jobs can be missing.</Notice>
       )}
-      <Table
-        label="Jobs"
-        rows={jobs}
-        rowKey={({ id }) => id}
-        columns={JOB_COLUMNS}
-        pageSize={5}
-        empty="No recent jobs."
-      />
+      <Table label="Jobs" rows={jobs} columns={JOB_COLUMNS} pageSize={5} empty="No recent jobs." />
     </>
   );
 }

@@ -1,14 +1,12 @@
 // The operations that move replicas between nodes.
 
 import { stringifyJson, type v1 } from "flotilla-db";
-import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 
 import { client, useCall, useDebounced } from "../../app";
 import {
   Card,
   CodeBlock,
-  Field,
   formatBytes,
   formatCount,
   formatDuration,
@@ -22,7 +20,7 @@ import {
   toast,
 } from "../../ui";
 import { PLANNED_MOVE_COLUMNS } from "../ring/moves";
-import { PlanDialog, PlanWarnings } from "./plan-dialog";
+import { type OperationProps, PlanDialog, PlanWarnings } from "./plan-dialog";
 
 const NODES_MAX = 1_000;
 
@@ -59,15 +57,10 @@ function hasEffect(goal: v1.PlanRequest, { scale, moves }: v1.PlanResponse): boo
   return !goal.rebalance || moves.length > 0;
 }
 
-interface GoalDialogProps {
-  title: string;
-  startLabel: string;
+interface GoalDialogProps extends OperationProps {
   goal: v1.PlanRequest;
   /** False while the input is invalid or changing. */
   isComplete?: boolean;
-  isIrreversible?: boolean;
-  children: ComponentChildren;
-  onClose(): void;
 }
 
 function GoalDialog({ goal, isComplete, ...rest }: GoalDialogProps) {
@@ -112,7 +105,6 @@ function MovePlan({ moves, bytes, seconds, warnings, is_impossible, scale }: v1.
         <Table
           label="Planned moves"
           rows={moves}
-          rowKey={(_, index) => index}
           columns={PLANNED_MOVE_COLUMNS}
           pageSize={8}
           empty="No replica has to move."
@@ -128,39 +120,22 @@ export function listNodes(ids: v1.Int64[]): string {
 
 export function RebalanceDialog({ onClose }: { onClose(): void }) {
   return (
-    <GoalDialog title="Rebalance" startLabel="Rebalance" goal={{ rebalance: {} }} onClose={onClose}>
+    <GoalDialog verb="Rebalance" goal={{ rebalance: {} }} onClose={onClose}>
       <p class="muted">Spreads the replicas evenly over the active nodes. Reads and writes continue.</p>
     </GoalDialog>
   );
 }
 
-export function DrainDialog({ node, onClose }: { node: v1.Int64; onClose(): void }) {
+export function NodeDialog(props: { verb: "Drain" | "Remove"; node: v1.Int64; onClose(): void }) {
+  const { verb, node, onClose } = props;
+  const goal = verb === "Drain" ? { drain: node } : { remove: node };
   return (
-    <GoalDialog
-      title={`Drain node ${node}`}
-      startLabel="Drain"
-      goal={{ drain: node }}
-      isIrreversible
-      onClose={onClose}
-    >
+    <GoalDialog title={`${verb} node ${node}`} verb={verb} goal={goal} isIrreversible onClose={onClose}>
       <p class="muted">
-        Moves all replicas to other nodes. Reads and writes continue. You cannot reactivate a drained node:
-        you can only remove it.
+        {verb === "Drain"
+          ? "Moves all replicas to other nodes. Reads and writes continue. You cannot reactivate a drained node: you can only remove it."
+          : "Removes the node from the cluster. If its process still runs, it exits."}
       </p>
-    </GoalDialog>
-  );
-}
-
-export function RemoveDialog({ node, onClose }: { node: v1.Int64; onClose(): void }) {
-  return (
-    <GoalDialog
-      title={`Remove node ${node}`}
-      startLabel="Remove"
-      goal={{ remove: node }}
-      isIrreversible
-      onClose={onClose}
-    >
-      <p class="muted">Removes the node from the cluster. If its process still runs, it exits.</p>
     </GoalDialog>
   );
 }
@@ -179,8 +154,7 @@ export function ScaleDialog({ nodes, onClose }: { nodes: v1.Node[]; onClose(): v
     : "";
   return (
     <GoalDialog
-      title="Scale"
-      startLabel="Scale"
+      verb="Scale"
       goal={{ scale: target }}
       isComplete={isValid && isSettled && !isGrowth && target !== activeCount}
       onClose={onClose}
@@ -196,13 +170,16 @@ export function ScaleDialog({ nodes, onClose }: { nodes: v1.Node[]; onClose(): v
           {sentence(status.operator_note)}
         </Notice>
       )}
-      <Field
+      <Input
         label="Shard nodes"
         hint={`Active: ${activeCount}. ${advice}`}
         error={!isValid && `Enter a whole number from 1 to ${formatCount(NODES_MAX)}.`}
-      >
-        <Input type="number" min={1} max={NODES_MAX} value={text} onValue={setText} />
-      </Field>
+        type="number"
+        min={1}
+        max={NODES_MAX}
+        value={text}
+        onValue={setText}
+      />
       {isGrowth && <GrowthSteps nodes={shardNodes} count={target - shardNodes.length} />}
     </GoalDialog>
   );

@@ -6,12 +6,12 @@ import { Pause, Play, Scale, Scaling } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 
-import { client, useAction, useCall } from "../../app";
+import { client, useAction, useCall, useClusterRight } from "../../app";
 import {
+  ActionDialog,
+  actionsColumn,
   Button,
-  Card,
   type Column,
-  Dialog,
   ErrorNotice,
   formatBytes,
   formatCount,
@@ -19,15 +19,13 @@ import {
   Notice,
   PageHeader,
   plural,
-  Table,
+  TableCard,
   toast,
 } from "../../ui";
 import { isOpen, MovesCard, openMoveCount } from "../ring/moves";
 import { nodeAddress, NodeName, NodeState } from "../ring/nodes";
-import { ACTIONS_COLUMN } from "./actions-column";
 import { Backups } from "./backups";
-import { DrainDialog, listNodes, RebalanceDialog, RemoveDialog, ScaleDialog } from "./move-dialogs";
-import { useClusterRight } from "./rights";
+import { listNodes, NodeDialog, RebalanceDialog, ScaleDialog } from "./move-dialogs";
 
 const POLL_MS = 2_000;
 
@@ -92,19 +90,13 @@ interface SectionProps {
 }
 
 const NODE_COLUMNS: Column<v1.NodeSummary>[] = [
-  { id: "node", header: "Node", cell: ({ node }) => <NodeName id={node!.id} /> },
-  { id: "state", header: "State", cell: NodeState },
+  { header: "Node", cell: ({ node }) => <NodeName id={node!.id} /> },
+  { header: "State", cell: NodeState },
+  { header: "Address", cell: ({ node }) => <span class="muted">{nodeAddress(node!)}</span>, wide: true },
+  { header: "Zone", cell: ({ node }) => node!.zone || "–", wide: true },
+  { header: "Ordinal", cell: ({ node }) => node!.ordinal ?? "–", numeric: true, wide: true },
+  { header: "Replicas", cell: (row) => formatCount(row.replicas), numeric: true, wide: true },
   {
-    id: "address",
-    header: "Address",
-    cell: ({ node }) => <span class="muted">{nodeAddress(node!)}</span>,
-    wide: true,
-  },
-  { id: "zone", header: "Zone", cell: ({ node }) => node!.zone || "–", wide: true },
-  { id: "ordinal", header: "Ordinal", cell: ({ node }) => node!.ordinal ?? "–", numeric: true, wide: true },
-  { id: "replicas", header: "Replicas", cell: (row) => formatCount(row.replicas), numeric: true, wide: true },
-  {
-    id: "free",
     header: "Free disk",
     cell: ({ resources }) => (resources ? formatBytes(resources.disk_free_bytes) : "–"),
     numeric: true,
@@ -125,13 +117,12 @@ function Nodes({ summary, isAdmin, onChange }: SectionProps) {
     const { id, role, state } = node!;
     const isRemovable = role === "replica" || (state === "draining" && !replicas);
     const label = isRemovable ? "Remove" : "Drain";
-    const NodeDialog = isRemovable ? RemoveDialog : DrainDialog;
     return (
       <Button
         small
         disabled={!isAdmin || nodes.length === 1}
         aria-label={`${label} node ${id}`}
-        onClick={() => setDialog(<NodeDialog node={id} onClose={close} />)}
+        onClick={() => setDialog(<NodeDialog verb={label} node={id} onClose={close} />)}
       >
         {label}
       </Button>
@@ -156,15 +147,15 @@ function Nodes({ summary, isAdmin, onChange }: SectionProps) {
     nodes.length === 1 ? "A drain requires further nodes." : "Drain a node before you remove it.";
   return (
     <>
-      <Card title="Nodes" description={description} actions={actions} flush>
-        <Table
-          label="Nodes"
-          rows={summary.nodes}
-          rowKey={({ node }) => node!.id}
-          columns={[...NODE_COLUMNS, { ...ACTIONS_COLUMN, cell: renderAction }]}
-          pageSize={20}
-        />
-      </Card>
+      <TableCard
+        label="Nodes"
+        description={description}
+        actions={actions}
+        rows={summary.nodes}
+        rowKey={({ node }) => node!.id}
+        columns={[...NODE_COLUMNS, actionsColumn(renderAction)]}
+        pageSize={20}
+      />
       {dialog}
     </>
   );
@@ -213,12 +204,7 @@ function Moves({ summary, isAdmin, onChange }: SectionProps) {
   );
   return (
     <>
-      <MovesCard
-        summary={summary}
-        pageSize={8}
-        actions={actions}
-        columns={[{ ...ACTIONS_COLUMN, cell: renderAbort }]}
-      >
+      <MovesCard summary={summary} pageSize={8} actions={actions} columns={[actionsColumn(renderAbort)]}>
         <ErrorNotice error={toggle.error} />
       </MovesCard>
       {moveToAbort !== undefined && <AbortDialog move={moveToAbort} onClose={close} />}
@@ -229,18 +215,15 @@ function Moves({ summary, isAdmin, onChange }: SectionProps) {
 /** The id 0 selects all moves. */
 function AbortDialog({ move, onClose }: { move: v1.Int64; onClose(): void }) {
   const abort = useAction(() => client().call("cluster/control", { control: "abort", move }).then(onClose));
-  const footer = (
-    <>
-      <Button onClick={onClose}>Cancel</Button>
-      <Button variant="danger" busy={abort.isRunning} onClick={abort.run}>
-        Abort
-      </Button>
-    </>
-  );
   return (
-    <Dialog title={move ? "Abort this move" : "Abort all moves"} onClose={onClose} footer={footer}>
+    <ActionDialog
+      title={move ? "Abort this move" : "Abort all moves"}
+      onClose={onClose}
+      verb="Abort"
+      variant="danger"
+      action={abort}
+    >
       <p>The data stays at its source. The cluster plans a move again if scaling or healing requires it.</p>
-      <ErrorNotice error={abort.error} />
-    </Dialog>
+    </ActionDialog>
   );
 }

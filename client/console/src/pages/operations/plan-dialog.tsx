@@ -6,18 +6,22 @@ import { Button, Dialog, ErrorNotice, formatCount, Loaded, Notice, sentence } fr
 
 const WARNINGS_MAX = 5;
 
-interface PlanDialogProps<P> {
-  title: string;
+export interface OperationProps {
+  /** The label of the button that starts the operation, and the default title. */
+  verb: string;
+  title?: string;
   /** The explanation and the inputs above the plan. */
   children: ComponentChildren;
+  isIrreversible?: boolean;
+  onClose(): void;
+}
+
+interface PlanDialogProps<P> extends OperationProps {
   /** Must have no data while the inputs differ from those of the plan. */
   plan: Load<P>;
   renderPlan(plan: P): ComponentChildren;
   canStart(plan: P): boolean;
-  startLabel: string;
-  isIrreversible?: boolean;
   start(plan: P): Promise<void>;
-  onClose(): void;
 }
 
 /** Shows the plan of an operation. The operation can start only while its plan is visible. */
@@ -44,12 +48,12 @@ export function PlanDialog<P>(props: PlanDialogProps<P>) {
         busy={start.isRunning || plan.isLoading}
         onClick={() => start.run(plan.data!)}
       >
-        {props.startLabel}
+        {props.verb}
       </Button>
     </>
   );
   return (
-    <Dialog title={props.title} class="operations-dialog" onClose={onClose} footer={footer}>
+    <Dialog title={props.title ?? props.verb} class="operations-dialog" onClose={onClose} footer={footer}>
       {props.children}
       <ErrorNotice error={!plan.error && start.error} />
       <section class="stack" aria-label="Plan">

@@ -1,8 +1,8 @@
 import type { v1 } from "flotilla-db";
 import { useState } from "preact/hooks";
 
-import { collectionHref, href } from "../../app";
-import { Button, Notice, plural, sentence, Prose } from "../../ui";
+import { collectionHref, partitionHref } from "../../app";
+import { Button, Notice, plural, Prose, sentence } from "../../ui";
 
 const COLLAPSED_COUNT = 4;
 const TONES = { unspecified: "neutral", info: "info", warning: "warning", critical: "danger" } as const;
@@ -34,7 +34,7 @@ export function Attention({ notices }: { notices: v1.Notice[] }) {
 function linkToSubject({ partition, collection }: v1.Notice) {
   if (partition) {
     return (
-      <Button small href={href(`/partitions/${partition}`)}>
+      <Button small href={partitionHref(partition)}>
         Open partition {partition}
       </Button>
     );

@@ -1,28 +1,21 @@
 import type { v1 } from "flotilla-db";
 
-import { Button, Card, type Column, formatAge, formatBytes, formatCount, plural, Table } from "../../ui";
+import { Button, type Column, formatAge, formatBytes, formatCount, plural, TableCard } from "../../ui";
 import { nodeAddress, NodeName, NodeState } from "../ring/nodes";
 
 const COLUMNS: Column<v1.NodeSummary>[] = [
-  { id: "node", header: "Node", cell: ({ node }) => node && <NodeName id={node.id} /> },
-  { id: "state", header: "State", cell: NodeState },
+  { header: "Node", cell: ({ node }) => node && <NodeName id={node.id} /> },
+  { header: "State", cell: NodeState },
   {
-    id: "address",
     header: "Address",
     wide: true,
     cell: ({ node }) => (
       <span class="muted">{[nodeAddress(node!), node?.zone].filter(Boolean).join(" · ")}</span>
     ),
   },
-  { id: "replicas", header: "Replicas", numeric: true, cell: ({ replicas }) => formatCount(replicas) },
+  { header: "Replicas", numeric: true, cell: ({ replicas }) => formatCount(replicas) },
+  { header: "Leaders", numeric: true, cell: ({ status }) => formatCount(status?.leaders ?? 0) },
   {
-    id: "leaders",
-    header: "Leaders",
-    numeric: true,
-    cell: ({ status }) => formatCount(status?.leaders ?? 0),
-  },
-  {
-    id: "lag",
     header: "Lag",
     numeric: true,
     cell: ({ status, lag_entries }) => (status?.responds ? plural(lag_entries, "entry", "entries") : "–"),
@@ -47,7 +40,6 @@ function resourceColumn(
   describe: (resources: v1.NodeResources) => [value: string, note?: string],
 ): Column<v1.NodeSummary> {
   return {
-    id: header,
     header,
     numeric: true,
     cell({ resources }) {
@@ -64,22 +56,16 @@ function resourceColumn(
 export function Nodes({ summary }: { summary: v1.SummaryResponse }) {
   const columns = summary.is_limited ? COLUMNS : [...COLUMNS, ...RESOURCE_COLUMNS];
   return (
-    <Card
-      flush
-      title="Nodes"
+    <TableCard
+      label="Nodes"
       actions={
         <Button small href="#/ring">
           Open the ring
         </Button>
       }
-    >
-      <Table
-        label="Nodes"
-        rows={summary.nodes}
-        rowKey={({ node }) => node?.id ?? 0}
-        columns={columns}
-        pageSize={20}
-      />
-    </Card>
+      rows={summary.nodes}
+      columns={columns}
+      pageSize={20}
+    />
   );
 }

@@ -8,7 +8,7 @@ import { Database, Upload } from "lucide-preact";
 import { useCall } from "../../app";
 import { connection } from "../../app/session";
 import { useStore } from "../../app/store";
-import { Badge, Button, Card, EmptyState, Loaded, Notice, PageHeader } from "../../ui";
+import { Button, EmptyCard, Loaded, Notice, PageHeader, Status } from "../../ui";
 import { MovesCard } from "../ring/moves";
 import { Attention } from "./attention";
 import { Nodes } from "./nodes";
@@ -21,11 +21,7 @@ const POLL_MS = 3_000;
 export function OverviewPage() {
   const load = useCall("cluster/summary", {}, { pollMs: POLL_MS });
   const isLive = useStore(connection) === "connected" && !load.error;
-  const badge = (
-    <Badge dot tone={isLive ? "info" : "warning"}>
-      {isLive ? "Live" : "Outdated"}
-    </Badge>
-  );
+  const badge = <Status tone={isLive ? "info" : "warning"}>{isLive ? "Live" : "Outdated"}</Status>;
   return (
     <>
       <PageHeader
@@ -69,10 +65,8 @@ function FirstSteps() {
     </Button>
   );
   return (
-    <Card>
-      <EmptyState icon={Database} title="No collections yet" actions={action}>
-        Import a CSV or JSON Lines file, or run <code>flotilla collections create</code>.
-      </EmptyState>
-    </Card>
+    <EmptyCard icon={Database} title="No collections yet" actions={action}>
+      Import a CSV or JSON Lines file, or run <code>flotilla collections create</code>.
+    </EmptyCard>
   );
 }

@@ -4,8 +4,8 @@ import {
   formatAgo,
   formatBytes,
   formatCount,
-  formatDuration,
   formatPercent,
+  formatSchedule,
   plural,
   Stat,
   Stats,
@@ -63,14 +63,11 @@ function BackupStat({ summary: { backup, time_ms } }: { summary: v1.SummaryRespo
   if (!backup) {
     return <Stat label="Automatic backups" value="Off" hint={<a href="#/operations">Open backups</a>} />;
   }
-  const schedule = backup.interval_seconds
-    ? `every ${formatDuration(Number(backup.interval_seconds) * 1000)}`
-    : "no schedule";
   return (
     <Stat
       label="Last backup"
       value={backup.last_success_ms ? formatAgo(backup.last_success_ms, time_ms) : "None yet"}
-      hint={backup.has_failed ? "a recent attempt failed" : schedule}
+      hint={backup.has_failed ? "a recent attempt failed" : formatSchedule(backup.interval_seconds)}
     />
   );
 }

@@ -9,7 +9,7 @@ import {
   formatCompact,
   formatDuration,
   formatTime,
-  Table,
+  TableCard,
   TimeChart,
 } from "../../ui";
 
@@ -66,12 +66,10 @@ export function Traffic({ samples }: { samples: v1.TrafficSample[] }) {
 
 const SLOW_QUERY_COLUMNS: Column<v1.SlowQuery>[] = [
   {
-    id: "collection",
     header: "Collection",
     cell: ({ collection }) => collection && <a href={collectionHref(collection)}>{collection}</a>,
   },
   {
-    id: "operation",
     header: "Operation",
     cell: ({ operation, code }) => (
       <>
@@ -79,14 +77,10 @@ const SLOW_QUERY_COLUMNS: Column<v1.SlowQuery>[] = [
       </>
     ),
   },
-  { id: "duration", header: "Duration", numeric: true, cell: (query) => formatDuration(query.duration_ms) },
-  {
-    id: "filter",
-    header: "Filter",
-    cell: ({ filter }) => (filter ? <div class="overview-text mono">{filter}</div> : "–"),
-  },
-  { id: "plan", header: "Plan", cell: ({ plan }) => plan || "–" },
-  { id: "time", header: "Time", numeric: true, cell: (query) => formatTime(query.time_ms) },
+  { header: "Duration", numeric: true, cell: (query) => formatDuration(query.duration_ms) },
+  { header: "Filter", cell: ({ filter }) => (filter ? <div class="overview-text mono">{filter}</div> : "–") },
+  { header: "Plan", cell: ({ plan }) => plan || "–" },
+  { header: "Time", numeric: true, cell: (query) => formatTime(query.time_ms) },
 ];
 
 export function SlowQueries({ summary }: { summary: v1.SummaryResponse }) {
@@ -95,15 +89,13 @@ export function SlowQueries({ summary }: { summary: v1.SummaryResponse }) {
     ? `The latest queries that needed ${formatDuration(thresholdMs)} or more`
     : "This router records none, because log.slow_ms is 0";
   return (
-    <Card flush title="Slow queries" description={description}>
-      <Table
-        label="Slow queries"
-        rows={summary.slow_queries}
-        rowKey={(_, index) => index}
-        columns={SLOW_QUERY_COLUMNS}
-        pageSize={5}
-        empty="No slow queries."
-      />
-    </Card>
+    <TableCard
+      label="Slow queries"
+      description={description}
+      rows={summary.slow_queries}
+      columns={SLOW_QUERY_COLUMNS}
+      pageSize={5}
+      empty="No slow queries."
+    />
   );
 }

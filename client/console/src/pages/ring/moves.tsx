@@ -4,7 +4,7 @@ import type { v1 } from "flotilla-db";
 import { ArrowRight } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 
-import { href } from "../../app";
+import { partitionHref } from "../../app";
 import {
   Badge,
   Card,
@@ -39,17 +39,11 @@ function MoveRoute({ add, remove, slots, to_partition }: v1.Move) {
   if (slots.length > 0) {
     return `${plural(slots.length, "slot")} to partition ${to_partition}`;
   }
-  if (add === remove) {
+  if (add === remove || !add || !remove) {
+    const change = add ? "Add to" : "Remove from";
     return (
       <span class="ring-inline ring-route">
-        Rebuild on <NodeName id={add} />
-      </span>
-    );
-  }
-  if (!add || !remove) {
-    return (
-      <span class="ring-inline ring-route">
-        {add ? "Add to" : "Remove from"} <NodeName id={add || remove} />
+        {add === remove ? "Rebuild on" : change} <NodeName id={add || remove} />
       </span>
     );
   }
@@ -81,17 +75,16 @@ function MoveState({ id, state, progress, note }: v1.Move) {
 
 export const PLANNED_MOVE_COLUMNS: Column<v1.Move>[] = [
   {
-    id: "partition",
     header: "Partition",
     cell: ({ collection, partition }) =>
       collection ? (
-        <a href={href(`/partitions/${partition}`)}>{`${truncate(collection, 40)} / ${partition}`}</a>
+        <a href={partitionHref(partition)}>{`${truncate(collection, 40)} / ${partition}`}</a>
       ) : (
         <span class="muted">{`${partition} (deleted)`}</span>
       ),
   },
-  { id: "route", header: "Move", cell: MoveRoute },
-  { id: "bytes", header: "Size", cell: (move) => formatBytes(move.bytes), numeric: true, wide: true },
+  { header: "Move", cell: MoveRoute },
+  { header: "Size", cell: (move) => formatBytes(move.bytes), numeric: true, wide: true },
 ];
 
 interface MovesCardProps {
@@ -120,9 +113,9 @@ export function MovesCard({ summary, pageSize, actions, columns = [], children }
         pageSize={pageSize}
         empty="No replicas or slots have moved recently."
         columns={[
-          { id: "state", header: "State", cell: MoveState },
+          { header: "State", cell: MoveState },
           ...PLANNED_MOVE_COLUMNS,
-          { id: "reason", header: "Reason", cell: (move) => move.reason, wide: true },
+          { header: "Reason", cell: (move) => move.reason, wide: true },
           ...columns,
         ]}
       />

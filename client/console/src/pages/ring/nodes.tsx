@@ -1,6 +1,6 @@
 import type { v1 } from "flotilla-db";
 
-import { Badge, categoryColor, Swatch } from "../../ui";
+import { categoryColor, Status, Swatch } from "../../ui";
 
 /** Depends only on the id, so a node keeps its colour when others leave. The id 0 means no node. */
 export function nodeColor(id: v1.Int64): string {
@@ -23,22 +23,10 @@ export function nodeAddress({ address }: v1.Node): string {
 
 export function NodeState({ node, status, replicas }: v1.NodeSummary) {
   if (!status?.responds) {
-    return (
-      <Badge tone="danger" dot>
-        Down
-      </Badge>
-    );
+    return <Status tone="danger">Down</Status>;
   }
   if (node?.state === "draining") {
-    return (
-      <Badge tone="warning" dot>
-        {replicas > 0 ? "Draining" : "Drained"}
-      </Badge>
-    );
+    return <Status tone="warning">{replicas > 0 ? "Draining" : "Drained"}</Status>;
   }
-  return (
-    <Badge tone="success" dot>
-      {node?.role === "replica" ? "Read replica" : "Active"}
-    </Badge>
-  );
+  return <Status tone="success">{node?.role === "replica" ? "Read replica" : "Active"}</Status>;
 }

@@ -8,7 +8,6 @@ import {
   Button,
   Card,
   type Column,
-  Field,
   formatBytes,
   formatCount,
   formatPercent,
@@ -20,7 +19,8 @@ import {
   sentence,
   Stat,
   Stats,
-  Table,
+  Status,
+  TableCard,
   truncate,
 } from "../../ui";
 import { NodeName } from "./nodes";
@@ -96,14 +96,7 @@ function PartitionDetails({ placement, partition }: PartitionProps) {
         />
         <Stat label="Size" value={main ? formatBytes(main.stored_bytes) : "–"} hint="per replica" />
       </Stats>
-      <Card title="Replicas" flush>
-        <Table
-          label="Replicas"
-          rows={partition.replicas}
-          rowKey={({ node }) => node}
-          columns={REPLICA_COLUMNS}
-        />
-      </Card>
+      <TableCard label="Replicas" rows={partition.replicas} columns={REPLICA_COLUMNS} />
       <Segments partition={partition} />
       <Card title={spec.strategy === "range" ? "Key ranges" : "Slots"}>
         <p class="mono small muted">
@@ -141,25 +134,17 @@ function figureColumn(
   header: string,
   format: (replica: v1.ReplicaDetail) => string,
 ): Column<v1.ReplicaDetail> {
-  return {
-    id: header,
-    header,
-    numeric: true,
-    cell: (replica) => (hasFigures(replica) ? format(replica) : "–"),
-  };
+  return { header, numeric: true, cell: (replica) => (hasFigures(replica) ? format(replica) : "–") };
 }
 
 const REPLICA_COLUMNS: Column<v1.ReplicaDetail>[] = [
-  { id: "node", header: "Node", cell: ({ node }) => <NodeName id={node} /> },
-  { id: "role", header: "Role", cell: ({ role }) => sentence(role) },
+  { header: "Node", cell: ({ node }) => <NodeName id={node} /> },
+  { header: "Role", cell: ({ role }) => sentence(role) },
   {
-    id: "state",
     header: "State",
     cell: (replica) => (
       <>
-        <Badge tone={hasFigures(replica) ? "success" : "danger"} dot>
-          {sentence(replica.state)}
-        </Badge>
+        <Status tone={hasFigures(replica) ? "success" : "danger"}>{sentence(replica.state)}</Status>
         {replica.error && <p class="ring-note">{sentence(replica.error)}</p>}
         {replica.is_recall_low && <p class="ring-note">The measured recall is below its target.</p>}
       </>
@@ -175,22 +160,19 @@ const REPLICA_COLUMNS: Column<v1.ReplicaDetail>[] = [
 ];
 
 const SEGMENT_COLUMNS: Column<v1.SegmentDetail>[] = [
-  { id: "id", header: "Segment", cell: ({ id, is_sealed }) => (is_sealed ? `Segment ${id}` : "In memory") },
+  { header: "Segment", cell: ({ id, is_sealed }) => (is_sealed ? `Segment ${id}` : "In memory") },
   {
-    id: "state",
     header: "State",
     cell: ({ is_sealed }) => (is_sealed ? <Badge>Sealed</Badge> : <Badge tone="info">Growing</Badge>),
   },
   {
-    id: "records",
     header: "Records",
     cell: ({ rows, deleted }) => formatCount(Number(rows) - Number(deleted)),
     numeric: true,
   },
-  { id: "deleted", header: "Deleted", cell: ({ deleted }) => formatCount(deleted), numeric: true },
-  { id: "bytes", header: "Size", cell: ({ bytes }) => formatBytes(bytes), numeric: true },
+  { header: "Deleted", cell: ({ deleted }) => formatCount(deleted), numeric: true },
+  { header: "Size", cell: ({ bytes }) => formatBytes(bytes), numeric: true },
   {
-    id: "indexes",
     header: "Vector indexes",
     cell: ({ indexes }) =>
       Object.entries(indexes)
@@ -211,24 +193,22 @@ function Segments({ partition }: { partition: v1.PartitionDetail }) {
   const limit =
     replica.segments.length >= SEGMENTS_MAX ? ` These are the first ${formatCount(SEGMENTS_MAX)}.` : "";
   return (
-    <Card
-      title="Segments"
+    <TableCard
+      label="Segments"
       description={`Each replica has its own segments. Searches scan vectors without an index.${limit}`}
       actions={
-        <Field label="Replica" hideLabel>
-          <Select value={String(replica.node)} onValue={setChosen} options={options} />
-        </Field>
+        <Select
+          label="Replica"
+          hideLabel
+          value={String(replica.node)}
+          onValue={setChosen}
+          options={options}
+        />
       }
-      flush
-    >
-      <Table
-        label="Segments"
-        rows={replica.segments}
-        rowKey={(_, index) => index}
-        columns={SEGMENT_COLUMNS}
-        pageSize={20}
-        empty={hasFigures(replica) ? "This replica has no segments." : `This replica is ${replica.state}.`}
-      />
-    </Card>
+      rows={replica.segments}
+      columns={SEGMENT_COLUMNS}
+      pageSize={20}
+      empty={hasFigures(replica) ? "This replica has no segments." : `This replica is ${replica.state}.`}
+    />
   );
 }

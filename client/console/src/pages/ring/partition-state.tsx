@@ -1,6 +1,6 @@
 import type { v1 } from "flotilla-db";
 
-import { Badge } from "../../ui";
+import { Status } from "../../ui";
 
 export function hasFigures({ state }: v1.ReplicaDetail): boolean {
   return state === "active" || state === "idle";
@@ -17,29 +17,13 @@ export function PartitionState(props: { partition: v1.PartitionDetail; placement
   const { partitions, slot_move } = props.placement;
   const change = partitions.find((partition) => partition.id === id)?.change;
   if (!leader) {
-    return (
-      <Badge tone="danger" dot>
-        No leader
-      </Badge>
-    );
+    return <Status tone="danger">No leader</Status>;
   }
   if (replicas.some((replica) => !hasFigures(replica) && replica.node !== change?.add)) {
-    return (
-      <Badge tone="warning" dot>
-        Degraded
-      </Badge>
-    );
+    return <Status tone="warning">Degraded</Status>;
   }
   if (change || slot_move?.from === id || slot_move?.to === id) {
-    return (
-      <Badge tone="info" dot>
-        Moving
-      </Badge>
-    );
+    return <Status tone="info">Moving</Status>;
   }
-  return (
-    <Badge tone="success" dot>
-      Healthy
-    </Badge>
-  );
+  return <Status tone="success">Healthy</Status>;
 }

@@ -5,7 +5,7 @@ import { arc, pointRadial } from "d3-shape";
 import type { v1 } from "flotilla-db";
 import { useMemo, useState } from "preact/hooks";
 
-import { href, navigate } from "../../app";
+import { navigate, partitionHref } from "../../app";
 import { classes, formatCount, plural } from "../../ui";
 import { isOpen } from "./moves";
 import { nodeColor } from "./nodes";
@@ -163,7 +163,7 @@ function RingBands(props: RingChartProps & { onHover(partition: v1.Int64): void 
         class="ring-sector"
         onPointerEnter={() => onHover(id)}
         onPointerLeave={() => onHover(0)}
-        onClick={() => navigate(href(`/partitions/${id}`))}
+        onClick={() => navigate(partitionHref(id))}
       >
         {drawReplica(leader, geometry.path(slots, LEADER_BAND), leader > 0)}
         {followers.map((replica, index) =>
@@ -195,25 +195,17 @@ function RingBands(props: RingChartProps & { onHover(partition: v1.Int64): void 
   );
 }
 
+const LEGEND = { leader: "Leader", replica: "Other replica", missing: "Unavailable", move: "Move" };
+
 export function RingLegend() {
   return (
     <ul class="chart-legend ring-legend">
-      <li>
-        <span class="ring-key-leader" />
-        Leader
-      </li>
-      <li>
-        <span class="ring-key-replica" />
-        Other replica
-      </li>
-      <li>
-        <span class="ring-key-missing" />
-        Unavailable
-      </li>
-      <li>
-        <span class="ring-key-move" />
-        Move
-      </li>
+      {Object.entries(LEGEND).map(([kind, label]) => (
+        <li>
+          <span class={`ring-key-${kind}`} />
+          {label}
+        </li>
+      ))}
     </ul>
   );
 }

@@ -4,12 +4,11 @@ import type { v1 } from "flotilla-db";
 import { CircleDashed } from "lucide-preact";
 import { useEffect, useState } from "preact/hooks";
 
-import { href, navigate, useCall, useDebounced, useParam } from "../../app";
+import { href, navigate, partitionHref, useCall, useDebounced, useParam } from "../../app";
 import {
   Button,
   Card,
-  EmptyState,
-  Field,
+  EmptyCard,
   formatBytes,
   formatCount,
   Input,
@@ -18,6 +17,7 @@ import {
   Segmented,
   Select,
   Table,
+  TableCard,
 } from "../../ui";
 import { MovesCard } from "./moves";
 import { NodeName, NodeState } from "./nodes";
@@ -52,17 +52,24 @@ export function RingPage() {
   const picker = collection && (
     <>
       {isSearchable && (
-        <Field
+        <Input
           label="Find a collection"
           hideLabel
           error={names.length === 0 && "No name contains this text."}
-        >
-          <Input type="search" placeholder="Find a collection" value={search} onValue={setSearch} />
-        </Field>
+          type="search"
+          placeholder="Find a collection"
+          value={search}
+          onValue={setSearch}
+        />
       )}
-      <Field label="Collection" hideLabel class="ring-picker">
-        <Select value={collection} onValue={setCollection} options={[...new Set([...names, collection])]} />
-      </Field>
+      <Select
+        label="Collection"
+        hideLabel
+        fieldClass="ring-picker"
+        value={collection}
+        onValue={setCollection}
+        options={[...new Set([...names, collection])]}
+      />
     </>
   );
   return (
@@ -83,15 +90,13 @@ export function RingPage() {
 
 function NoCollections() {
   return (
-    <Card>
-      <EmptyState
-        icon={CircleDashed}
-        title="No collections yet"
-        actions={<Button href={href("/import")}>Import a file</Button>}
-      >
-        Each collection has its own ring.
-      </EmptyState>
-    </Card>
+    <EmptyCard
+      icon={CircleDashed}
+      title="No collections yet"
+      actions={<Button href={href("/import")}>Import a file</Button>}
+    >
+      Each collection has its own ring.
+    </EmptyCard>
   );
 }
 
@@ -126,9 +131,7 @@ function CollectionRing({ collection }: { collection: string }) {
                 {summary.data && <MovesCard summary={summary.data} pageSize={4} />}
               </div>
             </div>
-            <Card title="Partitions" flush>
-              <PartitionTable placement={placement} partitions={partitions} />
-            </Card>
+            <PartitionTable placement={placement} partitions={partitions} />
           </>
         )
       }
@@ -167,7 +170,6 @@ function NodeTable({ nodes, placement, partitions }: RingProps & { nodes: v1.Nod
       onRowClick={toggle}
       columns={[
         {
-          id: "node",
           header: "Node",
           cell: (row) => (
             <button
@@ -180,16 +182,14 @@ function NodeTable({ nodes, placement, partitions }: RingProps & { nodes: v1.Nod
             </button>
           ),
         },
-        { id: "state", header: "State", cell: NodeState },
-        { id: "zone", header: "Zone", cell: ({ node }) => node!.zone || "–", wide: true },
+        { header: "State", cell: NodeState },
+        { header: "Zone", cell: ({ node }) => node!.zone || "–", wide: true },
         {
-          id: "led",
           header: "Slots led",
           cell: ({ node }) => countSlots(({ leader }) => leader === node!.id),
           numeric: true,
         },
         {
-          id: "stored",
           header: "Slots stored",
           cell: (row) => countSlots(({ replicas }) => replicas.some(({ node }) => node === row.node!.id)),
           numeric: true,
@@ -203,41 +203,30 @@ function NodeTable({ nodes, placement, partitions }: RingProps & { nodes: v1.Nod
 function PartitionTable({ placement, partitions }: RingProps) {
   const owned = slotsByPartition(placement);
   return (
-    <Table
+    <TableCard
       label="Partitions"
       rows={partitions.map((partition) => ({ ...partition, main: mainReplica(partition) }))}
       rowKey={({ id }) => id}
       pageSize={32}
-      onRowClick={({ id }) => navigate(href(`/partitions/${id}`))}
+      onRowClick={({ id }) => navigate(partitionHref(id))}
       columns={[
+        { header: "Partition", cell: ({ id }) => <a href={partitionHref(id)}>{`Partition ${id}`}</a> },
+        { header: "State", cell: (row) => <PartitionState partition={row} placement={placement} /> },
+        { header: "Leader", cell: ({ leader }) => (leader ? <NodeName id={leader} /> : "–") },
+        { header: "Other replicas", cell: (row) => <OtherReplicas {...row} />, wide: true },
         {
-          id: "id",
-          header: "Partition",
-          cell: ({ id }) => <a href={href(`/partitions/${id}`)}>{`Partition ${id}`}</a>,
-        },
-        {
-          id: "state",
-          header: "State",
-          cell: (row) => <PartitionState partition={row} placement={placement} />,
-        },
-        { id: "leader", header: "Leader", cell: ({ leader }) => (leader ? <NodeName id={leader} /> : "–") },
-        { id: "others", header: "Other replicas", cell: (row) => <OtherReplicas {...row} />, wide: true },
-        {
-          id: "slots",
           header: "Slots",
           cell: ({ id }) => formatCount(owned.get(id)?.length ?? 0),
           numeric: true,
           wide: true,
         },
         {
-          id: "records",
           header: "Records",
           cell: ({ main }) => (main ? formatCount(main.records) : "–"),
           numeric: true,
           wide: true,
         },
         {
-          id: "size",
           header: "Size",
           cell: ({ main }) => (main ? formatBytes(main.stored_bytes) : "–"),
           numeric: true,

@@ -84,24 +84,12 @@ function Words({ words }: { words: v1.TextWord[] }) {
       <Table
         label="Weights of the words"
         rows={words}
-        rowKey={(word) => words.indexOf(word)}
         pageSize={10}
         columns={[
-          { id: "word", header: "Word", cell: (word) => word.word },
-          {
-            id: "variants",
-            header: "Variants",
-            numeric: true,
-            wide: true,
-            cell: (word) => formatCount(word.matching_words),
-          },
-          { id: "records", header: "Records", numeric: true, cell: (word) => formatCount(word.records) },
-          {
-            id: "weight",
-            header: "Weight",
-            numeric: true,
-            cell: (word) => formatNumber(Number(word.weight)),
-          },
+          { header: "Word", cell: (word) => word.word },
+          { header: "Variants", numeric: true, wide: true, cell: (word) => formatCount(word.matching_words) },
+          { header: "Records", numeric: true, cell: (word) => formatCount(word.records) },
+          { header: "Weight", numeric: true, cell: (word) => formatNumber(Number(word.weight)) },
         ]}
       />
     </div>
@@ -126,33 +114,19 @@ function Partitions({ plans }: { plans: v1.PartitionPlan[] }) {
       <Table
         label="Partitions"
         rows={plans}
-        rowKey={(plan) => plans.indexOf(plan)}
         pageSize={12}
         columns={[
-          { id: "partition", header: "Partition", cell: (plan) => String(plan.partition) },
-          { id: "method", header: "Method", cell: methodsOf },
+          { header: "Partition", cell: (plan) => String(plan.partition) },
+          { header: "Method", cell: methodsOf },
           {
-            id: "matches",
             header: "Filter matches",
             numeric: true,
             wide: true,
             cell: ({ matches }) => (matches === undefined ? "–" : formatCount(matches)),
           },
-          {
-            id: "visited",
-            header: "Visited",
-            numeric: true,
-            wide: true,
-            cell: (plan) => formatCount(plan.visited),
-          },
-          {
-            id: "wait",
-            header: "Wait",
-            numeric: true,
-            wide: true,
-            cell: (plan) => formatMicros(plan.waited_micros),
-          },
-          { id: "time", header: "Time", numeric: true, cell: time },
+          { header: "Visited", numeric: true, wide: true, cell: (plan) => formatCount(plan.visited) },
+          { header: "Wait", numeric: true, wide: true, cell: (plan) => formatMicros(plan.waited_micros) },
+          { header: "Time", numeric: true, cell: time },
         ]}
       />
     </div>

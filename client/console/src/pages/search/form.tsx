@@ -5,19 +5,11 @@ import { Shuffle } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 
 import { client, useAction, useModels } from "../../app";
-import { ErrorNotice, Field, IconButton, Input, Select } from "../../ui";
-import { derivedVectors } from "../collections/embeddings";
+import { ErrorNotice, Form, IconButton, Input, Select } from "../../ui";
 import { FilterInput } from "../collections/filter/filter-input";
-import {
-  InputError,
-  keyText,
-  LIMITS,
-  type Query,
-  type Settings,
-  textFields,
-  vectorExample,
-  vectorNames,
-} from "./request";
+import { derivedVectors, textFields, vectorNames } from "../collections/schema";
+import { keyText } from "../collections/values";
+import { InputError, LIMITS, type Query, type Settings, vectorExample } from "./request";
 
 export interface FormPart<T> {
   spec: v1.CollectionSpec;
@@ -68,33 +60,29 @@ function controlsOf<T extends Record<string, string>>({ draft, error, edit, subm
   const errorOf = (name: keyof T) => error instanceof InputError && error.input === name && error.message;
   return {
     text: (name: keyof T, label: string, placeholder: string) => (
-      <Field label={label} error={errorOf(name)}>
-        <Input
-          value={draft[name]}
-          placeholder={placeholder}
-          onValue={(value) => edit({ [name]: value } as Partial<T>)}
-        />
-      </Field>
+      <Input
+        label={label}
+        error={errorOf(name)}
+        value={draft[name]}
+        placeholder={placeholder}
+        onValue={(value) => edit({ [name]: value } as Partial<T>)}
+      />
     ),
     choice: (name: keyof T, label: string, choices: Choices) => (
-      <Field label={label} error={errorOf(name)}>
-        <Select<string>
-          value={draft[name]!}
-          options={choices.map(([value, label]) => ({ value, label }))}
-          onValue={(value) => submit({ [name]: value } as Partial<T>)}
-        />
-      </Field>
+      <Select<string>
+        label={label}
+        error={errorOf(name)}
+        value={draft[name]!}
+        options={choices.map(([value, label]) => ({ value, label }))}
+        onValue={(value) => submit({ [name]: value } as Partial<T>)}
+      />
     ),
-    onSubmit(event: Event) {
-      event.preventDefault();
-      submit({});
-    },
   };
 }
 
 export function QueryFields(props: FormPart<Query> & { using: string; children: ComponentChildren }) {
   const { spec, applied, draft, error, edit, submit } = props;
-  const { text, onSubmit } = controlsOf(props);
+  const { text } = controlsOf(props);
   const vector = spec.vectors[props.using] ? props.using : vectorNames(spec)[0];
   const pickExample = useAction(async () => {
     const { hits } = await client()
@@ -106,7 +94,7 @@ export function QueryFields(props: FormPart<Query> & { using: string; children: 
     submit({ like: keyText(hits[0].record.key) });
   });
   return (
-    <form class="search-form" role="search" onSubmit={onSubmit}>
+    <Form class="search-form" role="search" onSubmit={() => submit({})}>
       {(derivedVectors(spec).length > 0 || applied.meaning !== "") &&
         text("meaning", "Meaning", "A question or a description")}
       {textFields(spec).length > 0 &&
@@ -144,7 +132,7 @@ export function QueryFields(props: FormPart<Query> & { using: string; children: 
         {props.children}
       </div>
       <ErrorNotice error={pickExample.error} />
-    </form>
+    </Form>
   );
 }
 
@@ -152,7 +140,7 @@ export function QueryFields(props: FormPart<Query> & { using: string; children: 
 export function SettingsFields(props: FormPart<Settings> & { query: Query }) {
   const { spec, query } = props;
   const { only, using, rerank } = props.draft;
-  const { text, choice, onSubmit } = controlsOf(props);
+  const { text, choice } = controlsOf(props);
   const hasWords = query.words !== "" && only !== "vector";
   const hasVector = query.meaning + query.like + query.vector !== "" && only !== "words";
   const hasMeaning = hasVector && query.meaning !== "";
@@ -164,7 +152,7 @@ export function SettingsFields(props: FormPart<Settings> & { query: Query }) {
   );
   const canRerank = (hasWords || hasMeaning) && (rerankers.length > 0 || rerank !== "");
   return (
-    <form class="search-settings" onSubmit={onSubmit}>
+    <Form class="search-settings" onSubmit={() => props.submit({})}>
       {((hasWords && hasVector) || only !== "") && choice("only", "Search by", PARTS)}
       {hasWords && hasVector && choice("fusion", "Fusion", FUSIONS)}
       {(names.length > 1 || using !== "") && choice("using", "Vector name", vectors)}
@@ -173,6 +161,6 @@ export function SettingsFields(props: FormPart<Settings> & { query: Query }) {
       {hasWords && choice("operator", "Match", OPERATORS)}
       {hasWords && choice("typos", "Spelling", TYPOS)}
       {canRerank && choice("rerank", "Reranking", withDefault("None", rerankers))}
-    </form>
+    </Form>
   );
 }

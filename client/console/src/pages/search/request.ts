@@ -2,6 +2,8 @@
 
 import type { v1 } from "flotilla-db";
 
+import { vectorNames } from "../collections/schema";
+
 /** The part of a search that both sides of a comparison share. */
 export const EMPTY_QUERY = {
   meaning: "",
@@ -40,21 +42,6 @@ export class InputError extends Error {
   ) {
     super(message);
   }
-}
-
-export function textFields(spec: v1.CollectionSpec): string[] {
-  return Object.keys(spec.fields).filter((path) => spec.fields[path]?.startsWith("text"));
-}
-
-/** The first name is the default. */
-export function vectorNames(spec: v1.CollectionSpec): string[] {
-  const names = Object.keys(spec.vectors).sort();
-  return names.sort((a, b) => Number(b === "default") - Number(a === "default"));
-}
-
-/** Formats a key as an element of a list for `parseKeys`. */
-export function keyText(key: v1.Key): string {
-  return /^[^\s,"]+$/.test(String(key)) ? String(key) : JSON.stringify(key);
 }
 
 /** Splits at commas outside of quotes. Numbers remain text, which the server converts without loss. */

@@ -13,18 +13,16 @@ import {
   EmptyState,
   ErrorNotice,
   Loading,
-  Notice,
   plural,
-  Prose,
   Segmented,
-  sentence,
   truncate,
+  Warnings,
 } from "../../ui";
-import { embeddedFields } from "../collections/embeddings";
 import { isFilterError } from "../collections/filter/text";
+import { embeddedFields, textFields } from "../collections/schema";
 import { addPaths, previewText, valueAt } from "../collections/values";
 import { Bar, Explain, formatMicros } from "./explain";
-import { InputError, textFields } from "./request";
+import { InputError } from "./request";
 import { type Ranks, scoreShares, splitPassage } from "./response";
 import { type SnippetLanguage, SNIPPETS } from "./snippets";
 
@@ -67,11 +65,7 @@ export function Results({ title, load, children, ...context }: ResultsProps) {
     >
       {children}
       <div class="search-result stack" aria-busy={isLoading}>
-        {data?.result.coverage?.warnings.map((warning) => (
-          <Notice tone="warning">
-            <Prose text={sentence(warning)} />
-          </Notice>
-        ))}
+        <Warnings warnings={data?.result.coverage?.warnings} />
         {!data && <NoResult {...load} />}
         {data && view === "Hits" && <Hits hits={data.result.hits} {...context} />}
         {data && view === "Explain" && <Explain result={data.result} />}

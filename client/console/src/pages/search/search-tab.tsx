@@ -7,19 +7,11 @@ import { Columns2, Search } from "lucide-preact";
 import { useLayoutEffect, useState } from "preact/hooks";
 
 import { client, collectionHref, setParams, useLoad, useParam } from "../../app";
-import { Button, Card, EmptyState, Notice, plural } from "../../ui";
-import type { CollectionProps } from "../collections/collection-page";
+import { Button, Card, EmptyCard, Notice, plural } from "../../ui";
 import { RecordDrawer } from "../collections/records/record-drawer";
+import { textFields, vectorNames } from "../collections/schema";
 import { type FormPart, QueryFields, SettingsFields } from "./form";
-import {
-  buildRequest,
-  DEFAULT_SETTINGS,
-  EMPTY_QUERY,
-  type Query,
-  type Settings,
-  textFields,
-  vectorNames,
-} from "./request";
+import { buildRequest, DEFAULT_SETTINGS, EMPTY_QUERY, type Query, type Settings } from "./request";
 import { compareRanks, MARKS, type Ranks, ranksOf } from "./response";
 import { type Outcome, Results } from "./results";
 
@@ -56,8 +48,7 @@ function useSearch(name: string, spec: v1.CollectionSpec, query: Query, settings
   return load.error || !enabled ? { ...load, data: undefined } : load;
 }
 
-export function SearchTab({ name, info }: CollectionProps) {
-  const spec = info.collection!.spec!;
+export function SearchTab({ name, spec }: { name: string; spec: v1.CollectionSpec }) {
   const query = useDraft(EMPTY_QUERY);
   const settingsA = useDraft(DEFAULT_SETTINGS);
   const settingsB = useDraft(DEFAULT_SETTINGS, "b.");
@@ -98,15 +89,13 @@ export function SearchTab({ name, info }: CollectionProps) {
 
   if (textFields(spec).length + vectorNames(spec).length === 0) {
     return (
-      <Card>
-        <EmptyState
-          icon={Search}
-          title="This collection has no text fields and no vectors"
-          actions={<Button href={collectionHref(name)}>Filter the records</Button>}
-        >
-          A search needs one of them. <code>flotilla collections update</code> adds both.
-        </EmptyState>
-      </Card>
+      <EmptyCard
+        icon={Search}
+        title="This collection has no text fields and no vectors"
+        actions={<Button href={collectionHref(name)}>Filter the records</Button>}
+      >
+        A search needs one of them. <code>flotilla collections update</code> adds both.
+      </EmptyCard>
     );
   }
   return (

@@ -7,11 +7,11 @@ import { useLayoutEffect, useState } from "preact/hooks";
 
 import { href, useLoad } from "../../../app";
 import {
+  binder,
   Button,
   Card,
   classes,
   EmptyState,
-  Field,
   formatBytes,
   Loaded,
   Notice,
@@ -141,31 +141,14 @@ function FileImport({ file, onReset }: { file: File; onReset(): void }) {
 }
 
 function DialectFields({ dialect, onChange }: { dialect: Dialect; onChange(dialect: Dialect): void }) {
+  const bind = binder(dialect, onChange);
   return (
     <div class="import-fields">
-      <Field label="Encoding">
-        <Select
-          options={ENCODINGS}
-          value={dialect.encoding}
-          onValue={(encoding) => onChange({ ...dialect, encoding })}
-        />
-      </Field>
+      <Select label="Encoding" options={ENCODINGS} {...bind("encoding")} />
       {dialect.format === "csv" && (
         <>
-          <Field label="Delimiter">
-            <Select
-              options={DELIMITERS}
-              value={dialect.delimiter}
-              onValue={(delimiter) => onChange({ ...dialect, delimiter })}
-            />
-          </Field>
-          <Field label="Decimal mark">
-            <Select
-              options={DECIMAL_MARKS}
-              value={dialect.decimalMark}
-              onValue={(decimalMark) => onChange({ ...dialect, decimalMark })}
-            />
-          </Field>
+          <Select label="Delimiter" options={DELIMITERS} {...bind("delimiter")} />
+          <Select label="Decimal mark" options={DECIMAL_MARKS} {...bind("decimalMark")} />
         </>
       )}
     </div>

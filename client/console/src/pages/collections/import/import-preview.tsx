@@ -1,7 +1,7 @@
 // The preview of the first rows, with the choice of the collection, the key and the types.
 
 import { FlotillaError, type v1 } from "flotilla-db";
-import { useId, useMemo, useState } from "preact/hooks";
+import { useMemo, useState } from "preact/hooks";
 
 import { client, useAction, useCall, useDebounced, useLoad, useParam } from "../../../app";
 import {
@@ -9,16 +9,15 @@ import {
   Card,
   Checkbox,
   ErrorNotice,
-  Field,
   Input,
   Notice,
   plural,
   Select,
-  Table,
+  TableCard,
   truncate,
 } from "../../../ui";
 import { DISTANCES, FIELD_TYPES } from "../create-dialog";
-import { derivedVectors } from "../embeddings";
+import { derivedVectors } from "../schema";
 import { previewText } from "../values";
 import { type ImportTask, RejectList } from "./import-progress";
 import { ImportJob, type Reject, rejectOf } from "./job";
@@ -72,7 +71,6 @@ export function ImportPreview({
   sample: Sample;
   onStart(task: ImportTask): void;
 }) {
-  const listId = useId();
   const [initialName, rememberName] = useParam(
     "collection",
     file.name.replace(/\.\w+$/, "").replace(/[^\w-]+/g, "_"),
@@ -117,45 +115,28 @@ export function ImportPreview({
     <>
       <Card title="Destination">
         <div class="import-fields">
-          <Field
+          <Input
             label="Collection"
             hint={
               isChecked ? `${existing ? "An existing" : "A new"} collection.` : "A new or an existing name."
             }
-          >
-            <Input
-              list={listId}
-              value={typedName}
-              onValue={setTypedName}
-              onBlur={() => rememberName(typedName)}
-            />
-          </Field>
-          <datalist id={listId}>
-            {similar.data?.collections.map(({ id, spec }) => (
-              <option key={id} value={spec!.name} />
-            ))}
-          </datalist>
+            suggestions={similar.data?.collections.map(({ spec }) => spec!.name)}
+            value={typedName}
+            onValue={setTypedName}
+            onBlur={() => rememberName(typedName)}
+          />
           {!sample.hasWholeRecords && (
-            <Field
+            <Select
               label="Key"
               hint={keyPath && !plan.columns.get(keyPath)?.isUnique && "Some rows repeat or lack this value."}
-            >
-              <Select
-                options={[{ value: "", label: "Generate keys" }, ...keyOptions]}
-                value={keyPath}
-                onValue={setKeyPath}
-              />
-            </Field>
+              options={[{ value: "", label: "Generate keys" }, ...keyOptions]}
+              value={keyPath}
+              onValue={setKeyPath}
+            />
           )}
-          {existing && (
-            <Field label="If a key exists">
-              <Select options={MODES} value={mode} onValue={setMode} />
-            </Field>
-          )}
+          {existing && <Select label="If a key exists" options={MODES} value={mode} onValue={setMode} />}
           {!existing && vectors.size > 0 && (
-            <Field label="Vector distance">
-              <Select options={DISTANCES} value={distance} onValue={setDistance} />
-            </Field>
+            <Select label="Vector distance" options={DISTANCES} value={distance} onValue={setDistance} />
           )}
         </div>
       </Card>
@@ -175,19 +156,13 @@ export function ImportPreview({
             : "Searches by this vector will not find the new records."}
         </Notice>
       )}
-      <Card
-        flush
-        title="Columns"
-        description={`Types detected in ${sample.isComplete ? "" : "the first "}${plural(sample.rows.length, "row")}.`}
-      >
-        <ColumnTable
-          plan={plan}
-          existing={existing}
-          onChoose={(path, choice) =>
-            setChoices(new Map(choices).set(path, { ...choices.get(path), ...choice }))
-          }
-        />
-      </Card>
+      <ColumnTable
+        plan={plan}
+        existing={existing}
+        onChoose={(path, choice) =>
+          setChoices(new Map(choices).set(path, { ...choices.get(path), ...choice }))
+        }
+      />
       <RejectList
         rejects={rejects}
         description="The import skips these rows, and lists further invalid rows as it finds them."
@@ -236,17 +211,18 @@ interface ColumnTableProps {
 }
 
 function ColumnTable({ plan, existing, onChoose }: ColumnTableProps) {
+  const { isComplete, rows } = plan.sample;
   return (
-    <Table
+    <TableCard
       label="Columns"
+      description={`Types detected in ${isComplete ? "" : "the first "}${plural(rows.length, "row")}.`}
       rows={[...plan.columns.values()]}
       rowKey={({ path }) => path}
       pageSize={25}
       empty="The records have no fields."
       columns={[
-        { id: "path", header: "Field", cell: ({ path }) => <span class="mono">{truncate(path, 40)}</span> },
+        { header: "Field", cell: ({ path }) => <span class="mono">{truncate(path, 40)}</span> },
         {
-          id: "type",
           header: "Type",
           cell: (column) => (
             <Select
@@ -259,7 +235,6 @@ function ColumnTable({ plan, existing, onChoose }: ColumnTableProps) {
           ),
         },
         {
-          id: "index",
           header: "Index",
           cell: ({ path, type, isDeclared }) =>
             isFieldType(type) && (
@@ -273,7 +248,6 @@ function ColumnTable({ plan, existing, onChoose }: ColumnTableProps) {
             ),
         },
         {
-          id: "examples",
           header: "Examples",
           cell: (column) => <span class="muted">{describeExamples(column, plan.sample)}</span>,
         },

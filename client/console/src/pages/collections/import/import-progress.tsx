@@ -10,14 +10,13 @@ import {
   ErrorNotice,
   formatCount,
   formatPercent,
-  Notice,
   plural,
   Progress,
   Prose,
-  sentence,
   Stat,
   Stats,
-  Table,
+  TableCard,
+  Warnings,
 } from "../../../ui";
 import { download } from "../download";
 import { type ImportJob, type Reject, REJECTS_MAX } from "./job";
@@ -80,11 +79,7 @@ export function ImportProgress({
           <p ref={status} class="import-status" tabIndex={-1} role="status">
             {job.isComplete ? `Imported ${plural(job.inserted + job.replaced, "row")}.` : activity}
           </p>
-          {job.warnings.map((warning) => (
-            <Notice tone="warning">
-              <Prose text={sentence(warning)} />
-            </Notice>
-          ))}
+          <Warnings warnings={job.warnings} />
           <ErrorNotice error={action.error !== PAUSE && action.error} />
           <div class="row">
             {job.isComplete && (
@@ -123,9 +118,8 @@ export function ImportProgress({
 }
 
 const REJECT_COLUMNS: Column<Reject>[] = [
-  { id: "line", header: "Line", cell: ({ line }) => line },
+  { header: "Line", cell: ({ line }) => line },
   {
-    id: "reason",
     header: "Reason",
     cell: ({ reason }) => (
       <p class="import-reason">
@@ -133,7 +127,7 @@ const REJECT_COLUMNS: Column<Reject>[] = [
       </p>
     ),
   },
-  { id: "text", header: "Row", cell: ({ text }) => <span class="mono muted">{text}</span> },
+  { header: "Row", cell: ({ text }) => <span class="mono muted">{text}</span> },
 ];
 
 export function RejectList({ rejects, description }: { rejects: Reject[]; description: string }) {
@@ -155,14 +149,14 @@ export function RejectList({ rejects, description }: { rejects: Reject[]; descri
     </Button>
   );
   return (
-    <Card flush title={plural(rejects.length, "invalid row")} description={description} actions={save}>
-      <Table
-        label="Invalid rows"
-        rows={rejects}
-        rowKey={({ line }) => line}
-        columns={REJECT_COLUMNS}
-        pageSize={10}
-      />
-    </Card>
+    <TableCard
+      label="Invalid rows"
+      title={plural(rejects.length, "invalid row")}
+      description={description}
+      actions={save}
+      rows={rejects}
+      columns={REJECT_COLUMNS}
+      pageSize={10}
+    />
   );
 }

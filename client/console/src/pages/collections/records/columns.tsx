@@ -4,7 +4,7 @@ import type { v1 } from "flotilla-db";
 import { useMemo, useRef, useState } from "preact/hooks";
 
 import { useParam } from "../../../app";
-import { Button, Checkbox, Dialog, Field, Input, plural } from "../../../ui";
+import { Button, Checkbox, Dialog, Input, plural } from "../../../ui";
 import { quoteField, tokenize, unquoteField } from "../filter/text";
 import { addPaths, type Fields, own } from "../values";
 
@@ -75,12 +75,13 @@ export function ColumnsDialog({
   );
   return (
     <Dialog title="Columns" onClose={onClose} footer={footer}>
-      <Field
+      <Input
         label="Find a field"
         hint={`${shown.length} of ${plural(paths.length, "field")} selected; the limit is ${COLUMNS_MAX}.`}
-      >
-        <Input autofocus value={query} onValue={setQuery} />
-      </Field>
+        autofocus
+        value={query}
+        onValue={setQuery}
+      />
       <div class="records-choices">
         {matches.slice(0, CHOICES_MAX).map((path) => (
           <Checkbox

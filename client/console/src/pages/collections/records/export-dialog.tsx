@@ -5,17 +5,7 @@ import Papa from "papaparse";
 import { useEffect, useMemo, useState } from "preact/hooks";
 
 import { client, useAction, useUnsavedGuard } from "../../../app";
-import {
-  Button,
-  Checkbox,
-  Dialog,
-  ErrorNotice,
-  formatBytes,
-  plural,
-  Progress,
-  Segmented,
-  toast,
-} from "../../../ui";
+import { ActionDialog, Checkbox, formatBytes, plural, Progress, Segmented, toast } from "../../../ui";
 import { download } from "../download";
 import { valueAt } from "../values";
 import { SLOW_TIMEOUT_MS } from "./slow-reads";
@@ -91,19 +81,12 @@ export function ExportDialog({ spec, request, paths, count, onClose }: ExportDia
   });
   useUnsavedGuard(run.isRunning);
 
-  const footer = (
-    <>
-      <Button onClick={onClose}>Cancel</Button>
-      <Button variant="primary" busy={run.isRunning} onClick={run.run}>
-        Download
-      </Button>
-    </>
-  );
   return (
-    <Dialog
+    <ActionDialog
       title={`Export ${count === undefined ? "records" : plural(count, "record")}`}
       onClose={onClose}
-      footer={footer}
+      verb="Download"
+      action={run}
     >
       {run.isRunning ? (
         <div class="stack-tight">
@@ -135,7 +118,6 @@ export function ExportDialog({ spec, request, paths, count, onClose }: ExportDia
       <p class="muted small">
         For more than {formatBytes(FILE_BYTES_MAX)}, or for Parquet, run <code>flotilla export</code>.
       </p>
-      <ErrorNotice error={run.error} />
-    </Dialog>
+    </ActionDialog>
   );
 }

@@ -2,13 +2,12 @@ import type { v1 } from "flotilla-db";
 import { Pencil, Search, SearchX, Trash2 } from "lucide-preact";
 import { useState } from "preact/hooks";
 
-import { client, collectionHref, useLoad } from "../../../app";
+import { client, collectionHref, useLoad, useRight } from "../../../app";
 import { Button, CopyButton, Drawer, EmptyState, formatTime, Loaded, toast, truncate } from "../../../ui";
-import { keyText, vectorNames } from "../../search/request";
 import { DeleteDialog } from "../delete-dialog";
-import { useRight } from "../rights";
+import { vectorNames } from "../schema";
 import { ValueTree } from "../value-view";
-import { prettyJson } from "../values";
+import { keyText, prettyJson } from "../values";
 import { readRecord, RecordEditor } from "./record-editor";
 import type { RecordRow } from "./use-scan";
 

@@ -9,7 +9,6 @@ import {
   Dialog,
   Drawer,
   ErrorNotice,
-  Field,
   Input,
   Notice,
   plural,
@@ -19,7 +18,7 @@ import {
   toast,
   truncate,
 } from "../../../ui";
-import { derivedVectors } from "../embeddings";
+import { derivedVectors } from "../schema";
 import { own, prettyJson, previewText } from "../values";
 import { changedNames, type Merge, merge, parseObject } from "./edits";
 import type { RecordRow } from "./use-scan";
@@ -164,32 +163,33 @@ export function RecordEditor({ spec, record, onSave, onClose }: RecordEditorProp
         )}
         {base && collisions && <MergeNotice key={base.version} collisions={collisions} />}
         {!record && (
-          <Field label="Key" hint="A text or an integer.">
-            <Input mono autofocus value={newKey} onValue={setNewKey} />
-          </Field>
+          <Input
+            label="Key"
+            hint="A text or an integer."
+            class="mono"
+            autofocus
+            value={newKey}
+            onValue={setNewKey}
+          />
         )}
         {Object.keys(spec.vectors).length > 0 && (
           <Segmented label="Part of the record" options={Object.keys(texts)} value={part} onValue={setPart} />
         )}
-        <Field
+        <TextArea
           key={part}
-          class="record-editor"
+          fieldClass="record-editor"
           label={`${part} as JSON`}
           hint={
             part === "Payload"
               ? "1 is an integer, and 1.0 is a float."
               : `By name: ${Object.keys(spec.vectors).join(", ")}.`
           }
-        >
-          <TextArea
-            mono
-            autofocus={Boolean(record)}
-            readOnly={save.isRunning}
-            wrap={original[part].length > WRAPPED_CHARS_MAX ? "off" : "soft"}
-            value={texts[part]}
-            onValue={(text) => setTexts({ ...texts, [part]: text })}
-          />
-        </Field>
+          autofocus={Boolean(record)}
+          readOnly={save.isRunning}
+          wrap={original[part].length > WRAPPED_CHARS_MAX ? "off" : "soft"}
+          value={texts[part]}
+          onValue={(text) => setTexts({ ...texts, [part]: text })}
+        />
       </Drawer>
       {isDiscarding && (
         <Dialog title="Discard your changes?" onClose={() => setDiscarding(false)} footer={discardFooter}>

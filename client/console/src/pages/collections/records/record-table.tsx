@@ -23,11 +23,10 @@ function openRecord({ key }: RecordRow) {
   setParams({ record: String(key) });
 }
 
-/** The id is empty, like the `order_by` of a scan by key. */
+/** `sortId` is empty, like the `order_by` of a scan by key. */
 const KEY_COLUMN: Column<RecordRow> = {
-  id: "",
   header: "Key",
-  sortable: true,
+  sortId: "",
   cell: (record) => (
     <button
       type="button"
@@ -47,17 +46,14 @@ export function RecordTable({ spec, records, paths, request, checked, onCheck, e
     [records[0]?.key],
   );
   const columns = paths.map((path): Column<RecordRow> => ({
-    id: path,
     header: truncate(path, 40),
-    sortable: own(spec.fields, path) !== "geo",
+    sortId: own(spec.fields, path) === "geo" ? undefined : path,
     numeric: records.some(({ payload }) => isNumber(valueAt(payload, path))),
     cell: ({ payload }) => <ValuePreview value={valueAt(payload, path)} />,
   }));
   columns.unshift(KEY_COLUMN);
   if (onCheck) {
     columns.unshift({
-      // No field has this path.
-      id: ".",
       header: (
         <Checkbox
           hideLabel

@@ -6,7 +6,7 @@ import type { v1 } from "flotilla-db";
 import { Columns3, Download, Plus, RefreshCw, SearchX, Table2 } from "lucide-preact";
 import { useLayoutEffect, useMemo, useState } from "preact/hooks";
 
-import { client, setParams, useLoad, useParam } from "../../../app";
+import { client, setParams, useLoad, useParam, useRight } from "../../../app";
 import {
   Button,
   Card,
@@ -19,12 +19,10 @@ import {
   Pager,
   plural,
   Progress,
-  Prose,
-  sentence,
+  Warnings,
 } from "../../../ui";
 import { FilterInput } from "../filter/filter-input";
 import { isFilterError } from "../filter/text";
-import { useRight } from "../rights";
 import { ColumnsDialog, useColumns } from "./columns";
 import { DeleteButton } from "./delete-button";
 import { ExportDialog } from "./export-dialog";
@@ -34,7 +32,7 @@ import { RecordEditor } from "./record-editor";
 import { RecordTable } from "./record-table";
 import { keysFilter, selectedKeys } from "./selection";
 import { slowRead } from "./slow-reads";
-import { useScan } from "./use-scan";
+import { type RecordRow, useScan } from "./use-scan";
 
 /** Returns the scan that the URL describes. */
 function useRequest(collection: string) {
@@ -90,9 +88,9 @@ export function RecordsTab({ spec, onChange }: { spec: v1.CollectionSpec; onChan
     setDialog(undefined);
   }
 
-  function showDeletion(keys?: v1.Key[]) {
+  function showWrite(keys?: v1.Key[], record?: RecordRow) {
     if (keys) {
-      scan.showWrite(keys);
+      scan.showWrite(keys, record);
     } else {
       scan.restart();
     }
@@ -135,12 +133,7 @@ export function RecordsTab({ spec, onChange }: { spec: v1.CollectionSpec; onChan
       </div>
       {selection && <SelectionNotice keys={selectedKeys(selection)} />}
       <ErrorNotice error={!isFilterError(error) && error} onRetry={refresh} />
-      {scan.isCurrent &&
-        page?.coverage?.warnings.map((warning) => (
-          <Notice key={warning} tone="warning">
-            <Prose text={sentence(warning)} />
-          </Notice>
-        ))}
+      {scan.isCurrent && <Warnings warnings={page?.coverage?.warnings} />}
       {page?.state_changed && (
         <Notice>
           This page shows a newer state than the first page, so changed records can be missing or repeated.
@@ -161,7 +154,7 @@ export function RecordsTab({ spec, onChange }: { spec: v1.CollectionSpec; onChan
                 checked={checked}
                 filter={filter}
                 matchCount={count.data}
-                onDelete={showDeletion}
+                onDelete={showWrite}
               />
             )}
             <IconButton small icon={RefreshCw} label="Refresh" onClick={refresh} />
@@ -203,10 +196,7 @@ export function RecordsTab({ spec, onChange }: { spec: v1.CollectionSpec; onChan
           spec={spec}
           recordKey={openKey}
           onClose={() => setOpenKey("")}
-          onChange={(key, record) => {
-            scan.showWrite([key], record);
-            recount();
-          }}
+          onChange={(key, record) => showWrite([key], record)}
         />
       )}
       {dialog === "new" && <RecordEditor spec={spec} onSave={refresh} onClose={closeDialog} />}

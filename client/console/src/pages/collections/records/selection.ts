@@ -3,6 +3,7 @@
 import { parseJson, stringifyJson, type v1 } from "flotilla-db";
 
 import { collectionHref, navigate } from "../../../app";
+import { unlessBlocked } from "../../../app/store";
 
 const STORAGE_KEY = "flotilla.selection";
 const CONDITION_KEYS_MAX = 10_000;
@@ -12,20 +13,13 @@ let latest: { id: string; keys: v1.Key[] } | undefined;
 /** Opens the record table with these records. The tab keeps only the latest selection. */
 export function showSelection(collection: string, keys: v1.Key[]): void {
   latest = { id: Date.now().toString(36), keys };
-  try {
-    sessionStorage.setItem(STORAGE_KEY, stringifyJson(latest));
-  } catch {
-    // If the storage is full or disabled, the selection lasts until the next reload.
-  }
+  // If the storage is full or disabled, the selection lasts until the next reload.
+  unlessBlocked(() => sessionStorage.setItem(STORAGE_KEY, stringifyJson(latest)));
   navigate(collectionHref(collection, "records", { selection: latest.id }));
 }
 
 export function selectedKeys(id: string): v1.Key[] | undefined {
-  try {
-    latest ??= parseJson(sessionStorage.getItem(STORAGE_KEY) ?? "") as typeof latest;
-  } catch {
-    return undefined;
-  }
+  latest ??= unlessBlocked(() => parseJson(sessionStorage.getItem(STORAGE_KEY) ?? "") as typeof latest);
   return latest?.id === id ? latest.keys : undefined;
 }
 

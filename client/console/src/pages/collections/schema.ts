@@ -1,6 +1,16 @@
-// The vectors that the server derives from text.
+// The fields and vectors of a collection, by their purpose.
 
 import type { v1 } from "flotilla-db";
+
+export function textFields(spec: v1.CollectionSpec): string[] {
+  return Object.keys(spec.fields).filter((path) => spec.fields[path]?.startsWith("text"));
+}
+
+/** The first name is the default. */
+export function vectorNames(spec: v1.CollectionSpec): string[] {
+  const names = Object.keys(spec.vectors).sort();
+  return names.sort((a, b) => Number(b === "default") - Number(a === "default"));
+}
 
 /** The sorted names of the derived vectors. */
 export function derivedVectors(spec: v1.CollectionSpec): string[] {

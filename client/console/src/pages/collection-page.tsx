@@ -1,30 +1,24 @@
 // The frame of one collection: its header and its tabs.
 
-import { FlotillaError, stringifyJson, type v1 } from "flotilla-db";
+import { FlotillaError, stringifyJson } from "flotilla-db";
 import { ChartScatter, Database, ListTree, Search, Table2, Upload } from "lucide-preact";
 import { useEffect, useMemo, useState } from "preact/hooks";
 
-import { collectionHref, href, useCall } from "../../app";
-import { Button, EmptyState, formatBytes, Loaded, PageHeader, plural, Tabs } from "../../ui";
-import { MapTab } from "../map/map-tab";
-import { SearchTab } from "../search/search-tab";
-import { StateBadge } from "./collection-list";
-import { RecordsTab } from "./records/records-tab";
-import { useRight } from "./rights";
-import { SchemaTab } from "./schema-tab";
+import { collectionHref, href, useCall, useRight } from "../app";
+import { Button, EmptyState, formatBytes, Loaded, PageHeader, plural, Tabs } from "../ui";
+import { MapTab } from "./map/map-tab";
+import { SearchTab } from "./search/search-tab";
+import { StateBadge } from "./collections/collection-list";
+import { RecordsTab } from "./collections/records/records-tab";
+import { SchemaTab } from "./collections/schema-tab";
 
 const POLL_MS = 5_000;
-const TABS = [
+export const COLLECTION_TABS = [
   { id: "records", label: "Records", icon: Table2 },
   { id: "search", label: "Search", icon: Search },
   { id: "map", label: "Vector map", icon: ChartScatter },
   { id: "schema", label: "Schema", icon: ListTree },
 ];
-
-export interface CollectionProps {
-  name: string;
-  info: v1.GetCollectionResponse;
-}
 
 export function CollectionPage({ name, tab }: { name: string; tab: string }) {
   const [isChanging, setChanging] = useState(false);
@@ -36,7 +30,6 @@ export function CollectionPage({ name, tab }: { name: string; tab: string }) {
   );
   const status = load.data?.status;
   const collection = useMemo(() => load.data?.collection, [stringifyJson(load.data?.collection ?? null)]);
-  const info = useMemo(() => ({ collection, status }), [collection, status]);
   const progress = Number(status?.index_progress ?? 1);
   const isPartial = Boolean(status?.coverage?.missing.length);
   const isFilling = Object.values(collection?.spec?.vectors ?? {}).some(
@@ -76,14 +69,14 @@ export function CollectionPage({ name, tab }: { name: string; tab: string }) {
           <Tabs
             label="Collection"
             current={tab}
-            items={TABS.map((item) => ({ ...item, href: collectionHref(name, item.id) }))}
+            items={COLLECTION_TABS.map((item) => ({ ...item, href: collectionHref(name, item.id) }))}
           />
           <Loaded key={name} load={load}>
             {() => (
               <>
                 {tab === "records" && <RecordsTab spec={collection!.spec!} onChange={load.reload} />}
-                {tab === "search" && <SearchTab name={name} info={info} />}
-                {tab === "map" && <MapTab name={name} info={info} />}
+                {tab === "search" && <SearchTab name={name} spec={collection!.spec!} />}
+                {tab === "map" && <MapTab name={name} info={{ collection, status }} />}
                 {tab === "schema" && (
                   <SchemaTab collection={collection!} status={status!} onChange={load.reload} />
                 )}
