@@ -1,64 +1,85 @@
 # shellcheck shell=bash
-# Functions that install pinned tools into the folder `tools`. A script sets `tools`, `subject` (its name in messages) and
-# `is_offline`, and then sources this file.
+# Functions of all check scripts. They install pinned tools into target/tools; several scripts can do so at the same time.
+root=$(realpath "$(dirname "${BASH_SOURCE[0]}")/..")
+tools=$root/target/tools
 mkdir -p "$tools"
-export PATH=$tools/node/bin:$PATH
+export PATH=$tools/uv/bin:$PATH
+# All environments link their packages from this cache, so each one is downloaded once.
+export UV_CACHE_DIR=$tools/cache/uv
+export npm_config_cache=$tools/cache/npm npm_config_update_notifier=false
+# Python compiles each module once, and only if a test imports it.
+export PYTHONPYCACHEPREFIX=$tools/cache/python PYTHONPATH=$root/tests/harness
+unset PYTHONDONTWRITEBYTECODE
+# The tests run in parallel. Idle threads of numeric libraries would spin.
+export OMP_NUM_THREADS=1 OPENBLAS_NUM_THREADS=1
 
-# Installs packages from conda-forge into the empty folder $1 below `tools`.
-install_from_conda() {
-    rm -rf "${tools:?}/$1"
-    HOME=$tools/user micromamba create --yes --root-prefix "$tools/mamba" --prefix "$tools/$1" \
-        --channel conda-forge "${@:2}"
-    rm -rf "$tools/mamba"
-}
-
-install_uv() {
-    python3 -m venv --clear "$tools/uv"
-    "$tools/uv/bin/pip" install --no-cache-dir --disable-pip-version-check uv==0.13.15
-}
-
-has_node() {
-    command -v npm > /dev/null &&
-        node --eval 'process.exit(parseInt(process.versions.node) >= 20 ? 0 : 1)' 2> /dev/null
-}
-
-# Installs the packages of $1/package-lock.json, and Node.js if it is missing. Passes further arguments to npm.
-install_from_npm() {
-    if ! has_node; then
-        install_from_conda node nodejs=22
-        hash -r
-    fi
-    npm ci --prefix "$1" --cache "$tools/npm" --ignore-scripts --no-audit --no-fund --no-update-notifier "${@:2}"
-    rm -rf "$tools/npm"
-}
-
-# provide GROUP LOCK_FILE COMMAND...
-# Calls `install_GROUP`, unless the group was installed from this lock file and the command succeeds. Exits if the
-# installation fails. Sets `installed` to false if `is_offline` prevents it.
-provide() {
-    local group=$1 checksum stamp=$tools/$1.checksum log=$tools/$1.log
-    checksum=$(cksum < "$2")
-    installed=true
-    if [ "$(cat "$stamp" 2> /dev/null)" = "$checksum" ] && "${@:3}" 2> /dev/null; then
-        return
-    fi
-    if $is_offline; then
-        echo "SKIPPED $subject with $group: the packages are not installed"
-        installed=false
-        return
-    fi
-    rm -f "$stamp"
-    # With job control, the installation has its own process group, which a signal to the script also ends.
-    trap 'for job in $(jobs -p); do kill -- "-$job"; done; wait; exit 143' INT TERM
-    set -m
-    # In a condition, the shell would ignore `set -e` in the function. A background job keeps it.
-    "install_$group" < /dev/null > "$log" 2>&1 &
-    set +m
-    if ! wait $!; then
-        tail -n 20 "$log"
-        echo "FAILED $subject: the packages for $group cannot be installed (--offline skips their checks)"
+# cannot_run NAME REASON
+# Ends the script with a failure, unless tests/allowed-skips.txt names the check.
+cannot_run() {
+    if ! grep -qxF "$1" <(sed 's/: .*//' "$root/tests/allowed-skips.txt"); then
+        echo "FAILED  $2; tests/allowed-skips.txt does not name $1"
         exit 1
     fi
-    hash -r
-    echo "$checksum" > "$stamp"
+    echo "SKIPPED $1: $2"
+}
+
+# run_pytest ENVIRONMENT [ARGUMENTS]
+# Runs the files in parallel. The tests of one file share their servers, and keep their order.
+run_pytest() {
+    "$1/bin/python" -m pytest --disable-plugin-autoload -p xdist -p suite_plugin -p no:cacheprovider \
+        --numprocesses auto --maxprocesses 4 --dist loadfile --quiet "${@:2}"
+}
+
+# provide FOLDER VERSIONS COMMAND...
+# Runs the command that creates the folder, unless the folder contains these versions. Fails if the command does.
+provide() (
+    stamp=$1/.versions
+    log=$tools/$(tr / - <<< "${1#"$root"/}").log
+    exec 9>> "$log"
+    flock 9
+    if [ "$(cat "$stamp" 2> /dev/null)" = "$2" ]; then
+        return
+    fi
+    rm -rf "$1"
+    if ! "${@:3}" < /dev/null > "$log" 2>&1; then
+        tail -n 20 "$log"
+        echo "FAILED  $1 cannot be installed"
+        exit 1
+    fi
+    echo "$2" > "$stamp"
+)
+
+# provide_conda NAME PACKAGE...
+# Installs packages from conda-forge into $tools/NAME.
+provide_conda() {
+    provide "$tools/$1" "${*:2}" flock "$tools/conda.lock" env HOME="$tools/user" micromamba create --yes --no-pyc \
+        --root-prefix "$tools/cache/conda" --prefix "$tools/$1" --channel conda-forge "${@:2}"
+}
+
+# provide_python NAME REQUIREMENTS_FILE
+# Creates the virtual environment $tools/NAME.
+provide_python() {
+    local uv=uv==0.13.15 python=python3
+    provide "$tools/uv" "$uv" python3 -m pip install --no-cache-dir --target "$tools/uv" "$uv"
+    # Distributions compile Python with profile-guided optimization, unlike pyenv.
+    if /usr/bin/python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2> /dev/null; then
+        python=/usr/bin/python3
+    fi
+    provide "$tools/$1" "$("$python" -VV; cat "$2")" create_environment "$tools/$1" "$python" --requirements "$2"
+}
+
+# create_environment FOLDER INTERPRETER ARGUMENTS_OF_PIP_INSTALL...
+create_environment() {
+    uv venv --quiet --no-project --python "$2" "$1" && uv pip install --quiet --python "$1" "${@:3}"
+}
+
+# provide_npm FOLDER [ARGUMENTS]
+# Installs the packages of FOLDER/package-lock.json, and Node.js if it is missing.
+provide_npm() {
+    if ! { hash npm && node --eval 'process.exit(parseInt(process.versions.node) >= 20 ? 0 : 1)'; } 2> /dev/null; then
+        provide_conda node nodejs=22
+        PATH=$tools/node/bin:$PATH
+    fi
+    provide "$1/node_modules" "$(cksum < "$1/package-lock.json")" \
+        npm ci --prefix "$1" --ignore-scripts --no-audit --no-fund "${@:2}"
 }

@@ -1,22 +1,22 @@
-"""Checks the chart: lints and renders it with every available Helm version, and validates the objects with the schemas of
+"""Checks the chart: lints and renders it with several Helm versions, and validates the objects with the schemas of
 Kubernetes and of the operators, and with additional rules. Invalid values must be rejected."""
 
 import json
 import os
 import re
-import sys
 import tempfile
 from pathlib import Path
 
 import yaml
 
 import manifests
-from report import Skip, raise_findings
+from report import raise_findings
 from schemas import Schemas
-from tools import CHART, HOME, ROOT, helms, quiet
+from suite import IS_LONG
+from tools import CHART, HOME, ROOT, TOOLS, helms, quiet, rendered
 
 RELEASE, NAMESPACE = "flotilla", "prod"
-KUBERNETES = [f"1.{minor}" for minor in range(30, 38)]
+KUBERNETES = [f"1.{minor}" for minor in (range(30, 38) if IS_LONG else (30, 37))]
 
 # Invalid values, and a word that the error message must contain.
 INVALID_VALUES = [
@@ -68,13 +68,6 @@ INVALID_VALUES = [
 
 def value_files():
     return sorted([*CHART.glob("ci/*-values.yaml"), *CHART.glob("tiers/*.yaml")])
-
-
-def rendered(helm, *more):
-    """Returns the objects that this Helm version renders."""
-    code, said = quiet(str(helm), "template", RELEASE, str(CHART), "-n", NAMESPACE, *more)
-    assert code == 0, said
-    return [one for one in yaml.safe_load_all(said) if one]
 
 
 def check_lint(helm):
@@ -169,15 +162,19 @@ def by_name(objects):
 def check_schemas(helm):
     schemas = Schemas()
     found, count, kinds = [], 0, set()
+    checked = []
     for values in value_files():
         for one in rendered(helm, "-f", str(values)):
+            if one in checked:
+                continue
+            checked.append(one)
             kinds.add(one["kind"])
             for version in KUBERNETES:
                 count += 1
                 found += [f"{values.name}, {one['kind']} {one['metadata']['name']}, Kubernetes {version}: {why}"
                           for why in schemas.wrong(one, version)]
     raise_findings(found)
-    return f"{count} validations of {len(kinds)} kinds, Kubernetes {KUBERNETES[0]} to {KUBERNETES[-1]}, strict"
+    return f"{count} validations of {len(kinds)} kinds, Kubernetes {', '.join(KUBERNETES)}, strict"
 
 
 def check_invalid_objects():
@@ -426,14 +423,7 @@ def check_backups(helm):
 
 
 def check_with_checkov(helm):
-    """Runs checkov in a separate virtual environment, because it has many dependencies."""
-    at = HOME / "checkov"
-    program = at / "bin/checkov"
-    if not program.exists():
-        quiet(sys.executable, "-m", "venv", str(at))
-        code, said = quiet(str(at / "bin/pip"), "install", "-q", "--disable-pip-version-check", "checkov==3.3.30")
-        if code:
-            raise Skip(f"checkov cannot be installed: {said.strip().splitlines()[-1]}")
+    program = TOOLS / "checkov/bin/checkov"
     file = HOME / "hardened.yaml"
     objects = rendered(helm, "-f", str(CHART / "ci/hardened-values.yaml"))
     file.write_text(yaml.safe_dump_all(objects))
@@ -447,17 +437,13 @@ def check_with_checkov(helm):
 
 
 def run(report):
-    there, missing = helms()
-    for what in missing:
-        report.check(f"chart, {what.split(':')[0]}", skip, what)
+    there = helms()
     for version, helm in there:
         report.check(f"chart, Helm {version}: helm lint --strict", check_lint, helm)
         report.check(f"chart, Helm {version}: invalid values are rejected", check_invalid_values, helm)
         # Helm 3 requires a cluster even for a dry run.
         if version.startswith("v4"):
             report.check(f"chart, Helm {version}: notes of an install", check_notes, helm)
-    if not there:
-        return
     _, helm = there[-1]
     for version, other in there[:-1]:
         report.check(f"chart, Helm {version} and {there[-1][0]} render the same", check_same_objects, other, helm)
@@ -474,10 +460,4 @@ def run(report):
     report.check("chart: documented requests of each tier", check_documented_requests, helm)
     report.check("chart: certificates of cert-manager", check_certificates, helm)
     report.check("chart: backups", check_backups, helm)
-    # Its installation takes minutes. `.ci/run long` sets the variable.
-    if os.environ.get("FLOTILLA_TEST_LONG"):
-        report.check("chart: checkov with the hardened values", check_with_checkov, helm)
-
-
-def skip(why):
-    raise Skip(why)
+    report.check("chart: checkov with the hardened values", check_with_checkov, helm)

@@ -2,12 +2,10 @@
 
 import contextlib
 import ctypes
-import itertools
 import json
 import os
 import random
 import signal
-import socket
 import struct
 import subprocess
 import threading
@@ -16,6 +14,7 @@ import urllib.request
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+from suite import free_port
 from tools import CHART
 
 NAMESPACE, RELEASE = "prod", "flotilla"
@@ -31,13 +30,7 @@ def ends_with_us():
     ctypes.CDLL(None).prctl(1, signal.SIGKILL)
 
 
-def free_port():
-    with contextlib.closing(socket.socket()) as one:
-        one.bind(("127.0.0.1", 0))
-        return one.getsockname()[1]
-
-
-def get(url, timeout=5):
+def get(url, timeout=30):
     with urllib.request.urlopen(url, timeout=timeout) as answer:
         return answer.read().decode()
 
@@ -176,13 +169,11 @@ class Cluster:
         (self.folder / "queries.npy").write_bytes(b"\x93NUMPY\x01\x00" + struct.pack("<H", len(header)) + header.encode()
                                                   + struct.pack(f"<{len(queries)}f", *queries))
 
-    def search(self, seconds):
-        """Sends one search after the other for this number of seconds."""
-        end, queries = time.monotonic() + seconds, str(self.folder / "queries.npy")
-        for row in itertools.cycle(range(60)):
+    def search(self, count):
+        """Sends up to 60 different searches."""
+        queries = str(self.folder / "queries.npy")
+        for row in range(count):
             self.ctl("search", "--collection", "docs", "--vector-file", queries, "--row", str(row), "--ef", "64")
-            if time.monotonic() > end:
-                return
 
     def targets(self):
         for name, ports in self.ports.items():

@@ -7,8 +7,9 @@ import sys
 import tempfile
 from pathlib import Path
 
-from cluster import ends_with_us, free_port, within
+from cluster import ends_with_us, within
 from report import Skip
+from suite import free_port
 from tools import ROOT, binary, quiet
 
 PAGE = ROOT / "docs/src/clients.md"

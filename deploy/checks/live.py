@@ -16,9 +16,10 @@ from pathlib import Path
 import yaml
 
 import rules
-from cluster import NAMESPACE, RELEASE, SHARDS, Cluster, ends_with_us, free_port, get, kubelet, within
+from cluster import RELEASE, SHARDS, Cluster, ends_with_us, get, kubelet, within
 from report import raise_findings
-from tools import CHART, ROOT, binary, helms, prometheus, prometheus_3, quiet
+from suite import free_port
+from tools import CHART, ROOT, binary, newest_helm, prometheus, prometheus_3, quiet, rendered
 
 
 class Prometheus:
@@ -70,13 +71,8 @@ def with_bool_comparisons(expression):
 
 
 def keda_queries():
-    there, _ = helms()
-    if not there:
-        return
-    code, said = quiet(str(there[-1][1]), "template", RELEASE, str(CHART), "-n", NAMESPACE, "-f", str(CHART / "ci/keda-values.yaml"))
-    assert code == 0, said
-    for one in yaml.safe_load_all(said):
-        if one and one["kind"] == "ScaledObject":
+    for one in rendered(newest_helm(), "-f", str(CHART / "ci/keda-values.yaml")):
+        if one["kind"] == "ScaledObject":
             for trigger in one["spec"]["triggers"]:
                 if trigger["type"] == "prometheus":
                     yield "KEDA", trigger["metadata"]["query"]
@@ -186,7 +182,7 @@ def check_converted_histograms(cluster, kubelet_port):
     quantiles.remove(("FlotillaHistogramsMissing", alert))
 
     def has_all_quantiles(server):
-        cluster.search(0)
+        cluster.search(1)
         raise_findings(f"{where}: no duration" for where, expression in quantiles if not server.ask(f"({expression}) > 0"))
         return True
 
@@ -312,16 +308,24 @@ def run(report):
             try:
                 def used():
                     cluster.fill()
-                    cluster.search(8)
+                    cluster.search(60)
                     disturb(cluster)
-                    cluster.search(8)
+                    cluster.search(60)
                     within(30, "a node leads the backups", lambda: server.ask("flotilla_backup_age_seconds"))
                     return "4000 records, searches, two nodes paused temporarily"
 
+                def after_scrapes(check):
+                    """Rates require two scrapes with searches between them. On a busy machine, a scrape can time out."""
+                    def attempt():
+                        cluster.search(5)
+                        return check(server)
+
+                    return within(60, "Prometheus has all samples", attempt, pause=1)
+
                 report.check("live: the cluster is used and disturbed", used)
-                report.check("live: the metrics of the reference", check_exported_metrics, server)
-                report.check("live: every expression has a result", check_expressions, server)
-                report.check("live: Prometheus evaluates the rules", check_rules, server)
+                report.check("live: the metrics of the reference", after_scrapes, check_exported_metrics)
+                report.check("live: every expression has a result", after_scrapes, check_expressions)
+                report.check("live: Prometheus evaluates the rules", after_scrapes, check_rules)
                 report.check("live: converted histograms", check_converted_histograms, cluster, port)
                 report.check("live: no alert fires for the small tiers", check_small_tier_alerts, cluster, server)
                 report.check("live: a node stops", check_stopped_node, cluster, server)

@@ -10,8 +10,8 @@ import yaml
 
 import rules
 from kubernetes.release import PAGES, documented_commands
-from report import Skip, raise_findings
-from tools import CHART, ROOT, binary, helms, quiet
+from report import raise_findings
+from tools import CHART, ROOT, binary, newest_helm, quiet, rendered
 
 RUNBOOKS = ROOT / "deploy/runbooks"
 SECTIONS = ["## Meaning", "## What to look at", "## What to do"]
@@ -104,14 +104,9 @@ def check_setting_names():
 
 def check_flags(product):
     """Checks the flags of every pod and service, and every configuration file."""
-    there, missing = helms()
-    if not there:
-        raise Skip(missing[0])
     found, flags, files = [], 0, 0
     for values in sorted([*CHART.glob("ci/*-values.yaml"), *CHART.glob("tiers/*.yaml")]):
-        code, said = quiet(str(there[-1][1]), "template", "flotilla", str(CHART), "-f", str(values))
-        assert code == 0, said
-        for one in filter(None, yaml.safe_load_all(said)):
+        for one in rendered(newest_helm(), "-f", str(values)):
             if one["kind"] in ("Deployment", "StatefulSet"):
                 container = one["spec"]["template"]["spec"]["containers"][0]
                 words = (["node"] if container["command"][0] == "/bin/sh" else []) + container["args"]
@@ -140,15 +135,5 @@ def run(report):
     report.check("runbooks: a page for each alert", check_runbooks_exist)
     report.check("runbooks, pages about Kubernetes: settings exist", check_setting_names)
     report.check("pages about Kubernetes: the checks run the same commands", check_commands_are_run)
-    try:
-        product = binary()
-    except Skip as why:
-        reason = str(why)
-
-        def missing():
-            raise Skip(reason)
-
-        report.check("runbooks, pods, compose: the binary accepts all commands", missing)
-        return
-    report.check("runbooks: the binary accepts all commands", check_commands, product)
-    report.check("pods, compose: the binary accepts all flags and settings", check_flags, product)
+    report.check("runbooks: the binary accepts all commands", lambda: check_commands(binary()))
+    report.check("pods, compose: the binary accepts all flags and settings", lambda: check_flags(binary()))

@@ -1,11 +1,14 @@
 """Prints the result of each check and a summary."""
 
+import re
 import time
 import traceback
 
+from suite import skip_error
+
 
 class Skip(Exception):
-    """A tool that a check requires is missing."""
+    """The check cannot run on this machine. It fails, unless tests/allowed-skips.txt names it."""
 
 
 class Report:
@@ -18,8 +21,12 @@ class Report:
         try:
             note = work(*args)
         except Skip as why:
-            self.skipped += 1
-            print(f"SKIPPED {name}: {why}", flush=True)
+            if error := skip_error("deploy/" + re.sub("[:,]", "", name), why):
+                self.failed += 1
+                print(f"FAILED  {name}: {error}", flush=True)
+            else:
+                self.skipped += 1
+                print(f"SKIPPED {name}: {why}", flush=True)
             return None
         except Exception as why:  # any exception is a failure of the check
             self.failed += 1

@@ -4,12 +4,13 @@ import json
 import re
 import shutil
 import tempfile
+from functools import cache
 from pathlib import Path
 
 import yaml
 
 from report import raise_findings
-from tools import CHART, ROOT, helms, prometheus, quiet
+from tools import CHART, ROOT, newest_helm, prometheus, quiet, template
 
 HERE = Path(__file__).parent
 RELEASE, NAMESPACE = "flotilla", "prod"
@@ -19,6 +20,7 @@ SETTINGS = (ROOT / "docs/src/configuration.md").read_text()
 FOREIGN = re.compile(r"\b(?:kubelet_volume_stats|container|kube)_[a-z_]+\b|\bup\b")
 
 
+@cache
 def rendered():
     """Returns the rules of a release, with the same substitutions as in the chart."""
     full = RELEASE
@@ -35,6 +37,7 @@ def recorded():
     return [rule for group in rendered()["groups"] for rule in group["rules"] if "record" in rule]
 
 
+@cache
 def panels():
     return [panel for panel in json.loads((CHART / "files/dashboard.json").read_text())["panels"] if panel["type"] != "row"]
 
@@ -125,16 +128,10 @@ def check_names():
 
 
 def check_chart_rules():
-    there, missing = helms()
-    if not there:
-        from report import Skip
-        raise Skip(missing[0])
-    code, said = quiet(str(there[-1][1]), "template", RELEASE, str(CHART), "-n", NAMESPACE, "-s", "templates/monitoring.yaml",
-                       "--set", "monitoring.rules.enabled=true")
-    assert code == 0, said
+    said = template(newest_helm(), "-s", "templates/monitoring.yaml", "--set", "monitoring.rules.enabled=true")
     one = next(one for one in yaml.safe_load_all(said) if one and one["kind"] == "PrometheusRule")
     assert one["spec"] == rendered(), "the chart renders other rules than the tested ones"
-    code, said = quiet(str(there[-1][1]), "template", RELEASE, str(CHART), "-n", NAMESPACE, "-f", str(CHART / "ci/config-values.yaml"))
+    said = template(newest_helm(), "-f", str(CHART / "ci/config-values.yaml"))
     assert ">= 80000" in said, "the alert on the index's backlog does not follow index.backlog_max"
     return "the chart renders the tested rules"
 

@@ -1,9 +1,7 @@
-"""Starts one Flotilla server for all tests of clients in this folder."""
+"""Starts one Flotilla server for each file, so that no test depends on the files that its worker has run before."""
 
 import contextlib
 import os
-import signal
-import socket
 import subprocess
 import tempfile
 import time
@@ -13,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from qdrant_client import QdrantClient
+from suite import IS_LONG, free_port
 
 ROOT = Path(__file__).resolve().parents[2]
 BINARY = os.environ.get("FLOTILLA_BIN", ROOT / "target/debug/flotilla")
@@ -41,28 +40,20 @@ class Server:
 
 def pytest_addoption(parser):
     parser.addoption("--in-process", action="store_true", help="test the frameworks with Qdrant's in-process client instead of Flotilla")
-    parser.addoption("--long", action="store_true", help="also run the slow tests, and all S3 tests against MinIO and SeaweedFS")
-    parser.addoption("--only-moto", action="store_true", help="run no tests against MinIO and SeaweedFS")
 
 
 def pytest_collection_modifyitems(config, items):
     def is_selected(item):
         store = item.callspec.params.get("s3_server", "moto") if hasattr(item, "callspec") else "moto"
-        if store != "moto" and config.getoption("--only-moto"):
+        if item.get_closest_marker("needs_server") and config.getoption("--in-process"):
             return False
-        is_slow = item.get_closest_marker("long") or store != "moto" and not item.get_closest_marker("every_store")
-        return config.getoption("--long") or not is_slow
+        return IS_LONG or store == "moto" or item.get_closest_marker("every_store")
 
     config.hook.pytest_deselected(items=[item for item in items if not is_selected(item)])
     items[:] = filter(is_selected, items)
 
 
-def pytest_configure():
-    # By default, SIGTERM ends Python without the teardown of fixtures. Pytest handles it like Ctrl-C with this handler.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-
-
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def server():
     with running_server({}) as server:
         yield server
@@ -87,15 +78,15 @@ def running_server(environment, folder=None):
             stop(process)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def connection(request):
     """The arguments that create a REST client for the tests of a framework."""
     if request.config.getoption("--in-process"):
         return {"location": ":memory:"}
-    return {"url": request.getfixturevalue("server").url}
+    return {"url": request.getfixturevalue("server").url, "timeout": 60}
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def rest_client(connection):
     client = QdrantClient(**connection)
     yield client
@@ -108,12 +99,6 @@ def collection_name(rest_client):
     name = f"test-{uuid.uuid4().hex}"
     yield name
     rest_client.delete_collection(name)
-
-
-def free_port():
-    with socket.socket() as listener:
-        listener.bind(("127.0.0.1", 0))
-        return listener.getsockname()[1]
 
 
 def wait_until_ready(process, log):

@@ -3,16 +3,16 @@
 import json
 import logging
 import os
-import socket
 import subprocess
 import time
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass
 
 import boto3
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 from moto.server import ThreadedMotoServer
+from suite import free_port
 
 ACCESS_KEY, SECRET_KEY, SESSION_TOKEN = "test", "secret-access-key", "secret-token"
 START_TIMEOUT_S = 120
@@ -33,12 +33,6 @@ class S3Server:
     def connect(self):
         session = boto3.Session(aws_access_key_id=ACCESS_KEY, aws_secret_access_key=SECRET_KEY, region_name="us-east-1")
         return session.resource("s3", endpoint_url=f"http://127.0.0.1:{self.port}", config=Config(retries={"total_max_attempts": 1}))
-
-
-def free_ports(count):
-    """Returns different ports."""
-    with ExitStack() as stack:
-        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
 
 
 @contextmanager
@@ -83,7 +77,7 @@ def moto(folder):
 
 
 def minio(folder):
-    (port,) = free_ports(1)
+    port = free_port()
     variables = {"MINIO_ROOT_USER": ACCESS_KEY, "MINIO_ROOT_PASSWORD": SECRET_KEY, "MINIO_BROWSER": "off", "MINIO_UPDATE": "off"}
     return running(["minio", "server", "--address", f"127.0.0.1:{port}", folder / "data"], port, folder, variables)
 
@@ -93,7 +87,7 @@ def seaweedfs(folder):
     identity = {"name": "test", "credentials": credentials, "actions": ["Admin", "Read", "Write", "List"]}
     (folder / "s3.json").write_text(json.dumps({"identities": [identity]}))
     names = [f"{part}.port{kind}" for part in ["s3", "master", "volume", "filer"] for kind in ["", ".grpc"]]
-    ports = dict(zip(names, free_ports(len(names))))
+    ports = {name: free_port() for name in names}
     command = ["weed", "server", "-dir=.", "-ip=127.0.0.1", "-s3", "-s3.config=s3.json", "-s3.port.iceberg=0"]
     command += ["-s3.localSocket=s3.sock", "-filer.localSocket=filer.sock"]
     # Each bucket has its own volumes.

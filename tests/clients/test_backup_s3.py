@@ -19,7 +19,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 import pytest
-from conftest import BINARY, Server, free_port, stop, wait_until_ready
+from conftest import BINARY, Server, stop, wait_until_ready
 from s3_proxy import (
     TIMEOUT_S,
     Hold,
@@ -37,6 +37,7 @@ from s3_proxy import (
     truncate,
 )
 from s3_servers import SECRET_KEY, SERVERS, SESSION_TOKEN
+from suite import free_port
 
 # The number of records and partitions of each collection. The server seals the records of `docs`, but not those of `notes`.
 COLLECTIONS = {"docs": (200, 4), "notes": (10, 1)}
@@ -506,7 +507,6 @@ def test_markers_continue_after_restart(repository, tmp_path):
     repository.assert_restores("notes")
 
 
-@pytest.mark.long
 def test_slow_markers_count_as_failure(repository, proxy, tmp_path):
     def delay(request):
         time.sleep(8)

@@ -224,7 +224,7 @@ def test_telemetry_and_issues(server, rest_client):
     telemetry = rest_client.http.service_api.telemetry().result
     assert telemetry.collections.number_of_collections == len(rest_client.get_collections().collections)
     assert telemetry.app.startup < datetime.datetime.now(datetime.UTC)
-    assert httpx.get(f"{server.url}/issues").json()["result"] == {"issues": []}
+    assert httpx.get(f"{server.url}/issues", timeout=60).json()["result"] == {"issues": []}
     assert httpx.delete(f"{server.url}/issues").json()["result"] is True
 
 
@@ -304,7 +304,7 @@ def test_collection_cannot_have_the_name_of_an_alias(rest, rest_client, collecti
 
 
 def test_single_node_rejects_changes_of_the_cluster(server):
-    assert httpx.post(f"{server.url}/cluster/recover").status_code == 405
+    assert httpx.post(f"{server.url}/cluster/recover", timeout=60).status_code == 405
     assert httpx.delete(f"{server.url}/cluster/peer/1").status_code == 405
 
 

@@ -9,12 +9,13 @@ from engines import MODES, ClientEngine, connect
 from random_data import dense
 from random_requests import SEARCH_KINDS, WRITE_KINDS, RandomRequests
 from scenario import ALL, SEED, Scenario
+from suite import IS_LONG
 
 pytestmark = pytest.mark.filterwarnings("ignore:Local mode performs exact")
 
 SHARD_NUMBERS = [1, 3]
-OPERATIONS_MIN = 5_000
-OPERATIONS_PER_TEST = 630
+OPERATIONS_MIN = 5_000 if IS_LONG else 1_000
+OPERATIONS_PER_TEST = 630 if IS_LONG else 130
 ADDED_VECTORS = [dense("Cosine", size=3), dense("Cosine", multivector_config={"comparator": "max_sim"}), {"modifier": "idf"}]
 STEPS = {
     **{f"write {kind}": 1 for kind in WRITE_KINDS},

@@ -8,8 +8,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import httpx
 import pytest
-from conftest import BINARY, free_port, running_server, stop, wait_until_ready
+from conftest import BINARY, running_server, stop, wait_until_ready
 from model_endpoint import ModelEndpoint, embed
+from suite import free_port
 from test_backup_s3 import wait_until
 
 KEY = "key-of-the-provider"

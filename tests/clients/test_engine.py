@@ -11,8 +11,9 @@ from edge_engine import EdgeEngine
 from engines import ClientEngine, connect
 from random_requests import SEARCH_KINDS, WRITE_KINDS, RandomRequests
 from scenario import SEED, Scenario
+from suite import IS_LONG
 
-OPERATIONS_PER_TEST = 600
+OPERATIONS_PER_TEST = 600 if IS_LONG else 250
 # Qdrant's engine needs these indexes for `order_by` and facets.
 ORDER_AND_FACET_INDEXES = {"rank": "integer", "weight": "float", "updated": "datetime", "team": "integer", "labels": "keyword"}
 STEPS = {

@@ -147,9 +147,8 @@ def test_retrievers_return_groups(store):
     assert texts(QdrantHybridRetriever(store, **groups, group_size=1).run(dense(query), embed_sparse(query))) == [TEXTS[3], TEXTS[1]]
 
 
+@pytest.mark.needs_server
 def test_second_store_validates_collection(store, connection):
-    if "url" not in connection:
-        pytest.skip("in-process clients do not share collections")
     assert create_store(connection, store.index).count_documents() == len(ARTICLES)
     with pytest.raises(ValueError, match="similarity"):
         create_store(connection, store.index, similarity="l2").count_documents()

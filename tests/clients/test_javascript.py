@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 FOLDER = Path(__file__).resolve().parent
-PACKAGES = FOLDER.parents[1] / "target/clients/javascript/node_modules"
+PACKAGES = FOLDER.parents[1] / "target/tools/javascript/node_modules"
 TESTS = [
     pytest.param(script, name, id=name)
     for script in sorted(FOLDER.glob("javascript_*.mjs"))

@@ -143,9 +143,8 @@ def test_ids_without_hyphens_are_uuids(options):
     assert store.get_by_ids([key]) == []
 
 
+@pytest.mark.needs_server
 def test_existing_collection_is_validated_and_recreated(options):
-    if "url" not in options:
-        pytest.skip("in-process clients do not share collections")
     create_store(options, RetrievalMode.HYBRID)
     models_of_store = {"embedding": DenseStub(), "sparse_embedding": SparseStub(), "retrieval_mode": RetrievalMode.HYBRID}
     assert len(search(QdrantVectorStore.from_existing_collection(**models_of_store, **options), "disk")) == len(TEXTS)

@@ -14,10 +14,11 @@ from unittest.mock import ANY
 import httpx2
 import jwt
 import pytest
-from conftest import BINARY, ROOT, free_port, running_server, stop, wait_until_ready
+from conftest import BINARY, ROOT, running_server, stop, wait_until_ready
 from mcp import Client, StdioServerParameters
 from mcp.client.streamable_http import streamable_http_client
 from model_endpoint import ModelEndpoint
+from suite import free_port
 from test_javascript import FOLDER, PACKAGES
 
 READ_TOOLS = ["list_collections", "describe_collection", "search", "find_records", "get_records", "aggregate"]

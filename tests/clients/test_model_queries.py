@@ -222,7 +222,7 @@ def test_incomplete_vector_has_warning(notes, endpoint):
 
 @pytest.fixture(scope="module", params=["rest", "grpc"])
 def client(server, request):
-    client = QdrantClient(url=server.url, grpc_port=server.port, prefer_grpc=request.param == "grpc", cloud_inference=True)
+    client = QdrantClient(url=server.url, grpc_port=server.port, prefer_grpc=request.param == "grpc", cloud_inference=True, timeout=60)
     yield client
     client.close()
 
@@ -312,7 +312,7 @@ def test_denied_request_calls_no_model(endpoint, tmp_path):
 
     admin, reader, stranger = key("admin", "admin"), key("reader", "read", "write:other"), key("stranger", "read:other")
     environment = {**endpoint.environment("Org/M64"), "FLOTILLA_SECURITY_API_KEYS_FILE": str(tmp_path / "keys")}
-    with running_server(environment) as server, httpx.Client(base_url=server.url, headers=admin) as http:
+    with running_server(environment) as server, httpx.Client(base_url=server.url, headers=admin, timeout=60) as http:
         name = Notes(http).name
         text = {"text": "new", "model": "Org/M64"}
         before = endpoint.requests

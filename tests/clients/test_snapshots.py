@@ -12,9 +12,10 @@ from contextlib import ExitStack, closing
 
 import httpx
 import pytest
-from conftest import BINARY, free_port, stop, wait_until_ready
+from conftest import BINARY, stop, wait_until_ready
 from qdrant_client import QdrantClient, models
 from qdrant_client.http.exceptions import UnexpectedResponse
+from suite import free_port
 
 POINTS = 300
 TIMEOUT_S = 60
@@ -261,7 +262,6 @@ def test_reports_describe_the_collections(start, tmp_path):
     assert sum(segment.points_count for segment in report.idle_segments) == POINTS
 
 
-@pytest.mark.long
 def test_routers_of_a_cluster_share_snapshots_and_report_a_lost_node(start, tmp_path):
     seed = str(free_port())
     _, node, _ = start("node", "--data", tmp_path / "1", "--peer-port", seed)

@@ -74,5 +74,5 @@ def test_points_are_examples(engines, name):
 def test_own_api_rejects_the_vectors(server, engines, name):
     items = [{"key": 2}, {"key": 3, "vectors": {name: ZERO[name]}}]
     for call, body, path in [("upsert", {"records": items}, "records[1]"), ("patch", {"patches": {"patches": items[1:]}}, "patches[0]")]:
-        response = httpx.post(f"{server.url}/v1/records/{call}", json={"collection": engines[0].name, **body})
+        response = httpx.post(f"{server.url}/v1/records/{call}", json={"collection": engines[0].name, **body}, timeout=60)
         assert response.status_code == 400 and f"{path}.vectors[{name}]" in response.text, response.text

@@ -1,29 +1,17 @@
 """Fixtures and settings for all tests of the installed packages."""
 
 import os
-import signal
 from pathlib import Path
 
 import pytest
 
 from runner import CLIENTS, Runner
-from servers import ROOT, single_server
+from servers import single_server
 
 
 def pytest_addoption(parser):
-    parser.addoption("--long", action="store_true", help="also run the slow tests")
     parser.addoption("--local-models", help="change between real models: a JSON list of two entries of models.local")
     parser.addoption("--seed", type=int, default=1, help="seed of the requests that schemathesis generates")
-
-
-def pytest_configure():
-    # By default, SIGTERM ends Python without the teardown of fixtures.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-
-
-def pytest_runtest_setup(item):
-    if item.get_closest_marker("long") and not item.config.getoption("--long"):
-        pytest.skip("runs only with --long")
 
 
 @pytest.fixture(scope="module")
@@ -36,7 +24,7 @@ def server():
 @pytest.fixture(scope="session")
 def node_project():
     """A folder with the installed npm package."""
-    return Path(os.environ.get("FLOTILLA_NODE_PROJECT", ROOT / "target/packages/javascript"))
+    return Path(os.environ["FLOTILLA_NODE_PROJECT"])
 
 
 @pytest.fixture(scope="session")

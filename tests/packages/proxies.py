@@ -20,7 +20,7 @@ from google.protobuf import descriptor_pb2, json_format, message_factory
 from google.rpc import code_pb2, error_details_pb2, status_pb2
 from grpc_status import rpc_status
 
-from servers import ROOT, TIMEOUT_S, free_port
+from servers import ROOT, TIMEOUT_S
 
 HTTP_STATUS = {
     "failed_precondition": 400,
@@ -89,9 +89,8 @@ class Proxy:
         self.upstream_address = server.address
         self.stopped = threading.Event()
         self._connections = []
-        port = free_port()
-        self.url = f"http://127.0.0.1:{port}"
-        self._listener = socket.create_server(("127.0.0.1", port))
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.url = f"http://127.0.0.1:{self._listener.getsockname()[1]}"
         threading.Thread(target=self._accept, daemon=True).start()
 
     def _accept(self):

@@ -1,31 +1,19 @@
 """Starts real servers and clusters in temporary folders."""
 
 import os
-import random
-import socket
 import subprocess
 import tempfile
 import time
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 import requests
+from suite import free_port
 
 ROOT = Path(__file__).resolve().parents[2]
 BINARY = Path(os.environ.get("FLOTILLA_BIN", ROOT / "target/debug/flotilla"))
 TIMEOUT_S = 90
-
-# Outgoing connections use higher ports, so they cannot occupy the port of a server that has not started yet.
-_unused_ports = iter(random.SystemRandom().sample(range(20_000, 32_000), 12_000))
-
-
-def free_port():
-    for port in _unused_ports:
-        with socket.socket() as listener, suppress(OSError):
-            listener.bind(("127.0.0.1", port))
-            return port
-    raise OSError("no free port")
 
 
 def wait_until(condition, description):

@@ -11,7 +11,8 @@ import pytest
 from cases import CASES, SUCCESSFUL_STEPS, create_collection, matches, run_step
 from proxies import REQUEST_TYPES, GrpcProxy, HttpProxy, Script
 from runner import CLIENTS
-from servers import BINARY, ROOT, free_port, single_server, wait_until
+from servers import BINARY, ROOT, single_server, wait_until
+from suite import free_port
 
 GRANTS = {
     "operator": ["--grant=admin"],

@@ -106,14 +106,17 @@ def test_data_cases_pass_from_the_moment_of_a_kill(cluster, runners):
         list(pool.map(run_cases, runners.values()))
 
 
-@pytest.mark.long
 def test_lost_quorum_is_reported(cluster, runners):
     for node in cluster.nodes[1:]:
         node.kill()
-    for client, runner in runners.items():
+
+    def write(runner):
         step = {
             "call": "records/upsert",
-            "with": {"collection": client, "records": [{"key": 4}]},
+            "with": {"collection": runner.client, "records": [{"key": 4}]},
             "fails": {"kind": "retry", "message": {"contains": "quorum"}},
         }
         run_step(runner, step, {})
+
+    with ThreadPoolExecutor(len(runners)) as pool:
+        list(pool.map(write, runners.values()))

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -11,8 +12,6 @@ import pytest
 import requests
 
 from servers import TIMEOUT_S, single_server, wait_until
-
-pytestmark = pytest.mark.skipif("FLOTILLA_TEST_NO_MODEL" in os.environ, reason="requires a local model")
 
 MODEL = "Xenova/all-MiniLM-L6-v2"
 TOKEN = "secret-of-the-hub"
@@ -26,15 +25,20 @@ def download(name):
     return hf_hub_download(MODEL, name)
 
 
-def reference_vectors(texts):
-    from onnxruntime import InferenceSession
+def reference_encoder():
     from tokenizers import Tokenizer, Truncation
 
-    session = InferenceSession(download("onnx/model.onnx"))
     tokenizer = Tokenizer.from_file(download("tokenizer.json"))
     tokenizer.padding = None
     tokenizer.truncation = Truncation(max_length=256)
-    encoder = tokenizer.compile()
+    return tokenizer.compile()
+
+
+def reference_vectors(texts):
+    from onnxruntime import InferenceSession
+
+    session = InferenceSession(download("onnx/model.onnx"))
+    encoder = reference_encoder()
     for text in texts:
         ids = np.array([encoder.encode(text).ids], dtype=np.int64)
         inputs = {"input_ids": ids, "attention_mask": np.ones_like(ids), "token_type_ids": np.zeros_like(ids)}
@@ -59,7 +63,7 @@ def embed(server, texts):
     return [record["vectors"]["default"] for record in stored], coverage.get("warnings", [])
 
 
-@pytest.mark.parametrize("file", [None, pytest.param("onnx/model_quantized.onnx", marks=pytest.mark.long)])
+@pytest.mark.parametrize("file", [None, "onnx/model_quantized.onnx"])
 def test_vectors_equal_reference_and_do_not_depend_on_batch(file):
     settings = {name: value for name, value in os.environ.items() if not name.startswith("FLOTILLA_")}
     settings["FLOTILLA_MODELS_LOCAL"] = json.dumps({"m": {"hub": MODEL, "file": file}})
@@ -78,6 +82,50 @@ def test_vectors_equal_reference_and_do_not_depend_on_batch(file):
         with pytest.raises(AssertionError, match="requires a cross-encoder"):
             server.call("records/upsert", {"collection": "c", "records": [{"key": 1, "payload": {"text": "a"}}]})
             server.call("search/search", {"collection": "c", "near_text": "a", "rerank": {"model": "m"}})
+
+
+def write_cross_encoder(folder):
+    """Adds a random linear head to the model. The part `reranking` of `run` uses a trained one, which requires PyTorch."""
+    import onnx
+
+    model = onnx.load(download("onnx/model.onnx"))
+    constants = {"first": np.array(0), "head": np.random.default_rng(1).normal(size=(384, 1)).astype("f4")}
+    model.graph.initializer.extend(onnx.numpy_helper.from_array(value, name) for name, value in constants.items())
+    model.graph.node.append(onnx.helper.make_node("Gather", ["last_hidden_state", "first"], ["pooled"], axis=1))
+    model.graph.node.append(onnx.helper.make_node("MatMul", ["pooled", "head"], ["logits"]))
+    model.graph.output[0].CopyFrom(onnx.helper.make_tensor_value_info("logits", onnx.TensorProto.FLOAT, [None, 1]))
+    onnx.save(model, folder / "model.onnx")
+    config = {"architectures": ["BertForSequenceClassification"], "max_position_embeddings": 512}
+    (folder / "config.json").write_text(json.dumps(config))
+    shutil.copy(download("tokenizer.json"), folder)
+
+
+def reference_scores(folder, query, texts):
+    from onnxruntime import InferenceSession
+
+    session = InferenceSession(folder / "model.onnx")
+    encoder = reference_encoder()
+    first = list(encoder.encode(query).ids)
+    for text in texts:
+        # BERT reads a pair as `[CLS] query [SEP] text [SEP]`.
+        second = list(encoder.encode(text).ids)[1:]
+        ids = np.array([first + second], dtype=np.int64)
+        types = np.array([[0] * len(first) + [1] * len(second)], dtype=np.int64)
+        yield session.run(None, {"input_ids": ids, "attention_mask": np.ones_like(ids), "token_type_ids": types})[0].item()
+
+
+def test_reranking_scores_equal_reference(tmp_path):
+    write_cross_encoder(tmp_path)
+    query = "disk aus cat x boat sea"
+    with single_server({"FLOTILLA_MODELS_LOCAL": json.dumps({"m": {"folder": str(tmp_path)}})}) as server:
+        server.call("collections/create", {"spec": {"name": "c", "fields": {"text": "text"}}})
+        records = [{"key": key, "payload": {"text": text}} for key, text in enumerate(TEXTS)]
+        server.call("records/upsert", {"collection": "c", "records": records})
+        request = {"collection": "c", "text": {"field": "text", "query": query}, "rerank": {"model": "m"}}
+        hits = server.call("search/search?timeout_ms=80000", request)["hits"]
+    expected = dict(enumerate(reference_scores(tmp_path, query, TEXTS)))
+    assert {hit["record"]["key"]: hit["score"] for hit in hits} == pytest.approx(expected, abs=1e-4)
+    assert [hit["record"]["key"] for hit in hits] == sorted(expected, key=expected.get, reverse=True)
 
 
 class HubHandler(BaseHTTPRequestHandler):

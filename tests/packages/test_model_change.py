@@ -14,10 +14,13 @@ import pytest
 import requests
 
 from servers import ROOT, TIMEOUT_S, single_server, started_cluster, wait_until
+from suite import IS_LONG
 
 ModelEndpoint = runpy.run_path(ROOT / "tests/clients/model_endpoint.py")["ModelEndpoint"]
 OLD, NEW = "old-8", "new-model"
-RECORDS = 20_000
+RECORDS = 20_000 if IS_LONG else 4_000
+# The killed node loses the batches in progress. Their size does not depend on the number of records.
+REPEATED_MAX = 1_000
 WRITERS = 2
 
 
@@ -257,13 +260,32 @@ def search_until(stop, notes):
     return count
 
 
-@pytest.mark.long
+def hold_last_quarter(endpoint):
+    """Delays the end of the fill until the returned event is set."""
+    released = threading.Event()
+    respond = endpoint.respond
+    filled = []
+
+    def respond_later(path, authorization, request):
+        texts = [text for text in request["input"] if "topic" in text]
+        # A single text can belong to a writer.
+        if request["model"] == NEW and len(texts) > 1:
+            if len(filled) > RECORDS * 3 / 4:
+                released.wait(TIMEOUT_S)
+            filled.extend(texts)
+        return respond(path, authorization, request)
+
+    endpoint.respond = respond_later
+    return released
+
+
 def test_model_changes_under_load_while_a_node_is_killed(endpoint, pytestconfig):
     settings = endpoint.environment(OLD, NEW)
     if local_models := pytestconfig.getoption("--local-models"):
         settings = {name: value for name, value in os.environ.items() if name.startswith(("HF_", "SSL_"))}
         settings["FLOTILLA_MODELS_LOCAL"] = json.dumps(dict(zip([OLD, NEW], json.loads(local_models))))
     texts = {key: f"note {key} topic {key % 97}" for key in range(RECORDS)}
+    released = hold_last_quarter(endpoint)
     with started_cluster(settings) as cluster, ThreadPoolExecutor(2 * WRITERS) as pool:
         notes, other = [Collection(router) for router in cluster.routers]
         notes.create({"default": derived(OLD)}, partitions=6, replication_factor=3).upsert(texts)
@@ -280,6 +302,7 @@ def test_model_changes_under_load_while_a_node_is_killed(endpoint, pytestconfig)
             victim = next(node for node in cluster.nodes if node.address == busiest["address"])
             victim.kill()
             assert other.progress()["filling"]
+            released.set()
             other.wait_for(lambda progress: not progress["filling"])
             seconds = time.monotonic() - started
             other.call("collections/update", drop_vectors=["default"])
@@ -292,7 +315,7 @@ def test_model_changes_under_load_while_a_node_is_killed(endpoint, pytestconfig)
         filled = [text for model, text in endpoint.texts if model == NEW and "topic" in text]
         repeated = len(filled) - len(set(filled))
         print(f"filled in {seconds:.0f} s, with {writes} writes, {searches} searches and {repeated} repeated texts")
-        assert repeated < RECORDS / 20
+        assert repeated < REPEATED_MAX
         notes.assert_contains(texts)
 
         def is_idle():

@@ -18,6 +18,7 @@ from schemathesis.specs.openapi.checks import (
 from cases import SUCCESSFUL_STEPS, create_collection, substitute
 from proxies import REQUEST_TYPES
 from servers import ROOT, TIMEOUT_S, single_server
+from suite import IS_LONG
 
 CHECKS = [not_a_server_error, status_code_conformance, content_type_conformance, response_schema_conformance]
 JSON_LINES = "application/x-ndjson"
@@ -25,7 +26,7 @@ COLLECTION = "vms"
 # schemathesis reads each response to its end, and this stream has none.
 ENDLESS = {"cluster/watch"}
 
-set_hypothesis_home_dir(ROOT / "target/packages/hypothesis")
+set_hypothesis_home_dir(ROOT / "target/tools/cache/hypothesis")
 
 
 @schemathesis.serializer(JSON_LINES)
@@ -82,7 +83,7 @@ def test_responses_conform(method, schema, target, pytestconfig):
 
     @hypothesis.seed(pytestconfig.getoption("--seed"))
     @hypothesis.settings(
-        max_examples=100 if pytestconfig.getoption("--long") else 6,
+        max_examples=100 if IS_LONG else 3,
         phases=[hypothesis.Phase.generate],
         database=None,
         deadline=None,

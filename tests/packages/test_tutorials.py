@@ -23,8 +23,6 @@ def check_examples(examples, folder):
     """Runs the examples as one script with the bundled program."""
     script = "".join(f"{code}print({SEPARATOR!r})\n" for code, _ in examples)
     expected = "".join(f"{output}{SEPARATOR}\n" for _, output in examples)
-    if "models=[" in script and os.environ.get("FLOTILLA_TEST_NO_MODEL"):
-        pytest.skip("requires the download of a model")
     (folder / "main.py").write_text(script, "utf-8")
     environment = {name: value for name, value in os.environ.items() if name != "FLOTILLA_BIN"}
     command = [sys.executable, "main.py"]

@@ -1,6 +1,7 @@
 // Runs the tests in one process, so that they share one cluster and one browser.
 //
 //   npm test                          all tests, with the console that the program FLOTILLA_BIN contains
+//   npm test -- --short               in the browser only the tour of all pages, and all other tests
 //   npm test -- ring search           only tests/ring.test.ts and tests/search.test.ts
 //   npm test -- --name PATTERN        only the tests with a matching name
 //   npm test -- --dev                 the present sources instead of the files in the program
@@ -19,7 +20,12 @@ import { build } from "esbuild";
 const root = fileURLToPath(new URL("..", import.meta.url));
 const { values, positionals } = parseArgs({
   allowPositionals: true,
-  options: { name: { type: "string" }, dev: { type: "boolean" }, screenshots: { type: "string" } },
+  options: {
+    name: { type: "string" },
+    short: { type: "boolean" },
+    dev: { type: "boolean" },
+    screenshots: { type: "string" },
+  },
 });
 const files = positionals.length
   ? positionals.map((name) => (name.endsWith(".ts") ? name : `${name}.test.ts`))
@@ -41,15 +47,18 @@ await build({
 
 const scratch = mkdtempSync(join(tmpdir(), "flotilla-console-"));
 const selection = values.name ? [`--test-name-pattern=${values.name}`] : [];
+// Node.js reports the tests with other names as skipped.
+const reporter = values.name ? "spec" : join(root, "../../tests/harness/reporter.mjs");
 const tests = spawn(
   process.execPath,
-  ["--enable-source-maps", "--test-reporter=spec", ...selection, bundle],
+  ["--enable-source-maps", `--test-reporter=${reporter}`, ...selection, bundle],
   {
     cwd: root,
     stdio: "inherit",
     env: {
       ...process.env,
       TMPDIR: scratch,
+      CONSOLE_SHORT: values.short ? "1" : "",
       CONSOLE_DEV: values.dev ? "1" : "",
       CONSOLE_SCREENSHOTS: values.screenshots ? resolve(values.screenshots) : "",
     },

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 
 import type { Page } from "playwright-core";
 
-import { checkPage, columnTexts, consoleTest, eventually } from "./support/harness";
+import { checkPage, columnTexts, eventually, tourTest } from "./support/harness";
 
 async function visit(page: Page, route: string, expected: string | RegExp): Promise<void> {
   await page.goto(new URL(route, page.url()).href);
@@ -15,7 +15,7 @@ function waitForPartitions(page: Page, state: string): Promise<void> {
   );
 }
 
-consoleTest("each page works while a leader's node is killed", async ({ page, open, db, cluster }) => {
+tourTest("each page works while a leader's node is killed", async ({ page, open, db, cluster }) => {
   const notes = await db.createCollection("notes", { partitions: 1 });
   await open("#/ring?collection=articles");
   await waitForPartitions(page, "Healthy");
@@ -27,15 +27,20 @@ consoleTest("each page works while a leader's node is killed", async ({ page, op
 
   // These reads start before the election has ended.
   await visit(page, "#/collections/articles/records", "2,400 records");
+  await checkPage(page, "tour-records");
   await visit(page, "#/collections/articles/schema", "english");
+  await checkPage(page, "tour-schema");
   await visit(page, "#/collections/articles/search", /^Words$/);
   await page.getByLabel("Words", { exact: true }).fill("certificate");
   await page.keyboard.press("Enter");
   await page.locator("mark", { hasText: "certificate" }).first().waitFor();
+  await checkPage(page, "tour-search");
   await visit(page, "#/collections/articles/map", "Security");
   await page.getByRole("img", { name: "2,400 points in view" }).waitFor();
+  await checkPage(page, "tour-map");
   await visit(page, "#/collections", "machines");
   await page.getByRole("row", { name: /articles.*2,400/ }).waitFor();
+  await checkPage(page, "tour-collections");
 
   await visit(page, "#/import", "CSV");
   const buffer = Buffer.from("id,text\n1,first\n2,second\n");
@@ -43,11 +48,15 @@ consoleTest("each page works while a leader's node is killed", async ({ page, op
   await page.getByRole("button", { name: /^Import/ }).click();
   await page.getByText("Imported 2 rows.").waitFor();
   assert.equal(await notes.count(), 2);
+  await checkPage(page, "tour-import");
 
   await visit(page, "#/", /^2 of 3$/);
+  await checkPage(page, "tour-overview");
   await visit(page, "#/operations", `No response from node ${node.id}`);
   await page.getByRole("row", { name: `Node ${node.id} Down` }).waitFor();
+  await checkPage(page, "tour-operations");
   await visit(page, `#/partitions/${partition.id}?node=${node.id}`, "This replica is unavailable.");
+  await checkPage(page, "tour-partition");
   await visit(page, "#/ring?collection=articles", "Down");
   await waitForPartitions(page, "Degraded");
   assert.equal(await page.locator(".ring-sector .ring-outline").count(), 6);

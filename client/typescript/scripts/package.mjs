@@ -3,7 +3,8 @@
 import { execFileSync } from "node:child_process";
 import { chmodSync, cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { join, resolve } from "node:path";
+import { basename, dirname, join, resolve } from "node:path";
+import { parseArgs } from "node:util";
 
 /** The first bytes of a program for each platform, in hex: ELF or Mach-O, up to the type of the CPU. */
 const PLATFORMS = {
@@ -12,7 +13,7 @@ const PLATFORMS = {
   "darwin-x64": /^cffaedfe07000001/,
   "darwin-arm64": /^cffaedfe0c000001/,
 };
-const USAGE = `usage: npm run package -- OUT_DIR [PLATFORM=PROGRAM]...\nplatforms: ${Object.keys(PLATFORMS).join(", ")}`;
+const USAGE = `usage: npm run package -- [--uncompressed] OUT_DIR [PLATFORM=PROGRAM]...\nplatforms: ${Object.keys(PLATFORMS).join(", ")}`;
 const LICENSES = { "LICENSE-APACHE": "../../LICENSE-APACHE", "LICENSE-MIT": "../../LICENSE-MIT" };
 
 function fail(message) {
@@ -47,16 +48,26 @@ function pack(destination, manifest, files) {
       chmodSync(join(folder, "flotilla"), 0o755);
     }
     writeFileSync(join(folder, "package.json"), JSON.stringify(manifest, null, 2));
-    execFileSync("npm", ["pack", folder, "--loglevel=warn", "--pack-destination", destination], {
-      stdio: "inherit",
-    });
+    if (files.flotilla && values.uncompressed) {
+      // For tests: npm always uses the slowest level of gzip, but also installs a plain archive.
+      const archive = join(destination, `${manifest.name}-${manifest.version}.tgz`);
+      execFileSync("tar", ["-cf", archive, "-C", dirname(folder), basename(folder)]);
+    } else {
+      execFileSync("npm", ["pack", folder, "--loglevel=warn", "--pack-destination", destination], {
+        stdio: "inherit",
+      });
+    }
   } finally {
     rmSync(folder, { recursive: true });
   }
 }
 
-const destination = callerPath(process.argv[2] ?? fail(USAGE));
-const programs = process.argv.slice(3).map(parseProgram);
+const { values, positionals } = parseArgs({
+  allowPositionals: true,
+  options: { uncompressed: { type: "boolean" } },
+});
+const destination = callerPath(positionals[0] ?? fail(USAGE));
+const programs = positionals.slice(1).map(parseProgram);
 mkdirSync(destination, { recursive: true });
 
 const manifest = JSON.parse(readFileSync("package.json", "utf8"));

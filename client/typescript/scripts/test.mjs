@@ -32,7 +32,8 @@ try {
     ["install", "--prefix", project, "--offline", "--no-audit", "--no-fund", ...tarballs],
     options,
   );
-  const flags = ["--test", "--test-reporter=spec", "--test-concurrency=2", "--test-timeout=300000"];
+  const reporter = resolve("../../tests/harness/reporter.mjs");
+  const flags = ["--test", `--test-reporter=${reporter}`, "--test-concurrency=2", "--test-timeout=300000"];
   process.exitCode = spawnSync(process.execPath, [...flags, ...files], options).status ?? 1;
 } finally {
   rmSync(project, { recursive: true, maxRetries: 5 });

@@ -46,10 +46,6 @@ test("the examples of the guide compile and print the shown output", async (t) =
   await compile("--module", "node16", "--lib", "es2022,dom,esnext.disposable", "commonjs.cts", ...files);
   await waitForUrl(`http://127.0.0.1:${port}/readyz`);
   for (const [index, file] of files.entries()) {
-    if (examples[index].ts.includes("models: [") && process.env.FLOTILLA_TEST_NO_MODEL) {
-      t.diagnostic(`SKIPPED example ${index}: it requires the download of a model`);
-      continue;
-    }
     const output = await run(process.execPath, [file.replace(/ts$/, "js")], { cwd: freshFolder() });
     assert.equal(output, examples[index].text);
   }

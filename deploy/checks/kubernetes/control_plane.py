@@ -18,7 +18,7 @@ HOST = "10.240.0.1"
 
 
 def require_machine():
-    """Skips the checks on a machine that cannot run the cluster."""
+    """Raises `Skip` on a machine that cannot run the cluster."""
     if os.geteuid() != 0:
         raise Skip("a kubelet requires root")
     if ":memory:" not in Path("/proc/self/cgroup").read_text():

@@ -10,7 +10,7 @@ import threading
 import yaml
 
 import tools
-from cluster import free_port
+from suite import free_port
 from kubernetes.control_plane import HOST
 from kubernetes.release import until
 

@@ -136,10 +136,7 @@ def downgrades(release):
 
 
 def downgrades_with_helm_3(release):
-    there, missing = helms()
-    helm = next((path for version, path in there if version.startswith("v3")), None)
-    if not helm:
-        raise Skip(missing[0])
+    helm = next(path for version, path in helms() if version.startswith("v3"))
     (release.folder / "helm-3").mkdir()
     (release.folder / "helm-3/helm").symlink_to(helm)
     release.programs.insert(0, release.folder / "helm-3")

@@ -1,8 +1,6 @@
 """Flotilla and PostgreSQL in temporary folders. The other sources run within the process."""
 
 import os
-import shutil
-import signal
 import subprocess
 import tempfile
 
@@ -13,8 +11,6 @@ import flotilla_db
 
 
 def pytest_configure():
-    # By default, SIGTERM ends Python without the teardown of fixtures.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     os.environ["ANONYMIZED_TELEMETRY"] = "False"
 
 
@@ -31,13 +27,11 @@ def db(monkeypatch):
 def postgres():
     """`psycopg.connect()` reaches this server through a Unix socket."""
     with tempfile.TemporaryDirectory() as folder:
-        # PostgreSQL does not run as root.
-        user = "nobody" if os.geteuid() == 0 else None
-        if user:
-            shutil.chown(folder, user)
+        # PostgreSQL does not run as root. In a user namespace, it has another id and can still read its installation.
+        prefix = ["unshare", "--map-user=65534"] if os.geteuid() == 0 else []
 
         def run(*command):
-            subprocess.run([*command, "-D", folder], user=user, cwd=folder, check=True, timeout=120)
+            subprocess.run([*prefix, *command, "-D", folder], cwd=folder, check=True, timeout=120)
 
         os.environ.update(PGHOST=folder, PGUSER="postgres", PGDATABASE="postgres")
         run("initdb", "--username=postgres", "--auth=trust", "--encoding=UTF8", "--no-locale", "--no-sync")

@@ -89,8 +89,15 @@ async function deleteAddedCollections(db: Client): Promise<void> {
   }
 }
 
-/** Declares a test. Script errors, violations of the security policy and foreign requests also fail it. */
+/** Like `tourTest`, for the details of a page. A run with `--short` does not contain it. */
 export function consoleTest(name: string, body: (fixture: Fixture) => Promise<void>): void {
+  if (!process.env.CONSOLE_SHORT) {
+    tourTest(name, body);
+  }
+}
+
+/** Declares a test. Script errors, violations of the security policy and foreign requests also fail it. */
+export function tourTest(name: string, body: (fixture: Fixture) => Promise<void>): void {
   const skip = !executablePath && "chromium is not on the PATH";
   test(name, { skip, timeout: 10 * TIMEOUT_MS }, async (t) => {
     const { cluster, browser, url } = await (environment ??= startEnvironment());

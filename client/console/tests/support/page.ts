@@ -9,10 +9,16 @@ import type { BrowserContext, Page } from "playwright-core";
 const WCAG_AA = ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa"];
 /** The themes differ only in their colours. */
 const COLOR_RULES = ["color-contrast", "link-in-text-block"];
-const VIEWPORTS = [
-  { width: 380, height: 800 },
-  { width: 1600, height: 1000 },
-];
+const PHONE = { width: 380, height: 800 };
+const DESKTOP = { width: 1600, height: 1000 };
+const ALL_VARIANTS = [
+  [PHONE, "light"],
+  [DESKTOP, "dark"],
+  [PHONE, "dark"],
+  [DESKTOP, "light"],
+] as const;
+/** The first two contain each width and each theme. */
+const VARIANTS = process.env.CONSOLE_SHORT ? ALL_VARIANTS.slice(0, 2) : ALL_VARIANTS;
 
 /** Returns a list that receives script errors, violations of the security policy and foreign requests. */
 export function watchForProblems(context: BrowserContext): string[] {
@@ -43,17 +49,16 @@ export async function checkPage(page: Page, name: string): Promise<void> {
   if (!(await page.evaluate(() => "axe" in window))) {
     await page.evaluate(axe.source);
   }
-  for (const viewport of VIEWPORTS) {
+  for (const [viewport, colorScheme] of VARIANTS) {
     await page.setViewportSize(viewport);
-    for (const colorScheme of ["dark", "light"] as const) {
-      const variant = `${name}-${colorScheme}-${viewport.width}`;
-      await page.emulateMedia({ colorScheme });
-      await page.evaluate(waitForLayout);
-      const found = await page.evaluate(findViolations, colorScheme === "light" ? WCAG_AA : COLOR_RULES);
-      problems.push(...found.map((problem) => `${variant}: ${problem}`));
-      await saveScreenshot(page, variant);
-    }
+    const variant = `${name}-${colorScheme}-${viewport.width}`;
+    await page.emulateMedia({ colorScheme });
+    await page.evaluate(waitForLayout);
+    const found = await page.evaluate(findViolations, colorScheme === "light" ? WCAG_AA : COLOR_RULES);
+    problems.push(...found.map((problem) => `${variant}: ${problem}`));
+    await saveScreenshot(page, variant);
   }
+  await page.emulateMedia({ colorScheme: "light" });
   await page.setViewportSize(original);
   assert(problems.length === 0, problems.join("\n"));
 }
