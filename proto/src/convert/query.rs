@@ -95,7 +95,8 @@ impl Kind {
         }
     }
 
-    fn check_input_count(&self, count: usize) -> Result<(), Violation> {
+    /// Rejects a number of inputs that this kind of stage cannot have.
+    pub fn check_input_count(&self, count: usize) -> Result<(), Violation> {
         match (self, count) {
             (Kind::Source(_), _) | (_, 1..=STAGE_INPUTS_MAX) => Ok(()),
             (Kind::Diversify(_), _) => Err(Violation::new(self.inputs_field(), "is missing")),

@@ -111,7 +111,9 @@ impl Decode<Write> for v1::DeleteRequest {
         let (filter, sent_hash, change) = match self.target {
             None => return Err(Violation::new("target", "is missing: set keys or a filter").into()),
             Some(delete_request::Target::Keys(list)) => {
-                let sent_hash = list.keys.iter().map(hash_message).fold(0, u64::wrapping_add);
+                // Only a write with an id needs the hash, and a longer list is invalid.
+                let hashed = list.keys.iter().take(if self.request.is_some() { BATCH_MAX } else { 0 });
+                let sent_hash = hashed.map(hash_message).fold(0, u64::wrapping_add);
                 (None, sent_hash, Change::Delete(checked_keys(list.keys)?))
             }
             Some(delete_request::Target::Filter(mut sent)) => {
@@ -182,7 +184,8 @@ mod tests {
     use super::*;
 
     fn deletion(target: delete_request::Target) -> Write {
-        accept(v1::DeleteRequest { target: Some(target), ..Default::default() }).unwrap().0.action
+        let request = Some(v1::RequestId { client: 1, serial: 1 });
+        accept(v1::DeleteRequest { target: Some(target), request, ..Default::default() }).unwrap().0.action
     }
 
     /// Older routers compute these hashes, and a retry can reach either version.

@@ -125,7 +125,12 @@ fn decode_stage(
             stage.conditions.extend(condition.map(|condition| (name, condition)));
         }
     }
-    for (index, input) in kind.take_inputs().into_iter().enumerate() {
+    let inputs = kind.take_inputs();
+    // A long list must not be copied. The check of the query reports an empty one, after the options.
+    if !inputs.is_empty() {
+        kind.check_input_count(inputs.len()).map_err(|error| error.with_prefix(path))?;
+    }
+    for (index, input) in inputs.into_iter().enumerate() {
         stage.inputs.push(decode_stage(input, &kind.input_path(path, index), filters)?);
     }
     Ok(stage)
