@@ -234,11 +234,6 @@ impl Backend {
         caller.is_none_or(|caller| caller.tenant.is_none() && caller.has_right_on_all(right))
     }
 
-    /// Returns the highest memory use among the nodes of a collection, in percent.
-    pub(crate) async fn memory_percent(&self, collection: &PinnedPlacement) -> u64 {
-        self.api.memory_percent(collection).await
-    }
-
     /// One limit applies to all later writes, so that a slow model leaves them half of the request's time.
     fn embed_until(&self) -> Option<Instant> {
         let start = *self.first_write.get()?;

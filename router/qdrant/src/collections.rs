@@ -169,8 +169,7 @@ pub(crate) async fn update(mut call: RestCall) -> Result<Answer, Failure> {
     }
     mark_removals(&mut annotations);
     if !idf.is_empty() || !annotations.is_empty() {
-        let request =
-            v1::UpdateCollectionRequest { name: collection.name, idf, annotations, ..Default::default() };
+        let request = v1::UpdateCollectionRequest { idf, annotations, ..collection.update_request() };
         call.backend.update_collection(request).await?;
     }
     Answer::json(&true)
@@ -245,14 +244,9 @@ pub(crate) async fn create_vector(mut call: RestCall) -> Result<Answer, Failure>
         }
         None => {
             let add_vectors = BTreeMap::from([(stored, params)]);
-            call.backend
-                .update_collection(v1::UpdateCollectionRequest {
-                    name: collection.name,
-                    add_vectors,
-                    annotations,
-                    ..Default::default()
-                })
-                .await?;
+            let request =
+                v1::UpdateCollectionRequest { add_vectors, annotations, ..collection.update_request() };
+            call.backend.update_collection(request).await?;
         }
     }
     Answer::json(&call.written())
@@ -268,11 +262,8 @@ pub(crate) async fn delete_vector(call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
     let stored = stored_vector(call.path_part(1)).into_owned();
     if collection.vectors.contains_key(&stored) {
-        let request = v1::UpdateCollectionRequest {
-            name: collection.name,
-            drop_vectors: vec![stored],
-            ..Default::default()
-        };
+        let request =
+            v1::UpdateCollectionRequest { drop_vectors: vec![stored], ..collection.update_request() };
         call.backend.update_collection(request).await?;
     }
     Answer::json(&call.written())
@@ -310,18 +301,15 @@ impl NewCollection {
         };
         let mut vectors = BTreeMap::new();
         for (name, config) in dense {
-            annotations.extend(dense_annotations(
-                &stored_vector(&name),
-                &given["vectors"][&name],
-                config.datatype,
-            ));
+            let stored = stored_vector(&name).into_owned();
+            annotations.extend(dense_annotations(&stored, &given["vectors"][&name], config.datatype));
             let params = config.into_params(&name, default_hnsw, default_quantization.as_ref())?;
-            vectors.insert(stored_vector(&name).into_owned(), params);
+            vectors.insert(stored, params);
         }
         for (name, config) in self.sparse_vectors.unwrap_or_default() {
-            annotations
-                .extend(config.annotations(&stored_vector(&name), &given["sparse_vectors"][&name]["index"]));
-            if vectors.insert(stored_vector(&name).into_owned(), config.into_params(&name)?).is_some() {
+            let stored = stored_vector(&name).into_owned();
+            annotations.extend(config.annotations(&stored, &given["sparse_vectors"][&name]["index"]));
+            if vectors.insert(stored, config.into_params(&name)?).is_some() {
                 return Err(Failure::bad_input(format!(
                     "Dense and sparse vector names must be unique - duplicate found with '{name}'"
                 )));

@@ -81,7 +81,7 @@ pub(crate) async fn create(mut call: RestCall) -> Result<Answer, Failure> {
     if declared.is_none() {
         collection.strict_mode.check_new_index(&collection)?;
     }
-    let mut request = v1::UpdateCollectionRequest { name: collection.name.clone(), ..Default::default() };
+    let mut request = collection.update_request();
     let is_new = declared != Some(&kind) && !keeps_rules;
     let written_name = json!(Some(field_name.to_string()).filter(|name| *name != path));
     let subject = AnnotationSubject::Field(&path);
@@ -110,11 +110,7 @@ pub(crate) async fn delete(call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
     let path = JsonPath::parse(call.path_part(1)).map_err(Failure::bad_input)?.without_brackets();
     if collection.fields.contains_key(&path) {
-        let request = v1::UpdateCollectionRequest {
-            name: collection.name,
-            drop_fields: vec![path],
-            ..Default::default()
-        };
+        let request = v1::UpdateCollectionRequest { drop_fields: vec![path], ..collection.update_request() };
         call.backend.update_collection(request).await?;
     }
     Answer::json(&call.written())
@@ -136,10 +132,8 @@ pub(crate) async fn describe_all(
                 let mut read = ReadOptions::best_effort();
                 read.allows_partial = false;
                 let filter = Some(indexed_points((*path).clone(), kind, points).into());
-                calls.push(
-                    backend
-                        .count(RecordRequest { read, ..RecordRequest::new(&collection.name, filter, Count) }),
-                );
+                let request = RecordRequest::new(&collection.name, filter, Count);
+                calls.push(backend.count(RecordRequest { read, ..request }));
             }
         }
         let mut counts = try_join_all(calls).await?.into_iter();

@@ -24,7 +24,7 @@ use crate::write::{PointWrite, RecordBatch, Target};
 pub(crate) async fn upsert(mut call: RestCall) -> Result<Answer, Failure> {
     let collection = call.collection().await?;
     let points = call.json_with(UpsertSeed(collection.clone())).await??;
-    apply(&call, &collection, points.into()).await
+    apply(&call, &collection, points).await
 }
 
 pub(crate) async fn batch(mut call: RestCall) -> Result<Answer, Failure> {

@@ -254,11 +254,9 @@ async fn run_group(
     }
     let responses = reader.backend.search_batch(searches).await?.responses;
     let results = plans.into_iter().zip(responses).map(|(plan, mut response)| {
-        response
-            .coverage
-            .iter()
-            .flat_map(|coverage| &coverage.warnings)
-            .for_each(|text| reader.backend.warn(text));
+        for text in response.coverage.unwrap_or_default().warnings {
+            reader.backend.warn(&text);
+        }
         plan.scores.convert_hits(&mut response.hits);
         QueryResult::Hits(response.hits, plan.selection)
     });
@@ -289,7 +287,10 @@ fn split_queries(plans: Vec<QueryPlan<'_>>) -> Vec<Vec<QueryPlan<'_>>> {
 
 /// Returns the JSON text of hits with converted scores.
 fn hits_json(hits: &[passed::Hit], selection: &Selection, form: ResultForm) -> Result<Vec<u8>, Failure> {
-    let (start, end) = form.brackets();
+    let (start, end) = match form {
+        ResultForm::List => ("[", "]"),
+        ResultForm::Object => ("{\"points\":[", "]}"),
+    };
     let mut json = Vec::from(start);
     // A decoded payload can take much more memory than its text, so only one exists at a time.
     for (n, hit) in hits.iter().enumerate() {
@@ -298,16 +299,6 @@ fn hits_json(hits: &[passed::Hit], selection: &Selection, form: ResultForm) -> R
     }
     json.extend_from_slice(end.as_bytes());
     Ok(json)
-}
-
-impl ResultForm {
-    /// Returns the JSON text before and after the points.
-    fn brackets(self) -> (&'static str, &'static str) {
-        match self {
-            ResultForm::List => ("[", "]"),
-            ResultForm::Object => ("{\"points\":[", "]}"),
-        }
-    }
 }
 
 #[cfg(test)]

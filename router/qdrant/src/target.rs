@@ -8,6 +8,7 @@ use flotilla_model::Violation;
 use flotilla_model::query::similarity::normalize;
 use flotilla_model::record::Vector;
 use flotilla_model::schema::{CollectionSpec, Datatype, Distance, VectorForm, VectorSpec};
+use flotilla_proto::v1;
 use flotilla_router::nodes::placement::PinnedPlacement;
 
 use crate::backend::Backend;
@@ -34,6 +35,11 @@ pub(crate) fn collection_name(shown: &str) -> Result<String, Failure> {
 }
 
 impl TargetCollection {
+    /// Returns an update of this collection without changes.
+    pub(crate) fn update_request(&self) -> v1::UpdateCollectionRequest {
+        v1::UpdateCollectionRequest { name: self.name.clone(), ..Default::default() }
+    }
+
     /// Opens the collection with this name in Qdrant.
     pub(crate) async fn open(backend: &Backend, shown: &str) -> Result<TargetCollection, Failure> {
         let name = collection_name(shown)?;

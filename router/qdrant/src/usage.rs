@@ -109,7 +109,7 @@ impl UsageTracker {
         if let Some(percent) = self.memory_percents.get(id) {
             return percent;
         }
-        let percent = backend.memory_percent(collection.placement()).await;
+        let percent = backend.api.memory_percent(collection.placement()).await;
         self.memory_percents.update(id, MEMORY_LIFETIME, percent, |cached| *cached = percent);
         percent
     }

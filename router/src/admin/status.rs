@@ -13,7 +13,7 @@ use tonic::Status;
 use crate::Router;
 use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
 use crate::nodes::deadline::Deadline;
-use crate::nodes::fanout::{CallError, run_all};
+use crate::nodes::fanout::run_all_unless_stale;
 use crate::nodes::read_options::ReadOptions;
 use crate::request::read_context::ReadContext;
 
@@ -61,12 +61,9 @@ pub(crate) async fn read_status(
                 shard.status(call, shard::StatusRequest { target: None })
             })
         });
-        let results = run_all(calls.collect()).await;
-        if results.iter().any(|result| matches!(result, Err(CallError::StalePlacement))) {
-            continue;
-        }
+        let Some(results) = run_all_unless_stale(calls.collect()).await else { continue };
         if !options.allows_partial
-            && let Some(Err(CallError::Failed(status))) = results.iter().find(|result| result.is_err())
+            && let Some(Err(status)) = results.iter().find(|result| result.is_err())
         {
             return Err(status.clone());
         }
@@ -107,75 +104,63 @@ fn add_vector_status(total: &mut v1::VectorStatus, part: v1::VectorStatus) {
 /// Adds up the status of all partitions. The indexing progress is weighted by the number of records.
 fn sum_status(
     spec: &CollectionSpec,
-    results: impl Iterator<Item = (PartitionId, Result<PartitionResponse<shard::StatusResponse>, CallError>)>,
+    results: impl Iterator<Item = (PartitionId, Result<PartitionResponse<shard::StatusResponse>, Status>)>,
 ) -> Result<v1::CollectionStatus, Status> {
     let mut total = v1::CollectionStatus { index_eta_ms: Some(0), ..Default::default() };
     let mut coverage = CoverageBuilder::default();
-    let mut answered = 0;
     let mut weights = 0.0;
     let mut progress = 0.0;
-    let mut failure = None;
     for (partition, result) in results {
-        match result {
-            Ok(PartitionResponse { value, node }) => {
-                answered += 1;
-                coverage.record_response(partition, value.log_index, node);
-                let part = value.status.unwrap_or_default();
-                let weight = part.records.max(1) as f64;
-                weights += weight;
-                progress += weight * part.index_progress;
-                total.records += part.records;
-                total.segments += part.segments;
-                total.growing_records += part.growing_records;
-                total.unindexed_vectors += part.unindexed_vectors;
-                total.disk_bytes += part.disk_bytes;
-                total.stale_records += part.stale_records;
-                total.stored_bytes += part.stored_bytes;
-                // The slowest partition determines the total. If one partition has no estimate, the total has
-                // none.
-                total.index_eta_ms =
-                    total.index_eta_ms.zip(part.index_eta_ms).map(|(longest, more)| longest.max(more));
-                total.indexing.extend(part.indexing);
-                for (name, part) in part.embeddings {
-                    let sum = total.embeddings.entry(name).or_default();
-                    sum.embedded += part.embedded;
-                    sum.pending += part.pending;
-                    if sum.error.is_empty() {
-                        sum.error = part.error;
-                    }
-                }
-                for (name, vector) in part.vectors {
-                    add_vector_status(total.vectors.entry(name).or_default(), vector);
-                }
+        let log_index = |response: &shard::StatusResponse| response.log_index;
+        let Some(value) = coverage.record_result(partition, result, log_index) else { continue };
+        let part = value.status.unwrap_or_default();
+        let weight = part.records.max(1) as f64;
+        weights += weight;
+        progress += weight * part.index_progress;
+        total.records += part.records;
+        total.segments += part.segments;
+        total.growing_records += part.growing_records;
+        total.unindexed_vectors += part.unindexed_vectors;
+        total.disk_bytes += part.disk_bytes;
+        total.stale_records += part.stale_records;
+        total.stored_bytes += part.stored_bytes;
+        // The slowest partition determines the total. If one partition has no estimate, the total has
+        // none.
+        total.index_eta_ms =
+            total.index_eta_ms.zip(part.index_eta_ms).map(|(longest, more)| longest.max(more));
+        total.indexing.extend(part.indexing);
+        for (name, part) in part.embeddings {
+            let sum = total.embeddings.entry(name).or_default();
+            sum.embedded += part.embedded;
+            sum.pending += part.pending;
+            if sum.error.is_empty() {
+                sum.error = part.error;
             }
-            Err(CallError::Failed(status)) => {
-                coverage.record_missing(partition, &status);
-                failure = Some(status);
-            }
-            Err(CallError::StalePlacement) => {}
+        }
+        for (name, vector) in part.vectors {
+            add_vector_status(total.vectors.entry(name).or_default(), vector);
         }
     }
-    match failure {
-        Some(status) if answered == 0 => Err(status),
-        None if answered == 0 => Err(ApiError::Internal("the collection has no partitions".into()).into()),
-        _ => {
-            // Partitions only estimate the size of the collection, and unused ones report no vectors.
-            for name in spec.approximate_vectors() {
-                let recall = total.vectors.entry(name.clone()).or_default().recall.get_or_insert_default();
-                recall.target = spec.target_recall(name, total.records);
-            }
-            for (name, embedding) in &spec.embeddings {
-                let replaced = embedding.replaces.as_ref().and_then(|old| total.embeddings.get(old));
-                let replaces_vectors = embedding.is_filling && replaced.is_some_and(|old| old.embedded > 0);
-                let status = total.embeddings.entry(name.clone()).or_default();
-                // The error keeps searches from switching to a vector with a misspelled field.
-                if replaces_vectors && status.embedded == 0 && status.pending == 0 {
-                    status.error = format!("no record has text in `{}`", embedding.fields.join(", "));
-                }
-            }
-            total.index_progress = progress / f64::max(weights, 1.0);
-            total.coverage = Some(coverage.finish()?);
-            Ok(total)
+    if weights == 0.0 {
+        let last_error = coverage.missing.into_values().next_back();
+        return Err(last_error
+            .unwrap_or_else(|| ApiError::Internal("the collection has no partitions".into()).into()));
+    }
+    // Partitions only estimate the size of the collection, and unused ones report no vectors.
+    for name in spec.approximate_vectors() {
+        let recall = total.vectors.entry(name.clone()).or_default().recall.get_or_insert_default();
+        recall.target = spec.target_recall(name, total.records);
+    }
+    for (name, embedding) in &spec.embeddings {
+        let replaced = embedding.replaces.as_ref().and_then(|old| total.embeddings.get(old));
+        let replaces_vectors = embedding.is_filling && replaced.is_some_and(|old| old.embedded > 0);
+        let status = total.embeddings.entry(name.clone()).or_default();
+        // The error keeps searches from switching to a vector with a misspelled field.
+        if replaces_vectors && status.embedded == 0 && status.pending == 0 {
+            status.error = format!("no record has text in `{}`", embedding.fields.join(", "));
         }
     }
+    total.index_progress = progress / f64::max(weights, 1.0);
+    total.coverage = Some(coverage.finish()?);
+    Ok(total)
 }

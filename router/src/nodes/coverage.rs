@@ -76,37 +76,24 @@ impl CoverageBuilder {
     /// # Errors
     /// If no partition answered. Returns the status of one of them.
     pub fn finish(mut self) -> Result<v1::Coverage, Status> {
-        match self.missing.first_entry() {
-            Some(first) if self.answered.is_empty() => Err(first.remove()),
-            _ => Ok(self.into_wire()),
+        if self.answered.is_empty()
+            && let Some((_, status)) = self.missing.pop_first()
+        {
+            return Err(status);
         }
-    }
-
-    fn into_wire(self) -> v1::Coverage {
-        let CoverageBuilder { answered, missing } = self;
-        let indexes: Vec<v1::PartitionIndex> = answered
-            .into_iter()
-            .filter(|(partition, _)| !missing.contains_key(partition))
-            .map(|(partition, (log_index, node))| v1::PartitionIndex {
-                partition: partition.0,
-                log_index,
-                node: node.0,
-            })
-            .collect();
-        let missing: Vec<v1::MissingPartition> = missing
-            .into_iter()
-            .map(|(partition, status)| v1::MissingPartition {
-                partition: partition.0,
-                reason: status.message().to_owned(),
-            })
-            .collect();
-        v1::Coverage {
-            partitions_total: u32::try_from(indexes.len() + missing.len()).unwrap_or(u32::MAX),
-            partitions_answered: u32::try_from(indexes.len()).unwrap_or(u32::MAX),
-            indexes,
-            missing,
-            warnings: Vec::new(),
+        let mut coverage = v1::Coverage::default();
+        for (partition, (log_index, node)) in self.answered {
+            if !self.missing.contains_key(&partition) {
+                coverage.indexes.push(v1::PartitionIndex { partition: partition.0, log_index, node: node.0 });
+            }
         }
+        for (partition, status) in self.missing {
+            let reason = status.message().to_owned();
+            coverage.missing.push(v1::MissingPartition { partition: partition.0, reason });
+        }
+        coverage.partitions_answered = coverage.indexes.len() as u32;
+        coverage.partitions_total = coverage.partitions_answered + coverage.missing.len() as u32;
+        Ok(coverage)
     }
 }
 

@@ -40,7 +40,7 @@ use flotilla_model::ids::{LogIndex, NodeId, PartitionId};
 use flotilla_model::placement::Partition;
 use flotilla_proto::api_error::{ApiError, status_text};
 use flotilla_proto::shard;
-use flotilla_proto::v1::Consistency;
+use flotilla_proto::v1::{Consistency, ReadPreference};
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, select};
 use futures::stream::FuturesUnordered;
@@ -63,7 +63,7 @@ use crate::nodes::node_wait::NodeCall;
 use crate::nodes::placement::{PinnedPlacement, Placement};
 use crate::nodes::pool::Pool;
 use crate::nodes::random::RandomSource;
-use crate::nodes::read_options::{Preference, ReadOptions};
+use crate::nodes::read_options::ReadOptions;
 
 /// Pauses between two rounds over the replicas, first and longest. They are short, because a partition elects
 /// a new leader within seconds.
@@ -245,12 +245,11 @@ impl Fanout {
         // A single replica needs no order, no timers and no parallel calls.
         let mut failure = None;
         if let Some(node) = call.only_replica() {
-            match self.send(&call, node, call.target(), &send).await {
+            match self.send(&call, node, &send).await {
                 Ok(value) => return Ok(PartitionResponse { value, node }),
                 Err(status) => failure = Some((node, status)),
             }
         }
-        let target = call.target();
         let mut state = RetryState::new(self, self.ordered_replicas(&call), &call);
         if let Some((node, status)) = failure {
             state.next()?;
@@ -260,13 +259,9 @@ impl Fanout {
         loop {
             if let Some(node) = state.next()? {
                 let started = Instant::now();
-                let target = target.clone();
                 let call = &call;
                 let send = &send;
-                attempts.push(async move {
-                    let result = self.send(call, node, target, send).await;
-                    (node, started, result)
-                });
+                attempts.push(async move { (node, started, self.send(call, node, send).await) });
             }
             match next_ended(&mut attempts, state.timer_at()).await {
                 Some((node, started, Ok(value))) => {
@@ -282,26 +277,11 @@ impl Fanout {
         }
     }
 
-    /// Calls one partition on `node`, without retries. The result does not affect the recorded health of the
-    /// node.
-    pub(crate) async fn call_node<T, F>(
-        &self,
-        call: PartitionCall<'_>,
-        node: NodeId,
-        send: impl Fn(NodeClient, CallContext) -> F,
-    ) -> Result<T, Status>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
-        self.send(&call, node, call.target(), &send).await
-    }
-
-    /// Makes one attempt.
-    async fn send<T, F>(
+    /// Makes one attempt. The result does not affect the recorded health of the node.
+    pub(crate) async fn send<T, F>(
         &self,
         call: &PartitionCall<'_>,
         node: NodeId,
-        target: shard::Target,
         send: &impl Fn(NodeClient, CallContext) -> F,
     ) -> Result<T, Status>
     where
@@ -314,7 +294,7 @@ impl Fanout {
         let client = self.pool.shard(address)?;
         let _call = NodeCall::start();
         let timeout = call.deadline.next_hop_timeout();
-        let mut attempt = pin!(send(client, CallContext { target, node, timeout }));
+        let mut attempt = pin!(send(client, CallContext { target: call.target(), node, timeout }));
         if !is_direct {
             return Ok(attempt.await?.into_inner());
         }
@@ -356,11 +336,11 @@ impl Fanout {
                 order.sort_by_cached_key(|node| (*node != viewer, distance(node)))
             }
             ReplicaSelector::AllowedBy(options) => match options.preference {
-                Preference::Leader => {
+                ReadPreference::Unspecified | ReadPreference::Leader => {
                     order.sort_by_cached_key(|node| (Some(*node) != leader, distance(node)))
                 }
-                Preference::Nearest => order.sort_by_cached_key(distance),
-                Preference::Replica => {
+                ReadPreference::Nearest => order.sort_by_cached_key(distance),
+                ReadPreference::Replica => {
                     self.random.shuffle(&mut order);
                     order.sort_by_key(|node| (Some(*node) == leader, is_remote(node)));
                 }
@@ -477,6 +457,14 @@ pub async fn run_all<R>(calls: Vec<BoxFuture<'_, R>>) -> Vec<R> {
         results[n] = Some(result);
     }
     results.into_iter().flatten().collect()
+}
+
+/// Like [`run_all`], but returns `None` if the request must restart with a newer placement.
+pub(crate) async fn run_all_unless_stale<T>(
+    calls: Vec<BoxFuture<'_, Result<T, CallError>>>,
+) -> Option<Vec<Result<T, Status>>> {
+    let results = run_all(calls).await;
+    results.into_iter().map(|result| unless_stale(result).transpose()).collect()
 }
 
 /// Calls of which at most [`CONCURRENT_CALLS_MAX`] run at once.

@@ -110,10 +110,7 @@ impl Circuit {
     }
 
     fn on_response(&mut self, time: Option<Duration>, now: Instant) {
-        self.failures = 0;
-        self.opened = 0;
-        self.open_until = None;
-        self.probe = None;
+        *self = Circuit { latency: self.latency, ..Circuit::default() };
         if let Some(time) = time {
             let new = time.as_secs_f64();
             let smooth = self.latency.map_or(new, |(old, _)| old + (new - old) * SMOOTHING_FACTOR);

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use smart_default::SmartDefault;
 
 /// Shortest delay of a hedge.
 const DELAY_MIN: Duration = Duration::from_millis(10);
@@ -43,14 +44,8 @@ impl Hedges {
 }
 
 /// A token bucket: each call adds a fraction of a hedge, and each hedge takes one.
-#[derive(Debug)]
-struct HedgeBudget(f64);
-
-impl Default for HedgeBudget {
-    fn default() -> HedgeBudget {
-        HedgeBudget(BURST)
-    }
-}
+#[derive(Debug, SmartDefault)]
+struct HedgeBudget(#[default(BURST)] f64);
 
 impl HedgeBudget {
     fn refill(&mut self) {
@@ -72,16 +67,11 @@ const CALLS_MAX: u32 = 1_024;
 
 /// A latency histogram. The first bucket ends at 100 µs, each further one at √2 times the end of the bucket
 /// before, and the last one has no upper bound.
-#[derive(Debug)]
+#[derive(Debug, SmartDefault)]
 struct LatencyHistogram {
+    #[default([0; BUCKETS])]
     counts: [u32; BUCKETS],
     calls: u32,
-}
-
-impl Default for LatencyHistogram {
-    fn default() -> LatencyHistogram {
-        LatencyHistogram { counts: [0; BUCKETS], calls: 0 }
-    }
 }
 
 impl LatencyHistogram {

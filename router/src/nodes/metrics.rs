@@ -2,7 +2,6 @@
 //! metrics page.
 
 use std::collections::BTreeSet;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,16 +33,28 @@ pub struct QueueGauges {
     pub running: IntGaugeVec,
 }
 
+/// The names that have their own value of a label.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LabelValues(Arc<Mutex<BTreeSet<String>>>);
+
+impl LabelValues {
+    /// Returns `name` if it is one of the first `max` names.
+    pub(crate) fn label<'a>(&self, name: &'a str, max: usize) -> Option<&'a str> {
+        let mut names = self.0.lock();
+        (names.contains(name) || (names.len() < max && names.insert(name.to_owned()))).then_some(name)
+    }
+}
+
 /// The router's metrics.
 #[derive(Clone, Debug)]
 pub struct Metrics {
-    page: MetricsPage,
+    pub(crate) page: MetricsPage,
     duration: LatencyHistograms,
     operations: IntCounterVec,
     search: LatencyHistograms,
     search_in_router: LatencyHistograms,
     collections: LatencyHistograms,
-    labelled: Arc<Mutex<BTreeSet<String>>>,
+    labelled: LabelValues,
     /// Waiting and running requests.
     pub queues: QueueGauges,
     /// Retried calls to nodes.
@@ -89,7 +100,7 @@ impl Metrics {
                 "Duration of successful reads and writes, by collection; after the first 100 as `other`",
                 &["collection", "class"],
             )?,
-            labelled: Arc::default(),
+            labelled: LabelValues::default(),
             queues: QueueGauges {
                 waiting: gauges_by_class("flotilla_request_queue_depth", "Requests that wait for a permit")?,
                 running: gauges_by_class("flotilla_requests_running", "Requests that run at the router")?,
@@ -160,25 +171,8 @@ impl Metrics {
 
     /// Records the duration of a successful request on a collection.
     pub fn record_collection(&self, collection: &str, class: &'static str, time: Duration) {
-        self.collections.observe(&[self.collection_label(collection), class], time.as_secs_f64());
-    }
-
-    /// The label value of a collection: its name, or [`OTHER`] if there are too many.
-    fn collection_label<'a>(&self, collection: &'a str) -> &'a str {
-        let mut labelled = self.labelled.lock();
-        if labelled.contains(collection) {
-            return collection;
-        }
-        if labelled.len() >= LABELLED_MAX {
-            return OTHER;
-        }
-        labelled.insert(collection.to_owned());
-        collection
-    }
-
-    /// The metrics page of this process.
-    pub fn page(&self) -> &MetricsPage {
-        &self.page
+        let label = self.labelled.label(collection, LABELLED_MAX).unwrap_or(OTHER);
+        self.collections.observe(&[label, class], time.as_secs_f64());
     }
 }
 

@@ -157,11 +157,7 @@ impl NodeMonitor {
             }
         }
         let outage = find_outage(&map, &self.down_nodes());
-        self.outage.send_if_modified(|current| {
-            let is_changed = *current != outage;
-            *current = outage;
-            is_changed
-        });
+        self.outage.send_if_modified(|current| std::mem::replace(current, outage) != *current);
     }
 
     fn request(&self) -> shard::NodeRequest {
@@ -192,11 +188,8 @@ impl NodeMonitor {
                         .is_some_and(|answer| answer.node != 0 && !answer.unreachable.contains(&node.id.0))
             })?;
             let mut meta = MetaClient::new(self.pool.connection(&via.address).ok()?.relayed_to(node.id)?);
-            let answer = Deadline::after(RESPONSE_TIMEOUT)
-                .enforce(meta.node(request.clone()))
-                .await
-                .ok()?
-                .into_inner();
+            let call = meta.node(request.clone());
+            let answer = Deadline::after(RESPONSE_TIMEOUT).enforce(call).await.ok()?.into_inner();
             // A node of an earlier version answers such a call itself.
             (answer.node == node.id.0).then_some((via, answer))
         };

@@ -20,37 +20,27 @@ struct NodeWait {
     total: Cell<Duration>,
 }
 
-impl NodeWait {
-    fn start(&self) {
-        let (calls, since) = self.running.get().unwrap_or_else(|| (0, Instant::now()));
-        self.running.set(Some((calls + 1, since)));
-    }
-
-    fn end(&self) {
-        let Some((calls, since)) = self.running.get() else { return };
-        if calls > 1 {
-            self.running.set(Some((calls - 1, since)));
-        } else {
-            self.running.set(None);
-            self.total.set(self.total.get() + since.elapsed());
-        }
-    }
-}
-
 /// A call to a node. It is in progress until this value is dropped. Without effect outside of [`measure`].
 pub(crate) struct NodeCall(());
 
 impl NodeCall {
     /// Starts a call of the current request.
     pub(crate) fn start() -> NodeCall {
-        let _ = NODE_WAIT.try_with(NodeWait::start);
+        let _ = NODE_WAIT.try_with(|wait| {
+            let (calls, since) = wait.running.get().unwrap_or_else(|| (0, Instant::now()));
+            wait.running.set(Some((calls + 1, since)));
+        });
         NodeCall(())
     }
 }
 
 impl Drop for NodeCall {
     fn drop(&mut self) {
-        let _ = NODE_WAIT.try_with(NodeWait::end);
+        let _ = NODE_WAIT.try_with(|wait| match wait.running.take() {
+            Some((calls @ 2.., since)) => wait.running.set(Some((calls - 1, since))),
+            Some((_, since)) => wait.total.set(wait.total.get() + since.elapsed()),
+            None => {}
+        });
     }
 }
 

@@ -21,8 +21,7 @@ use flotilla_model::Violation;
 use flotilla_model::copy_on_write::CopyOnWrite;
 use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
 use flotilla_model::placement::{CollectionPlacement, PlacementMap};
-use flotilla_model::record::Key;
-use flotilla_model::record::Record;
+use flotilla_model::record::{Key, Record};
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::checked_records::CheckedRecords;
 use flotilla_proto::convert::{map_from_wire, placement_from_wire};
@@ -478,11 +477,7 @@ impl Placement {
         if is_new {
             tracing::warn!(reason = failure.reason, "the router has no connection to a cluster");
         }
-        self.failure.send_if_modified(|current| {
-            let is_changed = *current != failure;
-            *current = failure;
-            is_changed
-        });
+        self.failure.send_if_modified(|current| std::mem::replace(current, failure) != *current);
     }
 
     async fn follow_one(&self, address: &str, is_connected: &mut bool) -> Result<(), Status> {
@@ -556,10 +551,8 @@ impl PlacementSequence<'_> {
             placement = self.placement.pinned(&self.name, self.deadline).await?;
         }
         if self.last == Some(placement_version(&placement)) {
-            tokio::time::sleep(
-                self.backoff.next_pause(&self.placement.random).min(self.deadline.remaining()),
-            )
-            .await;
+            let pause = self.backoff.next_pause(&self.placement.random);
+            tokio::time::sleep(pause.min(self.deadline.remaining())).await;
             placement = self.placement.pinned(&self.name, self.deadline).await?;
         }
         if self.deadline.remaining().is_zero() {

@@ -26,11 +26,6 @@ impl RandomSource {
         z ^ (z >> 31)
     }
 
-    /// Returns a number below `end`, or 0 if `end` is 0.
-    pub(crate) fn next_below(&self, end: usize) -> usize {
-        (self.next_u64() % (end.max(1) as u64)) as usize
-    }
-
     /// Returns a duration between half of `duration` and `duration`, so that concurrent retries spread out.
     pub(crate) fn jitter(&self, duration: Duration) -> Duration {
         let fraction = (self.next_u64() >> 11) as f64 / (1u64 << 53) as f64;
@@ -40,7 +35,7 @@ impl RandomSource {
     /// Puts `items` into random order.
     pub(crate) fn shuffle<T>(&self, items: &mut [T]) {
         for last in (1..items.len()).rev() {
-            items.swap(last, self.next_below(last + 1));
+            items.swap(last, (self.next_u64() % (last as u64 + 1)) as usize);
         }
     }
 }

@@ -9,6 +9,7 @@ use flotilla_model::limits::{LAG_MS_MAX, TOKENS_MAX};
 use flotilla_model::schema::check_max;
 use flotilla_proto::v1::{Consistency, PartialResults, ReadPreference};
 use flotilla_proto::{shard, v1};
+use smart_default::SmartDefault;
 
 use crate::nodes::deadline::Deadline;
 
@@ -17,41 +18,18 @@ use crate::nodes::deadline::Deadline;
 const PARTIAL_MARGIN_DIVISOR: u32 = 5;
 const PARTIAL_MARGIN_MAX: Duration = Duration::from_millis(250);
 
-/// A checked `ReadOptions`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A checked `ReadOptions`. The default is a linearizable read from the leaders of all partitions.
+#[derive(Clone, Debug, PartialEq, Eq, SmartDefault)]
 pub struct ReadOptions {
     /// The replicas that are called first.
-    pub preference: Preference,
+    #[default(ReadPreference::Leader)]
+    pub preference: ReadPreference,
+    #[default(Consistency::Linearizable)]
     consistency: Consistency,
     max_lag_ms: u64,
     at_least: BTreeMap<PartitionId, LogIndex>,
     /// Whether the response may be incomplete because a partition is unavailable.
     pub allows_partial: bool,
-}
-
-/// The replicas that a read calls first.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Preference {
-    /// The leader, which is the default.
-    #[default]
-    Leader,
-    /// Followers and learners.
-    Replica,
-    /// The replicas with the lowest latency.
-    Nearest,
-}
-
-impl Default for ReadOptions {
-    /// Linearizable reads from the leader, all partitions required.
-    fn default() -> ReadOptions {
-        ReadOptions {
-            preference: Preference::Leader,
-            consistency: Consistency::Linearizable,
-            max_lag_ms: 0,
-            at_least: BTreeMap::new(),
-            allows_partial: false,
-        }
-    }
 }
 
 impl ReadOptions {
@@ -62,19 +40,18 @@ impl ReadOptions {
     pub fn new(read: Option<&v1::ReadOptions>) -> Result<ReadOptions, Violation> {
         let Some(read) = read else { return Ok(ReadOptions::default()) };
         let preference = match ReadPreference::try_from(read.preference) {
-            Ok(ReadPreference::Unspecified | ReadPreference::Leader) => Preference::Leader,
-            Ok(ReadPreference::Replica) => Preference::Replica,
-            Ok(ReadPreference::Nearest) => Preference::Nearest,
-            Err(_) => return Err(unknown("read.preference", 3, read.preference)),
+            Ok(ReadPreference::Unspecified) => ReadPreference::Leader,
+            Ok(preference) => preference,
+            Err(_) => return Err(Violation::range("read.preference", 0, 3, read.preference)),
         };
         let consistency = match Consistency::try_from(read.consistency) {
             Ok(Consistency::Unspecified) => Consistency::Linearizable,
             Ok(consistency) => consistency,
-            Err(_) => return Err(unknown("read.consistency", 3, read.consistency)),
+            Err(_) => return Err(Violation::range("read.consistency", 0, 3, read.consistency)),
         };
         let allows_partial = match PartialResults::try_from(read.partial) {
             Ok(partial) => partial == PartialResults::Allow,
-            Err(_) => return Err(unknown("read.partial", 2, read.partial)),
+            Err(_) => return Err(Violation::range("read.partial", 0, 2, read.partial)),
         };
         let max_lag_ms = max_lag_ms(consistency, read.max_lag_ms)?;
         check_max("read.tokens", "tokens", TOKENS_MAX, read.tokens.len())?;
@@ -119,10 +96,6 @@ impl ReadOptions {
         let remaining = deadline.remaining();
         deadline.capped(remaining - (remaining / PARTIAL_MARGIN_DIVISOR).min(PARTIAL_MARGIN_MAX))
     }
-}
-
-fn unknown(field: &str, max: i32, value: i32) -> Violation {
-    Violation::range(field, 0, max, value)
 }
 
 fn max_lag_ms(consistency: Consistency, lag_ms: u64) -> Result<u64, Violation> {

@@ -16,6 +16,7 @@ use flotilla_models::Priority;
 use flotilla_port::budget::Reservation;
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{record_from_encoded, record_to_encoded};
+use smart_default::SmartDefault;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -33,8 +34,10 @@ const KEYS_NAMED_MAX: usize = 3;
 pub(crate) const TRUNCATION: &str = "the texts of these records are too long";
 
 /// The state of one write. It keeps the memory of the vectors reserved until it is dropped.
+#[derive(SmartDefault)]
 pub(crate) struct Derivation {
-    memory: Reservation,
+    #[default(Reservation::empty())]
+    pub(crate) memory: Reservation,
     /// Whether the vectors in the write are computed already. Otherwise only those of new records count: a
     /// caller that has read a record can send the vector of any former text.
     pub(crate) has_computed_vectors: bool,
@@ -76,17 +79,6 @@ struct NewText {
 }
 
 impl Derivation {
-    /// Continues the warnings of the earlier parts of a write.
-    pub(crate) fn new(warnings: DerivationWarnings) -> Derivation {
-        Derivation {
-            memory: Reservation::empty(),
-            has_computed_vectors: false,
-            embed_until: None,
-            skipped: BTreeMap::new(),
-            warnings,
-        }
-    }
-
     /// Requires checked records.
     pub(crate) async fn add_to_records(
         &mut self,

@@ -358,7 +358,8 @@ impl Replacement {
         buffers: &mut BTreeMap<PartitionId, PartitionBuffer>,
     ) -> Result<(), Status> {
         let router = &self.registration.router;
-        let mut derivation = Derivation::new(std::mem::take(&mut received.derivation_warnings));
+        let warnings = std::mem::take(&mut received.derivation_warnings);
+        let mut derivation = Derivation { warnings, ..Derivation::default() };
         let mut next_part_at = Instant::now() + PART_INTERVAL;
         for records in records.chunks_mut(EMBEDDED_RECORDS_MAX) {
             let deadline = router.admission.within(None);

@@ -10,7 +10,7 @@ use tonic::Status;
 use crate::Router;
 use crate::nodes::coverage::PartitionResponse;
 use crate::nodes::deadline::Deadline;
-use crate::nodes::fanout::{CallError, PartitionCall, run_all};
+use crate::nodes::fanout::{PartitionCall, run_all_unless_stale};
 
 /// Compares the replicas of each partition, one collection after another. All collections share the caller's
 /// deadline, because a deep comparison reads every record.
@@ -50,10 +50,7 @@ async fn verify_one(
                 shard.digests(call, shard::DigestsRequest { target: None, deep })
             }))
         });
-        let results = run_all(calls.collect()).await;
-        if results.iter().any(|result| matches!(result, Err(CallError::StalePlacement))) {
-            continue;
-        }
+        let Some(results) = run_all_unless_stale(calls.collect()).await else { continue };
         let mut response = v1::VerifyResponse { collection: name.to_owned(), ..Default::default() };
         for (partition, result) in placement.partitions.iter().zip(results) {
             match result {
@@ -61,13 +58,12 @@ async fn verify_one(
                     response.divergent += divergent(&replicas);
                     response.replicas.extend(replicas);
                 }
-                Err(CallError::Failed(status)) => response.replicas.push(v1::ReplicaDigest {
+                Err(status) => response.replicas.push(v1::ReplicaDigest {
                     partition: partition.id.0,
                     error: status.message().to_owned(),
                     is_damaged: status.code() == tonic::Code::DataLoss,
                     ..Default::default()
                 }),
-                Err(CallError::StalePlacement) => {}
             }
         }
         // The search needs all partitions.

@@ -192,7 +192,7 @@ pub(super) async fn apply(
         warnings.extend(keys::convert(read_context, &mut request).await?);
     }
     let mut pending = PendingWrite::new(request.action.change, request.filter, is_plain);
-    let mut derivation = (!placement.spec.embeddings.is_empty()).then(|| Derivation::new(Default::default()));
+    let mut derivation = (!placement.spec.embeddings.is_empty()).then(Derivation::default);
     if let Some(derivation) = &mut derivation {
         derivation.has_computed_vectors = has_computed_vectors;
         derivation.embed_until = embed_until;

@@ -13,6 +13,7 @@ use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1::Coverage;
 use flotilla_security::ClusterTrust;
 use flotilla_trace::MetricsPage;
+use smart_default::SmartDefault;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
@@ -81,14 +82,17 @@ impl Operation {
 }
 
 /// Settings of a [`Router`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, SmartDefault)]
 pub struct Options {
     /// Addresses that the router asks for the placement map until the map contains nodes: `host:port`, or
     /// `inproc`. Default: `inproc`.
+    #[default(vec![INPROC.to_owned()])]
     pub nodes: Vec<String>,
     /// Deadline of a request that does not set one. Default 30 s.
+    #[default(Duration::from_secs(30))]
     pub deadline_default: Duration,
     /// Longest deadline that a request may set. Default 10 min.
+    #[default(Duration::from_secs(600))]
     pub deadline_max: Duration,
     /// Limits on running and queued requests.
     pub limits: Limits,
@@ -98,6 +102,7 @@ pub struct Options {
     pub memory_bytes: u64,
     /// How long the router waits for one replica before it also calls the next one; at most a third of the
     /// remaining time. Default 1 s.
+    #[default(Duration::from_secs(1))]
     pub attempt_timeout: Duration,
     /// Zone of the router. Reads that several replicas may answer prefer those in this zone. Default: none.
     pub zone: String,
@@ -115,29 +120,8 @@ pub struct Options {
     /// The models for derived vectors and for reranking. Default: none.
     pub models: Models,
     /// Maximum rate at which the [fill](crate::records::fill) of one node embeds records. Default 500.
+    #[default(500)]
     pub fill_records_per_second: u32,
-}
-
-impl Default for Options {
-    fn default() -> Options {
-        Options {
-            nodes: vec![INPROC.to_owned()],
-            deadline_default: Duration::from_secs(30),
-            deadline_max: Duration::from_secs(600),
-            limits: Limits::default(),
-            bounds: PortLimits::default(),
-            memory_bytes: 0,
-            attempt_timeout: Duration::from_secs(1),
-            zone: String::new(),
-            seed: None,
-            trust: ClusterTrust::default(),
-            hub: None,
-            slow_query: Duration::ZERO,
-            server_files: ServerFiles::default(),
-            models: Models::default(),
-            fill_records_per_second: 500,
-        }
-    }
 }
 
 /// The router. [`crate::service::server::serve`] serves it on a port, [`crate::service::server::in_process`]
@@ -269,7 +253,7 @@ impl Router {
     /// # Errors
     /// `PERMISSION_DENIED` if the caller needs a tenant and has none.
     pub(crate) fn scope<M>(&self, request: &Request<M>) -> Result<Scope, Status> {
-        Scope::new(request.extensions(), self.tenants.hub())
+        Scope::new(request.extensions(), self.tenants.settings.as_ref())
     }
 
     /// Counts a request against the rate limit of its tenant and takes a concurrency permit. Returns `None`
@@ -294,9 +278,12 @@ impl Router {
         let mut pending = None;
         let mut arrival = Arrival::New;
         if let Some(steps) = scope.steps() {
-            pending = steps.begin().await?;
-            if pending.is_none() {
-                arrival = Arrival::Admitted;
+            // The first step holds the lock until it has a result, so that the others wait for it.
+            let admission = steps.admission.lock().await;
+            match admission.clone() {
+                None => pending = Some(admission),
+                Some(Ok(())) => arrival = Arrival::Admitted,
+                Some(Err(status)) => return Err(status),
             }
         }
         let permits = async {
@@ -307,9 +294,9 @@ impl Router {
             }
             Ok((tenant_permit, self.admission.acquire_as(arrival, class, deadline).await?))
         };
-        let permits = permits.await;
-        if let Some(pending) = pending {
-            pending.finish(&permits);
+        let permits: Result<_, Status> = permits.await;
+        if let Some(mut pending) = pending {
+            *pending = Some(permits.as_ref().map(|_| ()).map_err(Status::clone));
         }
         permits
     }
@@ -423,7 +410,7 @@ impl Router {
         operation: Operation,
         extensions: &Extensions,
     ) -> Result<Scope, Status> {
-        match Scope::new(extensions, self.tenants.hub()) {
+        match Scope::new(extensions, self.tenants.settings.as_ref()) {
             Ok(scope) => Ok(scope),
             rejection => self.metrics.measure(operation.name, std::future::ready(rejection)).await,
         }

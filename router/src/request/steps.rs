@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 
 use flotilla_model::placement::PlacementMap;
 use flotilla_proto::api_error::ApiError;
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::Mutex;
 use tonic::Status;
 
 /// The state that the steps of one request share. A call is a step if its extensions contain an
@@ -18,34 +18,12 @@ use tonic::Status;
 #[derive(Debug, Default)]
 pub struct RequestSteps {
     /// The result of the admission; `None` before the first step has one.
-    admission: Mutex<Option<Result<(), Status>>>,
+    pub(super) admission: Mutex<Option<Result<(), Status>>>,
     /// The placement map at the first step.
     first_map: OnceLock<Arc<PlacementMap>>,
 }
 
-/// The admission of a request, held by its first step. The other steps wait for it.
-pub(crate) struct PendingAdmission<'a>(MutexGuard<'a, Option<Result<(), Status>>>);
-
-impl PendingAdmission<'_> {
-    /// Stores the result for the other steps.
-    pub(crate) fn finish<T>(mut self, result: &Result<T, Status>) {
-        *self.0 = Some(result.as_ref().map(drop).map_err(Status::clone));
-    }
-}
-
 impl RequestSteps {
-    /// Begins a step. Returns `None` if the request is admitted.
-    ///
-    /// # Errors
-    /// The rejection of the request.
-    pub(crate) async fn begin(&self) -> Result<Option<PendingAdmission<'_>>, Status> {
-        let admission = self.admission.lock().await;
-        match admission.clone() {
-            None => Ok(Some(PendingAdmission(admission))),
-            Some(result) => result.map(|()| None),
-        }
-    }
-
     /// Replaces an alias by the name of the collection that it had at the first step. `map` is the current
     /// placement map. A name that did not exist at the first step stays unchanged.
     ///

@@ -103,7 +103,7 @@ impl TenantIdentity {
 #[derive(Debug)]
 pub(crate) struct Tenants {
     /// `None`: tenants are disabled, and the tenant in credentials has no effect.
-    settings: Option<TenantSettings>,
+    pub(super) settings: Option<TenantSettings>,
     metrics: TenantMetrics,
     states: Mutex<HashMap<String, Arc<TenantState>>>,
     /// Permits per tenant, and how many requests may wait for them.
@@ -131,11 +131,6 @@ impl Tenants {
             states: Mutex::default(),
             share: (tenant_share(limits.running_max), tenant_share(limits.waiting_max)),
         }
-    }
-
-    /// The tenant settings, if tenants are enabled.
-    pub fn hub(&self) -> Option<&TenantSettings> {
-        self.settings.as_ref()
     }
 
     fn tenant_state(&self, tenant: &str) -> Arc<TenantState> {
@@ -171,13 +166,11 @@ impl Tenants {
     ) -> Result<(), Status> {
         let (Some(member), Some(settings)) = (member, &self.settings) else { return Ok(()) };
         let state = self.tenant_state(&member.tenant);
-        let limits = settings.classes.limits(member.class);
+        let per_minute = settings.classes.limits(member.class).max_requests_per_minute;
         let lease_client = LeaseClient { fanout, member, deadline };
         if arrival == Arrival::Admitted {
-            state.request_budget.overdraw(lease_client, limits.max_requests_per_minute).await?;
-        } else if let Err(status) =
-            state.request_budget.spend(lease_client, limits.max_requests_per_minute).await
-        {
+            state.request_budget.overdraw(lease_client, per_minute).await?;
+        } else if let Err(status) = state.request_budget.spend(lease_client, per_minute).await {
             let delayed = WaitingCount::new(&state.delayed_refusals);
             if delayed.before < DELAYED_REFUSALS_MAX {
                 tokio::time::sleep(REFUSAL_DELAY.min(deadline.remaining() / 2)).await;

@@ -89,8 +89,7 @@ impl PublicApi {
             let context =
                 ReadContext { router, placement: &placement, options: &ReadOptions::default(), deadline };
             let mut records = message.records;
-            let mut derivation = Derivation::new(Default::default());
-            derivation.skipped = message.skipped;
+            let mut derivation = Derivation { skipped: message.skipped, ..Derivation::default() };
             derivation.add_to_records(context, &mut records).await?;
             RequestAccount::reserve_for_request(records.iter().map(Bytes::len).sum())?;
             Ok(DerivedRecords { records, warnings: derivation.warnings.sentences().collect() })

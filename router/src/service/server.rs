@@ -30,6 +30,7 @@ use flotilla_proto::v1::collections_server::CollectionsServer;
 use flotilla_security::tls::TlsServer;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, Stream, StreamExt as _};
+use smart_default::SmartDefault;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
@@ -58,12 +59,13 @@ pub trait HttpApi: std::fmt::Debug + Send + Sync {
 pub type McpRoutes = fn(axum::Router, Option<Arc<dyn Authenticator>>) -> axum::Router;
 
 /// Settings of a server.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, SmartDefault)]
 pub struct Options {
     /// How long the server still accepts calls after health reports `NOT_SERVING`. Default 0; use a few
     /// seconds in a cluster.
     pub lame_duck: Duration,
     /// How long running calls may continue after that. Default 25 s.
+    #[default(Duration::from_secs(25))]
     pub drain_max: Duration,
     /// Authenticates callers. Default: none, callers need no credentials.
     pub authenticator: Option<Arc<dyn Authenticator>>,
@@ -79,22 +81,6 @@ pub struct Options {
     pub add_console: Option<fn(axum::Router) -> axum::Router>,
     /// Serves `/mcp`. Default: none.
     pub mcp_routes: Option<McpRoutes>,
-}
-
-impl Default for Options {
-    fn default() -> Options {
-        Options {
-            lame_duck: Duration::ZERO,
-            drain_max: Duration::from_secs(25),
-            authenticator: None,
-            tls: None,
-            metrics_open: false,
-            http_api: None,
-            cors_origins: Vec::new(),
-            add_console: None,
-            mcp_routes: None,
-        }
-    }
 }
 
 /// Connections within this process: like those of clients, but their streams may stay idle.
@@ -312,7 +298,7 @@ fn pages(router: &Arc<Router>, options: &Options) -> axum::Router {
         if let Err(error) = check_metrics_access(authenticator.as_deref(), &request) {
             return (StatusCode::UNAUTHORIZED, [(CONTENT_TYPE, "text/plain")], format!("{error}\n"));
         }
-        match metrics.page().render(request.headers()) {
+        match metrics.page.render(request.headers()) {
             Ok((kind, body)) => (StatusCode::OK, [(CONTENT_TYPE, kind)], body),
             Err(e) => (StatusCode::INTERNAL_SERVER_ERROR, [(CONTENT_TYPE, "text/plain")], format!("{e}\n")),
         }

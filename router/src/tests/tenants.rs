@@ -219,7 +219,7 @@ async fn rate_limit_applies_per_tenant() {
     assert!(error.message().contains("tenant `acme`") && error.message().contains("60"), "{error:?}");
     assert_eq!(harness.collection_names("beta").await, [""; 0]);
     assert_eq!(harness.collection_names("ops").await, [""; 0]);
-    let text = harness.router.metrics.page().render(&Default::default()).unwrap().1;
+    let text = harness.router.metrics.page.render(&Default::default()).unwrap().1;
     assert!(text.contains("flotilla_tenant_requests_total{tenant=\"beta\"} 1\n"), "{text}");
     assert!(
         text.contains("flotilla_tenant_rejected_total{limit=\"max_requests_per_minute\",tenant=\"acme\"}")

@@ -2,10 +2,8 @@
 //! points take much less memory than their parsed JSON values.
 
 use std::fmt;
-use std::sync::Arc;
 
 use flotilla_model::action::WriteMode;
-use flotilla_model::filter::Filter;
 use flotilla_model::parse_memory::{take_memory, with_temporary_memory};
 use flotilla_model::record::Record;
 use flotilla_proto::convert::{record_from_encoded, record_to_encoded};
@@ -77,27 +75,11 @@ enum UpdateMode {
     UpdateOnly,
 }
 
-/// The checked and encoded points of an upsert.
-pub(super) struct EncodedPoints {
-    mode: WriteMode,
-    batches: Vec<RecordBatch>,
-    documents: Vec<PointDocument>,
-    /// Existing points are only replaced if they match.
-    update_filter: Option<Arc<Filter>>,
-}
-
-impl From<EncodedPoints> for PointWrite {
-    fn from(points: EncodedPoints) -> PointWrite {
-        let EncodedPoints { mode, batches, documents, update_filter } = points;
-        PointWrite::Upsert { mode, batches, documents, condition: update_filter }
-    }
-}
-
 /// Reads an upsert. The inner error is that of the first invalid point.
 pub(super) struct UpsertSeed(pub(super) TargetCollection);
 
 impl<'de> DeserializeSeed<'de> for UpsertSeed {
-    type Value = Result<EncodedPoints, Failure>;
+    type Value = Result<PointWrite, Failure>;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
         deserializer.deserialize_map(self)
@@ -105,7 +87,7 @@ impl<'de> DeserializeSeed<'de> for UpsertSeed {
 }
 
 impl<'de> Visitor<'de> for UpsertSeed {
-    type Value = Result<EncodedPoints, Failure>;
+    type Value = Result<PointWrite, Failure>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object with the member `points` or `batch`")
@@ -122,7 +104,7 @@ impl<'de> Visitor<'de> for UpsertSeed {
         };
         let mut mode = UpdateMode::default();
         let mut has_points = false;
-        let mut update_filter = None;
+        let mut condition = None;
         while let Some(name) = map.next_key::<MemberName>()? {
             match &*name {
                 "points" => map.next_value_seed(&mut encoder)?,
@@ -131,7 +113,7 @@ impl<'de> Visitor<'de> for UpsertSeed {
                 "update_filter" => {
                     let filter = map.next_value::<Option<FilterJson>>()?.unwrap_or_default();
                     match filter.convert(&encoder.collection) {
-                        Ok(filter) => update_filter = filter,
+                        Ok(filter) => condition = filter,
                         Err(failure) => encoder.failure = encoder.failure.take().or(Some(failure)),
                     }
                 }
@@ -156,7 +138,7 @@ impl<'de> Visitor<'de> for UpsertSeed {
             UpdateMode::UpdateOnly => WriteMode::UpdateOnly,
         };
         let PointEncoder { batches, documents, failure, .. } = encoder;
-        Ok(failure.map_or(Ok(EncodedPoints { mode, batches, documents, update_filter }), Err))
+        Ok(failure.map_or(Ok(PointWrite::Upsert { mode, batches, documents, condition }), Err))
     }
 }
 

@@ -127,12 +127,8 @@ impl PointSelector {
 impl SetPayloadJson {
     pub(super) fn set(self, collection: &TargetCollection) -> Result<PointWrite, Failure> {
         let target = target(self.points, self.filter, collection)?;
-        let checked = match &self.key {
-            None => collection.check_payload("request", &self.payload.0),
-            Some(path) => {
-                collection.check_payload("request", &nested_payload(collection, path, &self.payload.0))
-            }
-        };
+        let nested = self.key.as_ref().map(|path| nested_payload(collection, path, &self.payload.0));
+        let checked = collection.check_payload("request", nested.as_ref().unwrap_or(&self.payload.0));
         checked.map_err(|violation| collection.violation(&violation))?;
         PointWrite::change_payload(target, PayloadChange::Merge { path: self.key, entries: self.payload.0 })
     }
@@ -287,7 +283,7 @@ impl<'de> Visitor<'de> for OperationSeed<'_> {
         let collection = self.0;
         let kind = map.next_key::<MemberName>()?.unwrap_or_default();
         let operation = match &*kind {
-            "upsert" => map.next_value_seed(UpsertSeed(collection.clone()))?.map(PointWrite::from),
+            "upsert" => map.next_value_seed(UpsertSeed(collection.clone()))?,
             "delete" => map.next_value::<PointSelector>()?.target(collection).map(PointWrite::Delete),
             "set_payload" => map.next_value::<SetPayloadJson>()?.set(collection),
             "overwrite_payload" => map.next_value::<SetPayloadJson>()?.overwrite(collection),

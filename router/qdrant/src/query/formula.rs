@@ -36,15 +36,9 @@ pub(super) fn translate(
     let (score_defaults, defaults): (BTreeMap<_, _>, BTreeMap<_, _>) =
         defaults.unwrap_or_default().0.into_iter().partition(|(name, _)| name.starts_with("$score"));
     let defaults = defaults.iter().map(|(name, value)| (name.clone(), value_to_wire(value))).collect();
-    let formula_wire = v1::Formula { defaults, ..Default::default() };
-    let mut writer = FormulaWriter {
-        spec,
-        scores,
-        score_defaults,
-        wire: formula_wire,
-        conditions: Conditions::new(),
-        count: 0,
-    };
+    let wire = v1::Formula { defaults, ..Default::default() };
+    let mut writer =
+        FormulaWriter { spec, scores, score_defaults, wire, conditions: Conditions::new(), count: 0 };
     let expression = writer.expression(formula)?;
     Ok((v1::Formula { expression, ..writer.wire }, writer.conditions))
 }

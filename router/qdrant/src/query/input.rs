@@ -215,21 +215,14 @@ impl From<DiscoverInput> for QueryInput {
 }
 
 impl QueryObject {
-    /// Returns the kind of query that Flotilla does not have, if it is one.
-    fn unsupported(&self) -> Option<&'static str> {
-        let kinds = [(&self.image, "The query by `image` is"), (&self.object, "The query by `object` is")];
-        kinds.into_iter().find(|(member, _)| member.is_some()).map(|(_, feature)| feature)
-    }
-
     /// Returns the query.
     ///
     /// # Errors
     /// A description for the client.
     fn query(self) -> Result<QueryInput, String> {
-        if let Some(feature) = self.unsupported() {
-            return Ok(QueryInput::Unsupported(feature));
-        }
         match self {
+            QueryObject { image: Some(_), .. } => Ok(QueryInput::Unsupported("The query by `image` is")),
+            QueryObject { object: Some(_), .. } => Ok(QueryInput::Unsupported("The query by `object` is")),
             QueryObject { nearest: Some(example), mmr: Some(diversity), .. } => {
                 Ok(QueryInput::Diverse(example, diversity))
             }

@@ -9,9 +9,10 @@ use flotilla_model::ids::NodeId;
 #[derive(Debug, Default)]
 pub(super) struct ReplicaQueue {
     order: Vec<NodeId>,
-    named_leader: Option<NodeId>,
+    /// The leader that a follower has named.
+    pub(super) named_leader: Option<NodeId>,
     called: Vec<NodeId>,
-    running: Vec<NodeId>,
+    pub(super) running: Vec<NodeId>,
     damaged: Vec<NodeId>,
 }
 
@@ -49,19 +50,9 @@ impl ReplicaQueue {
         self.running.is_empty()
     }
 
-    /// The replicas with a running call.
-    pub(super) fn running(&self) -> &[NodeId] {
-        &self.running
-    }
-
     /// Handles the end of a call to `node`.
     pub(super) fn mark_ended(&mut self, node: NodeId) {
         self.running.retain(|other| *other != node);
-    }
-
-    /// Stores the leader that a follower named, if it named one.
-    pub(super) fn set_named_leader(&mut self, leader: Option<NodeId>) {
-        self.named_leader = leader;
     }
 
     /// Marks the data of `node` as damaged. Returns whether all replicas are damaged.
@@ -108,10 +99,10 @@ mod tests {
         let mut queue = queue(&[1, 2, 3]);
         assert_eq!(queue.next(|_| true), Some(NodeId(1)));
         queue.mark_ended(NodeId(1));
-        queue.set_named_leader(Some(NodeId(9)));
+        queue.named_leader = Some(NodeId(9));
         assert_eq!(round(&mut queue, |_| true), [9, 2, 3]);
         [9, 2, 3].iter().for_each(|node| queue.mark_ended(NodeId(*node)));
-        queue.set_named_leader(Some(NodeId(3)));
+        queue.named_leader = Some(NodeId(3));
         queue.restart();
         assert_eq!(round(&mut queue, |_| true), [3, 1, 2]);
     }
@@ -130,7 +121,7 @@ mod tests {
         let mut queue = queue(&[1, 2]);
         assert!(!queue.mark_damaged(NodeId(1)));
         assert!(!queue.is_leader_damaged());
-        queue.set_named_leader(Some(NodeId(1)));
+        queue.named_leader = Some(NodeId(1));
         assert!(queue.is_leader_damaged());
         assert!(queue.mark_damaged(NodeId(2)));
     }

@@ -162,7 +162,7 @@ impl<'a> RetryState<'a> {
 
     /// Counts the nodes that have not answered yet as unresponsive.
     fn mark_unresponsive(&mut self, now: Instant) {
-        for node in self.queue.running() {
+        for node in &self.queue.running {
             if !self.unresponsive.contains(node) {
                 self.unresponsive.push(*node);
                 self.fanout.health.record_failure(*node, now);
@@ -206,7 +206,7 @@ impl<'a> RetryState<'a> {
             }
             RetryDecision::NotLeader(leader) => {
                 self.fanout.monitor.record_replica_answer(node);
-                self.queue.set_named_leader(leader);
+                self.queue.named_leader = leader;
                 if self.queue.is_leader_damaged() && now - self.began > ELECTION_MAX {
                     return Err(CallError::Failed(status_for_caller(self.damage.take().unwrap_or(status))));
                 }
@@ -236,7 +236,7 @@ impl<'a> RetryState<'a> {
         // The first round has not started yet.
         self.last_error.as_ref()?;
         // A node that has failed before is not expected to succeed now.
-        let mut first_attempts = self.queue.running().iter().filter(|node| !self.failed.contains(node));
+        let mut first_attempts = self.queue.running.iter().filter(|node| !self.failed.contains(node));
         if !first_attempts.clone().all(|node| self.unresponsive.contains(node)) {
             return None;
         }

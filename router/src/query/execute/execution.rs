@@ -124,11 +124,8 @@ impl<'a> Execution<'a> {
             return None;
         }
         let position = self.response.stages.len();
-        self.response.stages.push(v1::StagePlan {
-            kind: kind.to_owned(),
-            depth: self.depth,
-            ..Default::default()
-        });
+        let plan = v1::StagePlan { kind: kind.to_owned(), depth: self.depth, hits: 0, micros: 0 };
+        self.response.stages.push(plan);
         self.depth += 1;
         Some(StageTimer { position, started: Instant::now() })
     }

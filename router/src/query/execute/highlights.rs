@@ -187,13 +187,10 @@ impl<'a> FieldHighlighter<'a> {
                 chosen.push(passage);
             }
         }
-        chosen
-            .into_iter()
-            .filter_map(|passage| {
-                let marks = marks.get(passage.text)?.get(passage.marks)?;
-                Some((passage.different, self.render(texts.get(passage.text)?, marks)))
-            })
-            .collect()
+        let rendered = chosen.into_iter().map(|Passage { text, marks: range, different }| {
+            (different, self.render(&texts[text], &marks[text][range]))
+        });
+        rendered.collect()
     }
 
     fn texts(&self, payload: &BTreeMap<String, v1::Value>) -> Vec<String> {
@@ -333,10 +330,7 @@ fn count_clauses(counts: &mut [u32; 64], bits: u64, up: bool) -> u32 {
 /// word.
 fn expand_left(text: &str, anchor: usize, chars: usize) -> usize {
     let Some(before) = text.get(..anchor) else { return anchor };
-    let start = match before.char_indices().rev().take(chars).last() {
-        Some((start, _)) => start,
-        None => return anchor,
-    };
+    let Some((start, _)) = before.char_indices().rev().take(chars).last() else { return anchor };
     if !before.get(..start).is_some_and(|skipped| skipped.ends_with(|char: char| !char.is_whitespace())) {
         return start;
     }
@@ -355,10 +349,7 @@ fn expand_right(text: &str, anchor: usize, chars: usize) -> usize {
         return anchor + end;
     }
     let kept = behind.get(..end).unwrap_or_default();
-    kept.char_indices()
-        .rev()
-        .find(|(_, char)| char.is_whitespace())
-        .map_or(anchor, |(offset, _)| anchor + offset)
+    anchor + kept.rfind(char::is_whitespace).unwrap_or(0)
 }
 
 #[cfg(test)]

@@ -225,11 +225,8 @@ pub(super) async fn search(
     execution: &mut Execution<'_>,
     search: &NodeSearch,
 ) -> Result<Vec<Candidate>, Interruption> {
-    let partitions = 0..execution.views.partition_count();
-    let requests: Vec<_> = partitions
-        .filter(|partition| search.scope.includes(*partition))
-        .map(|partition| (partition, search))
-        .collect();
+    let mut requests = execution.views.for_each_partition(search);
+    requests.retain(|(partition, _)| search.scope.includes(*partition));
     let mut lists = Vec::with_capacity(requests.len());
     for (partition, response) in call_partitions(execution, &requests).await? {
         let hits = partition_hits(partition, response.hits)?;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_model::ids::{Epoch, PartitionId};
+use smart_default::SmartDefault;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Status;
@@ -57,6 +58,7 @@ impl AttemptTimer {
     }
 }
 
+#[derive(SmartDefault)]
 struct PartitionFill {
     /// The state in which a lookup has found no more work.
     idle_at: Option<(Epoch, u64)>,
@@ -64,26 +66,16 @@ struct PartitionFill {
     pending: u64,
     /// Vectors that wait for a successful write, so that a retry does not compute them again.
     unwritten: Vec<EmbeddedText>,
+    #[default(AttemptTimer::new(FAILURE_PAUSE_MAX))]
     after_failure: AttemptTimer,
     rejected: RecordVersions,
     /// Describes the latest rejected record.
     rejection: String,
+    #[default(AttemptTimer::new(RECHECK_PAUSE_MAX))]
     after_rejection: AttemptTimer,
 }
 
 impl PartitionFill {
-    fn new() -> PartitionFill {
-        PartitionFill {
-            idle_at: None,
-            pending: 0,
-            unwritten: Vec::new(),
-            after_failure: AttemptTimer::new(FAILURE_PAUSE_MAX),
-            rejected: Arc::default(),
-            rejection: String::new(),
-            after_rejection: AttemptTimer::new(RECHECK_PAUSE_MAX),
-        }
-    }
-
     /// Applies the expired timers, and returns whether the partition needs a batch now.
     fn prepare(&mut self, partition: &LedPartition) -> bool {
         if self.after_rejection.take_due() {
@@ -143,7 +135,7 @@ impl<'a> VectorFill<'a> {
             let mut previous = std::mem::take(&mut fills);
             for partition in &partitions {
                 let id = partition.replica.partition();
-                let mut fill = previous.remove(&id).unwrap_or_else(PartitionFill::new);
+                let mut fill = previous.remove(&id).unwrap_or_default();
                 if fill.prepare(partition) {
                     self.step(partition, &mut fill).await;
                     // The last node to finish ends the fill soon. Longer pauses only cover lost attempts.
@@ -216,7 +208,7 @@ impl<'a> VectorFill<'a> {
             fill.rejection.clear();
         }
         if pending.total == 0 {
-            *fill = PartitionFill { idle_at: Some(partition.state), ..PartitionFill::new() };
+            *fill = PartitionFill { idle_at: Some(partition.state), ..PartitionFill::default() };
         } else if pending.texts.is_empty() && !pending.has_more || fill.rejected.len() >= REJECTED_MAX {
             fill.idle_at = Some(partition.state);
             fill.after_rejection.schedule(&self.random);

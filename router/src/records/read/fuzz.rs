@@ -2,17 +2,10 @@
 
 use flotilla_model::ids::CollectionId;
 use flotilla_model::record::Key;
+use flotilla_proto::shard::ScanRequest;
 
 use super::token;
 
-const BY_KEY: token::ScanIdentity<'_> = token::ScanIdentity {
-    filter: None,
-    order_by: "",
-    is_descending: false,
-    order_from: None,
-    then_by: &[],
-    key_prefix: None,
-};
 const COLLECTION: CollectionId = CollectionId::from_u128(7);
 
 /// Input: `t` and a token, or any other byte and the text of a key.
@@ -22,11 +15,12 @@ const COLLECTION: CollectionId = CollectionId::from_u128(7);
 /// collection.
 pub fn scan_token(bytes: &[u8]) {
     let Some((kind, rest)) = bytes.split_first() else { return };
+    let by_key = ScanRequest::default();
     let text = String::from_utf8_lossy(rest);
     if *kind == b't' {
-        if let Ok(position) = token::decode(&text, COLLECTION, BY_KEY) {
-            let encoded = token::encode(COLLECTION, BY_KEY, &position);
-            assert_eq!(token::decode(&encoded, COLLECTION, BY_KEY), Ok(position));
+        if let Ok(position) = token::decode(&text, COLLECTION, &by_key) {
+            let encoded = token::encode(COLLECTION, &by_key, &position);
+            assert_eq!(token::decode(&encoded, COLLECTION, &by_key), Ok(position));
         }
         return;
     }
@@ -34,14 +28,14 @@ pub fn scan_token(bytes: &[u8]) {
     let end = text.floor_char_boundary(flotilla_model::limits::KEY_BYTES_MAX);
     let key = Key::Text(text[..end].to_owned());
     let position = token::ScanPosition { last: key.to_bytes(), ..Default::default() };
-    let token = token::encode(COLLECTION, BY_KEY, &position);
-    assert_eq!(token::decode(&token, COLLECTION, BY_KEY), Ok(position));
-    assert!(token::decode(&token, CollectionId::from_u128(8), BY_KEY).is_err());
+    let token = token::encode(COLLECTION, &by_key, &position);
+    assert_eq!(token::decode(&token, COLLECTION, &by_key), Ok(position));
+    assert!(token::decode(&token, CollectionId::from_u128(8), &by_key).is_err());
 }
 
 /// Returns the token of a key, for the corpus.
 #[cfg(test)]
 pub fn sample(key: &str) -> String {
     let last = Key::Text(key.to_owned()).to_bytes();
-    token::encode(COLLECTION, BY_KEY, &token::ScanPosition { last, ..Default::default() })
+    token::encode(COLLECTION, &ScanRequest::default(), &token::ScanPosition { last, ..Default::default() })
 }

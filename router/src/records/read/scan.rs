@@ -50,7 +50,6 @@ use crate::nodes::fanout::{CallError, ReplicaSelector};
 use crate::nodes::merge;
 use crate::nodes::merge::{FetchedRecords, PageCapacity, PageStatus};
 use crate::nodes::placement::PinnedPlacement;
-use crate::nodes::read_options::ReadOptions;
 use crate::request::read_context::ReadContext;
 use crate::request::record_request::RecordRequest;
 use crate::request::unknown_fields::RequestFields;
@@ -234,12 +233,10 @@ impl ScanState {
         let mut capacity = PageCapacity { records: limit, bytes: PAGE_BYTES };
         loop {
             let cursors = match self.cursors.take() {
-                Some(cursors) => self.cursors.insert(cursors),
-                None => {
-                    let cursors = self.open(placements.next().await?)?;
-                    self.cursors.insert(cursors)
-                }
+                Some(cursors) => cursors,
+                None => self.open(placements.next().await?)?,
             };
+            let cursors = self.cursors.insert(cursors);
             match merge::page(&mut cursors.runs, &mut page, &mut capacity, Bytes::len) {
                 PageStatus::Full => return self.build_response(router, page, true),
                 PageStatus::Complete => return self.build_response(router, page, false),
@@ -248,20 +245,8 @@ impl ScanState {
             if let Some((position, _)) = page.last() {
                 self.last = Some(position.clone());
             }
-            let last = self.last.as_ref();
-            // After a layout change, the old views no longer match the ownership of the keys.
-            let shown = (self.shown_layout == cursors.layout).then_some(&self.shown);
-            let is_ordered = !self.request.action.order.is_by_key();
-            let parameters = ScanParameters {
-                request: &self.message,
-                is_ordered,
-                options: &self.request.read,
-                last,
-                shown,
-            };
-            match cursors.fetch_more(router, parameters, capacity, deadline).await {
-                Ok(missing) => {
-                    self.left_out.extend(missing);
+            match self.fetch_more(router, capacity, deadline).await {
+                Ok(()) => {
                     self.record_views();
                     self.keep_views(router, deadline).await;
                 }
@@ -269,6 +254,69 @@ impl ScanState {
                 Err(CallError::Failed(status)) => return Err(status),
             }
         }
+    }
+
+    /// Fetches the next records of each partition without buffered ones. Leaves out the partitions that do
+    /// not answer, if the request allows it.
+    async fn fetch_more(
+        &mut self,
+        router: &Router,
+        capacity: PageCapacity,
+        deadline: Deadline,
+    ) -> Result<(), CallError> {
+        let Some(cursors) = &mut self.cursors else { return Ok(()) };
+        let request = &self.message;
+        let options = &self.request.read;
+        let last = self.last.as_ref();
+        let is_ordered = !self.request.action.order.is_by_key();
+        // After a layout change, the old views no longer match the ownership of the keys.
+        let shown = (self.shown_layout == cursors.layout).then_some(&self.shown);
+        let limit = cursors.partition_limit(request.with_vectors, capacity.records);
+        let context = ReadContext { router, placement: &cursors.placement, options, deadline };
+        let called: Vec<usize> = (0..cursors.runs.len())
+            .filter(|ordinal| cursors.runs[*ordinal].records.is_empty() && cursors.runs[*ordinal].more)
+            .collect();
+        let calls = called.iter().map(|ordinal| -> BoxFuture<'_, _> {
+            let id = context.placement.partitions[*ordinal].id;
+            let shown_view = shown.and_then(|shown| shown.get(&id).copied());
+            let replicas = shown_view.map_or(ReplicaSelector::AllowedBy(options), |shown| {
+                ReplicaSelector::OnlyView(shown.node, shown.log_index)
+            });
+            let view = shown_view.map_or(0, |shown| shown.log_index);
+            context.call_by("scan", id, replicas, move |shard, call| {
+                let message = shard::ScanRequest { limit, view, ..request.clone() };
+                shard.scan(call, starting_after(message, last))
+            })
+        });
+        let results: Vec<Result<PartitionResponse<shard::ScanResponse>, Status>> =
+            context.gather(calls.collect()).await?;
+        for (ordinal, result) in called.into_iter().zip(results) {
+            let id = cursors.placement.partitions[ordinal].id;
+            match result {
+                Ok(PartitionResponse { value, node })
+                    if value.then_by_count as usize != request.then_by.len() =>
+                {
+                    let reason = format!(
+                        "node {node} runs an older version, which cannot sort by several fields: upgrade the node"
+                    );
+                    return Err(Status::from(ApiError::FailedPrecondition(reason)).into());
+                }
+                Ok(PartitionResponse { value, node }) => {
+                    cursors.answered[ordinal] = Some((node, value.log_index));
+                    cursors.used_at[ordinal] = Instant::now();
+                    cursors.runs[ordinal] = check_page(value, last, is_ordered)
+                        .and_then(|run| check_prefix(run, &request.key_prefix))
+                        .map_err(|error| {
+                            Status::from(ApiError::Internal(format!("partition {id}: {error}")))
+                        })?;
+                }
+                Err(status) => {
+                    cursors.runs[ordinal].more = false;
+                    self.left_out.insert(id, status);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Records which views the partitions show now, and whether they differ from those of the first page.
@@ -305,17 +353,16 @@ impl ScanState {
     /// Starts the scan with `placement`, or restarts it after the last returned record.
     fn open(&mut self, placement: PinnedPlacement) -> Result<Cursors, Status> {
         self.request.check_filter(&placement.spec)?;
-        self.request.action.order.check(&placement.spec).map_err(invalid)?;
+        let Scan { order, next, from_key, .. } = &self.request.action;
+        order.check(&placement.spec).map_err(invalid)?;
         match self.collection {
-            None if !self.request.action.next.is_empty() => {
-                let position = token::decode(&self.request.action.next, placement.id, (&self.message).into())
-                    .map_err(invalid)?;
-                self.last = Some(if !self.request.action.order.is_by_key() {
-                    RecordPosition::Opaque(position.last)
+            None if !next.is_empty() => {
+                let position = token::decode(next, placement.id, &self.message).map_err(invalid)?;
+                self.last = Some(if order.is_by_key() {
+                    let key = Key::from_bytes(&position.last).ok_or_else(token::invalid_token);
+                    RecordPosition::Key(key.map_err(invalid)?)
                 } else {
-                    RecordPosition::Key(
-                        Key::from_bytes(&position.last).ok_or_else(token::invalid_token).map_err(invalid)?,
-                    )
+                    RecordPosition::Opaque(position.last)
                 });
                 self.shown = position.shown;
                 self.shown_layout = position.layout;
@@ -324,15 +371,7 @@ impl ScanState {
             Some(id) if id != placement.id => {
                 return Err(ApiError::NotFound("collection", placement.spec.name.clone()).into());
             }
-            None => {
-                self.last = self
-                    .request
-                    .action
-                    .from_key
-                    .as_ref()
-                    .and_then(token::predecessor)
-                    .map(RecordPosition::Key)
-            }
+            None => self.last = from_key.as_ref().and_then(token::predecessor).map(RecordPosition::Key),
             Some(_) => {}
         }
         if self.collection.replace(placement.id).is_none() {
@@ -382,7 +421,7 @@ impl ScanState {
                 }
                 let position =
                     ScanPosition { last, layout: cursors.layout, shown, has_changed: self.has_changed };
-                token::encode(id, (&self.message).into(), &position)
+                token::encode(id, &self.message, &position)
             }
             _ => String::new(),
         };
@@ -405,18 +444,6 @@ impl ScanState {
     }
 }
 
-/// The parameters of the calls to each partition.
-#[derive(Clone, Copy)]
-struct ScanParameters<'a> {
-    request: &'a shard::ScanRequest,
-    /// Whether the nodes return sort positions.
-    is_ordered: bool,
-    options: &'a ReadOptions,
-    last: Option<&'a RecordPosition>,
-    /// The views to show. `None`: the current state.
-    shown: Option<&'a ShownViews>,
-}
-
 /// Whether the partition has records that no page contains yet.
 fn has_records(run: &FetchedRecords<RecordPosition, Bytes>) -> bool {
     run.more || !run.records.is_empty()
@@ -433,64 +460,6 @@ impl Cursors {
         self.used_at.resize(placement.partitions.len(), Instant::now());
         self.answered.resize(placement.partitions.len(), None);
         Cursors { placement, ..self }
-    }
-
-    /// Fetches the next records of each partition without buffered ones. Returns the partitions that did not
-    /// answer and may be left out.
-    async fn fetch_more(
-        &mut self,
-        router: &Router,
-        ScanParameters { request, is_ordered, options, last, shown }: ScanParameters<'_>,
-        capacity: PageCapacity,
-        deadline: Deadline,
-    ) -> Result<Vec<(PartitionId, Status)>, CallError> {
-        let limit = self.partition_limit(request.with_vectors, capacity.records);
-        let context = ReadContext { router, placement: &self.placement, options, deadline };
-        let called: Vec<usize> = (0..self.runs.len())
-            .filter(|ordinal| self.runs[*ordinal].records.is_empty() && self.runs[*ordinal].more)
-            .collect();
-        let calls = called.iter().map(|ordinal| -> BoxFuture<'_, _> {
-            let id = context.placement.partitions[*ordinal].id;
-            let shown_view = shown.and_then(|shown| shown.get(&id).copied());
-            let replicas = shown_view.map_or(ReplicaSelector::AllowedBy(options), |shown| {
-                ReplicaSelector::OnlyView(shown.node, shown.log_index)
-            });
-            let view = shown_view.map_or(0, |shown| shown.log_index);
-            context.call_by("scan", id, replicas, move |shard, call| {
-                let message = shard::ScanRequest { limit, view, ..request.clone() };
-                shard.scan(call, starting_after(message, last))
-            })
-        });
-        let results: Vec<Result<PartitionResponse<shard::ScanResponse>, Status>> =
-            context.gather(calls.collect()).await?;
-        let mut missing = Vec::new();
-        for (ordinal, result) in called.into_iter().zip(results) {
-            let id = self.placement.partitions[ordinal].id;
-            match result {
-                Ok(PartitionResponse { value, node })
-                    if value.then_by_count as usize != request.then_by.len() =>
-                {
-                    let reason = format!(
-                        "node {node} runs an older version, which cannot sort by several fields: upgrade the node"
-                    );
-                    return Err(Status::from(ApiError::FailedPrecondition(reason)).into());
-                }
-                Ok(PartitionResponse { value, node }) => {
-                    self.answered[ordinal] = Some((node, value.log_index));
-                    self.used_at[ordinal] = Instant::now();
-                    self.runs[ordinal] = check_page(value, last, is_ordered)
-                        .and_then(|run| check_prefix(run, &request.key_prefix))
-                        .map_err(|error| {
-                            Status::from(ApiError::Internal(format!("partition {id}: {error}")))
-                        })?;
-                }
-                Err(status) => {
-                    self.runs[ordinal].more = false;
-                    missing.push((id, status));
-                }
-            }
-        }
-        Ok(missing)
     }
 
     /// Returns how many records to request from each partition: its even share of the page and a reserve.

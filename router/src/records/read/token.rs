@@ -14,7 +14,8 @@ use flotilla_model::Violation;
 use flotilla_model::ids::{CollectionId, LogIndex, NodeId, PartitionId};
 use flotilla_model::limits::{KEY_BYTES_MAX, ORDER_BYTES_MAX, ORDER_FIELDS_MAX, PARTITIONS_MAX};
 use flotilla_model::record::Key;
-use flotilla_proto::{shard, v1};
+use flotilla_proto::shard::ScanRequest;
+use flotilla_proto::v1;
 use prost::Message as _;
 use prost::encoding::{decode_varint, encode_varint};
 
@@ -29,30 +30,6 @@ const BYTES_MAX: usize = HEADER_BYTES
     + KEY_BYTES_MAX
     + SHOWN_BYTES_MAX
     + CHECKSUM_BYTES;
-
-/// The parameters that all pages of a scan share.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ScanIdentity<'a> {
-    pub(super) filter: Option<&'a v1::Filter>,
-    pub(super) order_by: &'a str,
-    pub(super) is_descending: bool,
-    pub(super) order_from: Option<&'a v1::Value>,
-    pub(super) then_by: &'a [v1::SortField],
-    pub(super) key_prefix: Option<&'a str>,
-}
-
-impl<'a> From<&'a shard::ScanRequest> for ScanIdentity<'a> {
-    fn from(request: &'a shard::ScanRequest) -> ScanIdentity<'a> {
-        ScanIdentity {
-            filter: request.filter.as_ref(),
-            order_by: &request.order_by,
-            is_descending: request.descending,
-            order_from: request.order_from.as_ref(),
-            then_by: &request.then_by,
-            key_prefix: Some(request.key_prefix.as_str()).filter(|prefix| !prefix.is_empty()),
-        }
-    }
-}
 
 /// The view of each partition that the pages show.
 pub(super) type ShownViews = BTreeMap<PartitionId, ShownView>;
@@ -110,15 +87,11 @@ pub(super) fn predecessor(key: &Key) -> Option<Key> {
 }
 
 /// Creates the token for the page after `position`.
-pub(super) fn encode(
-    collection: CollectionId,
-    identity: ScanIdentity<'_>,
-    position: &ScanPosition,
-) -> String {
+pub(super) fn encode(collection: CollectionId, scan: &ScanRequest, position: &ScanPosition) -> String {
     let ScanPosition { last, layout, shown, has_changed } = position;
     let mut bytes = vec![VERSION];
     bytes.extend_from_slice(collection.as_bytes());
-    bytes.extend_from_slice(&fingerprint(identity).to_le_bytes());
+    bytes.extend_from_slice(&fingerprint(scan).to_le_bytes());
     encode_varint(last.len() as u64, &mut bytes);
     bytes.extend_from_slice(last);
     bytes.extend_from_slice(&layout.to_le_bytes());
@@ -140,7 +113,7 @@ pub(super) fn encode(
 pub(super) fn decode(
     token: &str,
     collection: CollectionId,
-    identity: ScanIdentity<'_>,
+    scan: &ScanRequest,
 ) -> Result<ScanPosition, Violation> {
     if token.len() > BYTES_MAX * 4 / 3 + 4 {
         return Err(invalid_token());
@@ -158,7 +131,7 @@ pub(super) fn decode(
     if body[1..17] != *collection.as_bytes() {
         return Err(Violation::new("next", "is a token of a collection with another id"));
     }
-    if body[17..HEADER_BYTES] != fingerprint(identity).to_le_bytes() {
+    if body[17..HEADER_BYTES] != fingerprint(scan).to_le_bytes() {
         return Err(Violation::new("next", "is a token of a scan with another filter, order or key prefix"));
     }
     decode_body(&body[HEADER_BYTES..]).ok_or_else(invalid_token)
@@ -189,24 +162,24 @@ fn decode_body(mut rest: &[u8]) -> Option<ScanPosition> {
     (rest.is_empty() && !last.is_empty()).then_some(ScanPosition { last, layout, shown, has_changed })
 }
 
-fn fingerprint(
-    ScanIdentity { filter, order_by, is_descending, order_from, then_by, key_prefix }: ScanIdentity<'_>,
-) -> u64 {
-    let filter = filter.map_or(0, |filter| fnv(&filter.encode_to_vec()));
-    let ordered = match order_by {
-        "" if !is_descending => filter,
+/// Hashes the parameters that all pages of a scan share.
+fn fingerprint(scan: &ScanRequest) -> u64 {
+    let ScanRequest { filter, order_by, descending, order_from, then_by, key_prefix, .. } = scan;
+    let filter = filter.as_ref().map_or(0, |filter| fnv(&filter.encode_to_vec()));
+    let ordered = match order_by.as_str() {
+        "" if !*descending => filter,
         field => {
-            let start = order_from.map(v1::Value::encode_to_vec).unwrap_or_default();
-            fnv(&[&filter.to_le_bytes(), field.as_bytes(), &start, &[u8::from(is_descending)]].concat())
+            let start = order_from.as_ref().map(v1::Value::encode_to_vec).unwrap_or_default();
+            fnv(&[&filter.to_le_bytes(), field.as_bytes(), &start, &[u8::from(*descending)]].concat())
         }
     };
     let ordered = then_by
         .iter()
         .fold(ordered, |hash, sort| fnv(&[&hash.to_le_bytes()[..], &sort.encode_to_vec(), b","].concat()));
-    match key_prefix {
-        None => ordered,
+    match key_prefix.as_str() {
+        "" => ordered,
         // The encoding of an order never ends with this byte.
-        Some(prefix) => fnv(&[&ordered.to_le_bytes(), prefix.as_bytes(), b"*"].concat()),
+        prefix => fnv(&[&ordered.to_le_bytes(), prefix.as_bytes(), b"*"].concat()),
     }
 }
 
@@ -230,15 +203,8 @@ mod tests {
         ScanPosition { last: last.to_vec(), ..ScanPosition::default() }
     }
 
-    fn identity(filter: Option<&v1::Filter>) -> ScanIdentity<'_> {
-        ScanIdentity {
-            filter,
-            order_by: "",
-            is_descending: false,
-            order_from: None,
-            then_by: &[],
-            key_prefix: None,
-        }
+    fn identity(filter: Option<&v1::Filter>) -> ScanRequest {
+        ScanRequest { filter: filter.cloned(), ..Default::default() }
     }
 
     #[test]
@@ -277,8 +243,8 @@ mod tests {
         fn token_round_trips_key(text in "\\PC{1,40}", number: u64) {
             for key in [Key::Text(text.clone()), Key::Number(number)] {
                 let filter = exists("a");
-                let token = encode(ID, identity(Some(&filter)), &position(&key.to_bytes()));
-                prop_assert_eq!(decode(&token, ID, identity(Some(&filter))), Ok(position(&key.to_bytes())));
+                let token = encode(ID, &identity(Some(&filter)), &position(&key.to_bytes()));
+                prop_assert_eq!(decode(&token, ID, &identity(Some(&filter))), Ok(position(&key.to_bytes())));
             }
         }
 
@@ -292,50 +258,50 @@ mod tests {
             };
             let shown: ShownViews = states.into_iter().map(state).collect();
             let expected = ScanPosition { last: b"last".to_vec(), layout: 5, shown, has_changed };
-            let token = encode(ID, identity(None), &expected);
-            prop_assert_eq!(decode(&token, ID, identity(None)), Ok(expected));
+            let token = encode(ID, &identity(None), &expected);
+            prop_assert_eq!(decode(&token, ID, &identity(None)), Ok(expected));
         }
 
         #[test]
         fn garbage_token_is_rejected(garbage in "\\PC{0,60}") {
-            prop_assert!(decode(&garbage, ID, identity(None)).is_err());
+            prop_assert!(decode(&garbage, ID, &identity(None)).is_err());
         }
     }
 
     #[test]
     fn foreign_and_garbled_tokens_are_rejected() {
-        let token = encode(ID, identity(None), &position(&Key::Number(5).to_bytes()));
-        let error = decode(&token, CollectionId::from_u128(8), identity(None)).unwrap_err();
+        let token = encode(ID, &identity(None), &position(&Key::Number(5).to_bytes()));
+        let error = decode(&token, CollectionId::from_u128(8), &identity(None)).unwrap_err();
         assert!(error.description.contains("with another id"));
-        let error = decode(&token, ID, identity(Some(&exists("a")))).unwrap_err();
+        let error = decode(&token, ID, &identity(Some(&exists("a")))).unwrap_err();
         assert!(error.description.contains("another filter"));
-        let ordered = ScanIdentity { order_by: "a", ..identity(None) };
-        let error = decode(&token, ID, ordered).unwrap_err();
+        let ordered = ScanRequest { order_by: "a".into(), ..identity(None) };
+        let error = decode(&token, ID, &ordered).unwrap_err();
         assert!(error.description.contains(", order or"));
-        let descending = ScanIdentity { is_descending: true, ..ordered };
-        assert!(decode(&encode(ID, ordered, &position(b"x")), ID, descending).is_err());
-        let with_prefix = |prefix| ScanIdentity { key_prefix: Some(prefix), ..identity(None) };
-        let token = encode(ID, with_prefix("a/"), &position(b"x"));
-        assert!(decode(&token, ID, with_prefix("a/")).is_ok());
+        let descending = ScanRequest { descending: true, ..ordered.clone() };
+        assert!(decode(&encode(ID, &ordered, &position(b"x")), ID, &descending).is_err());
+        let with_prefix = |prefix: &str| ScanRequest { key_prefix: prefix.into(), ..identity(None) };
+        let token = encode(ID, &with_prefix("a/"), &position(b"x"));
+        assert!(decode(&token, ID, &with_prefix("a/")).is_ok());
         for another in [with_prefix("a"), with_prefix("a/1"), identity(None)] {
-            let error = decode(&token, ID, another).unwrap_err();
+            let error = decode(&token, ID, &another).unwrap_err();
             assert!(error.description.contains("or key prefix"));
         }
-        assert!(decode(&encode(ID, identity(None), &position(b"x")), ID, with_prefix("a")).is_err());
+        assert!(decode(&encode(ID, &identity(None), &position(b"x")), ID, &with_prefix("a")).is_err());
         // Keys of three lengths: the last digit of a token then has none, two or four spare bits.
         for key in ["a", "ab", "abc"] {
-            let token = encode(ID, identity(None), &position(&Key::Text(key.into()).to_bytes()));
+            let token = encode(ID, &identity(None), &position(&Key::Text(key.into()).to_bytes()));
             for index in 0..token.len() {
                 for digit in ALPHABET.iter().filter(|digit| **digit != token.as_bytes()[index]) {
                     let mut garbled = token.clone().into_bytes();
                     garbled[index] = *digit;
                     assert!(
-                        decode(std::str::from_utf8(&garbled).unwrap(), ID, identity(None)).is_err(),
+                        decode(std::str::from_utf8(&garbled).unwrap(), ID, &identity(None)).is_err(),
                         "byte {index}"
                     );
                 }
             }
         }
-        assert!(decode(&"A".repeat(1 << 20), ID, identity(None)).is_err());
+        assert!(decode(&"A".repeat(1 << 20), ID, &identity(None)).is_err());
     }
 }

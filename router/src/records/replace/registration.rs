@@ -115,6 +115,5 @@ fn schema(spec: &CollectionSpec) -> CollectionSpec {
 
 /// Whether no slots of the collection are moving.
 fn is_settled(map: &PlacementMap, id: CollectionId) -> bool {
-    let collection = map.collections.iter().find(|c| c.id == id);
-    collection.is_none_or(|collection| collection.slot_move.is_none())
+    map.collection_by_id(id).is_none_or(|collection| collection.slot_move.is_none())
 }

@@ -1,18 +1,16 @@
 //! Metrics per tenant. The first [`TENANTS_NAMED_MAX`] tenants have their own label values; all others share
 //! one.
 
-use std::collections::HashSet;
-use std::sync::Arc;
-
 use flotilla_model::tenant::{TENANT_OTHER, TENANTS_NAMED_MAX};
 use flotilla_proto::api_error::tenant_limit;
-use parking_lot::Mutex;
 use prometheus::{IntCounterVec, Opts, Registry};
 use tonic::{Code, Status};
 
+use crate::nodes::metrics::LabelValues;
+
 #[derive(Clone, Debug)]
 pub(crate) struct TenantMetrics {
-    labelled: Arc<Mutex<HashSet<String>>>,
+    labelled: LabelValues,
     requests: IntCounterVec,
     rejected: IntCounterVec,
 }
@@ -30,19 +28,11 @@ impl TenantMetrics {
         let rejected = IntCounterVec::new(rejected, &["tenant", "limit"])?;
         registry.register(Box::new(requests.clone()))?;
         registry.register(Box::new(rejected.clone()))?;
-        Ok(TenantMetrics { labelled: Arc::default(), requests, rejected })
+        Ok(TenantMetrics { labelled: LabelValues::default(), requests, rejected })
     }
 
     fn label<'a>(&self, tenant: &'a str) -> &'a str {
-        let mut labelled = self.labelled.lock();
-        if labelled.contains(tenant) {
-            return tenant;
-        }
-        if labelled.len() >= TENANTS_NAMED_MAX {
-            return TENANT_OTHER;
-        }
-        labelled.insert(tenant.to_owned());
-        tenant
+        self.labelled.label(tenant, TENANTS_NAMED_MAX).unwrap_or(TENANT_OTHER)
     }
 
     /// Counts an admitted request.

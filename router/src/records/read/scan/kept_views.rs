@@ -16,6 +16,7 @@ use super::{Cursors, ScanState, ShownView};
 use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::{PartitionCall, ReplicaSelector, run_all};
+use crate::nodes::node_client::{CallContext, NodeClient};
 
 /// Interval at which a stream uses each view. Nodes keep an unused view for 60 s.
 const VIEW_USE_INTERVAL: Duration = Duration::from_secs(20);
@@ -50,11 +51,12 @@ impl ScanState {
             let replicas = ReplicaSelector::OnlyView(node, log_index);
             let partition_call =
                 PartitionCall { operation: "scan", placement, partition, replicas, deadline };
-            Box::pin(router.fanout.call_node(partition_call, node, move |shard, call| {
+            let send = move |shard: NodeClient, call: CallContext| {
                 let message =
                     shard::ScanRequest { limit: 1, view: log_index, keep: true, ..Default::default() };
                 shard.scan(call, message)
-            }))
+            };
+            Box::pin(async move { router.fanout.send(&partition_call, node, &send).await })
         });
         let calls = run_all(calls.collect());
         let _ = tokio::time::timeout_at(deadline.at(), calls).await;
