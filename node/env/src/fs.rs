@@ -13,6 +13,7 @@ use std::time::UNIX_EPOCH;
 pub use super::allocation::Allocation;
 pub use super::file_identity::FileIdentity;
 pub use super::file_op::FileOp;
+use super::open_mode::OpenMode;
 
 /// Bytes per read in [`File::read_data`].
 const READ_CHUNK_BYTES: usize = 256 << 10;
@@ -35,42 +36,12 @@ macro_rules! simulate {
     };
 }
 
-/// Mode for opening a file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum OpenMode {
-    /// Existing file, read only.
-    Read,
-    /// Existing file, read and write.
-    Existing,
-    /// Creates the file, or truncates it to length 0.
-    Create,
-    /// Creates the file; an error if it exists.
-    CreateNew,
-    /// Creates the file if it is missing. Writes append to the end.
-    Append,
-}
-
-impl OpenMode {
-    fn options(self) -> real::OpenOptions {
-        let mut options = real::OpenOptions::new();
-        options.read(true);
-        match self {
-            OpenMode::Read => &mut options,
-            OpenMode::Existing => options.write(true),
-            OpenMode::Create => options.write(true).create(true).truncate(true),
-            OpenMode::CreateNew => options.write(true).create_new(true),
-            OpenMode::Append => options.append(true).create(true),
-        };
-        options
-    }
-}
-
 /// A file of the operating system or of a simulated disk.
 #[derive(Debug)]
 enum Inner {
     Real(real::File),
     #[cfg(any(test, feature = "sim"))]
-    Simulated(super::sim::disk::SimulatedFile),
+    Simulated(super::sim::disk::file::SimulatedFile),
 }
 
 /// Runs the same call on either variant of [`Inner`].

@@ -22,6 +22,7 @@ pub mod fs;
 pub mod fuzz;
 pub mod memory;
 pub mod mmap;
+mod open_mode;
 #[cfg(any(test, feature = "sim"))]
 pub mod planted;
 pub mod random;

@@ -10,7 +10,8 @@
 //! behaves in the same way, see A. Rebello et al., "Can Applications Recover from fsync Failures?", USENIX
 //! ATC 2020.
 
-mod file;
+mod content;
+pub(crate) mod file;
 mod tree;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,9 +23,8 @@ use parking_lot::{Mutex, RwLock};
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
-use self::file::FileContent;
-pub(crate) use self::file::SimulatedFile;
-use self::tree::Tree;
+use self::content::FileContent;
+use self::tree::{Tree, error};
 
 static DISKS: RwLock<Vec<Arc<Disk>>> = RwLock::new(Vec::new());
 
@@ -371,10 +371,6 @@ impl DiskState {
 
 fn random_event(rng: &mut SmallRng, per_million: u32) -> bool {
     per_million > 0 && rng.random_range(0..1_000_000) < per_million
-}
-
-fn error(number: i32) -> io::Error {
-    io::Error::from_raw_os_error(number)
 }
 
 #[cfg(test)]

@@ -12,7 +12,6 @@ use parking_lot::Mutex;
 
 use super::super::neighbor::from_ordered;
 use super::layer::Layer;
-use super::query_distance::{Bounds, QueryDistance};
 use super::visited::Visited;
 
 /// A search expands one vertex at a time until this many nearest ones are expanded. While it still moves
@@ -30,6 +29,16 @@ fn entry(vertex: u32, distance: u32) -> u64 {
 #[inline]
 fn parts(entry: u64) -> (u32, u32) {
     (entry as u32 >> 1, (entry >> 32) as u32)
+}
+
+/// The distances of the `k`-th and the last candidate of a search. Each is infinite until there are that many
+/// candidates.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Bounds {
+    /// Nearer vertices change the result.
+    pub(super) result: f32,
+    /// Nearer vertices become candidates.
+    pub(super) beam: f32,
 }
 
 /// The number of results of a search, and of the candidates that it keeps.
@@ -95,7 +104,7 @@ impl Beam {
 
     /// Returns the vertices that the following calls of [`Beam::next`] would return.
     #[inline]
-    fn ahead(&self) -> impl Iterator<Item = u32> + '_ {
+    pub(super) fn ahead(&self) -> impl Iterator<Item = u32> + '_ {
         let rest = self.entries.get(self.cursor..).unwrap_or_default();
         rest.iter().filter(|entry| **entry & 1 == 0).map(|entry| parts(*entry).0)
     }
@@ -148,34 +157,6 @@ impl Scratch {
             && let Some(vertex) = self.beam.next()
         {
             self.expanding.push(vertex);
-        }
-    }
-
-    /// Searches `layer` from `starts` and leaves the `width` nearest vertices in the beam. It skips the
-    /// vertices `excluded`. Returns the number of expanded vertices.
-    pub(super) fn search_layer<L: Layer, M: QueryDistance>(
-        &mut self,
-        layer: &L,
-        probe: &mut M,
-        size: BeamSize,
-        excluded: &[u32],
-    ) -> u64 {
-        self.start(layer, size, excluded);
-        let mut expanded = 0;
-        loop {
-            self.select_vertices(M::EXPAND_BATCH);
-            if self.expanding.is_empty() {
-                return expanded;
-            }
-            expanded += self.expanding.len() as u64;
-            if M::EXPAND_BATCH > 1 {
-                self.expanding.iter().for_each(|vertex| probe.prefetch(layer, *vertex));
-            }
-            self.beam.ahead().take(self.expanding.len()).for_each(|vertex| probe.prefetch(layer, vertex));
-            let Scratch { beam, visited, fresh, expanding, .. } = self;
-            probe.expand(layer, expanding, beam.bounds(), visited, fresh, |link, distance| {
-                beam.offer(link, distance);
-            });
         }
     }
 }

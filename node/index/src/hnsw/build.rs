@@ -17,11 +17,12 @@
 use super::cells::{Candidate, CellOptions, CellQuery, Cells, Neighbourhood};
 use super::code_metric::CodeMetric;
 use super::format::{Graph, LayerParts};
+use super::layer::{LAYERS_MAX, NONE};
 use super::links::LinkSelector;
 use super::metric::{RowMetric, VectorMetric};
-use super::repair::BottomLayer;
+use super::params::HnswBuildParams;
+use super::repair::{self, BottomLayer};
 use super::workers::Workers;
-use super::{HnswBuildParams, LAYERS_MAX, NONE, repair};
 use crate::codes::{CodeBuildParams, CodeKind};
 use crate::{Cancelled, Codes, Distance, Duplicates, Progress, Rows, duplicates};
 

@@ -9,7 +9,7 @@
 //! overlap, so it compares near pairs many times. Here, a row is in one cell and meets every other row at
 //! most once.
 
-use super::NONE;
+use super::layer::NONE;
 use super::metric::RowMetric;
 use super::workers::Workers;
 use crate::distance::vectorized::vectorized;

@@ -5,9 +5,10 @@ use super::super::codes::scan::{PRODUCT_ERROR_FACTOR, SCALAR_ERROR_FACTOR};
 use super::super::codes::{ProductQuery, ScalarQuery};
 use super::super::neighbor::{from_ordered, to_ordered};
 use super::super::{Codes, Neighbor, TopK};
+use super::beam::Bounds;
 use super::format::Graph;
 use super::layer::Layer;
-use super::query_distance::{Bounds, QueryDistance};
+use super::query_distance::QueryDistance;
 use super::visited::Visited;
 
 /// Minimum number of blocks of 32 sketches that a search scans for its starts. Wide beams scan one block for

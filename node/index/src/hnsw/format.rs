@@ -22,8 +22,7 @@ use std::sync::OnceLock;
 use super::super::distance::prefetch::prefetch;
 use super::super::{Backing, Codes, Duplicates, IndexError, PackedCodes};
 use super::beam::ScratchPool;
-use super::layer::Layer;
-use super::{LAYERS_MAX, NONE};
+use super::layer::{LAYERS_MAX, Layer, NONE};
 
 const MAGIC: [u32; 2] = [u32::from_le_bytes(*b"FLHN"), u32::from_le_bytes(*b"SW\r\n")];
 const VERSION: u32 = 1;

@@ -1,9 +1,10 @@
-//! The distances of a query to the vertices of a graph, and the descent through the upper layers.
+//! The distances of a query to the vertices of a graph, and the traversals of layers that use them.
 
 use super::super::distance::Kernel;
 use super::super::distance::prefetch::prefetch;
 use super::super::neighbor::to_ordered;
 use super::super::{Distance, Rows};
+use super::beam::{BeamSize, Bounds, Scratch};
 use super::format::Graph;
 use super::layer::Layer;
 use super::visited::Visited;
@@ -13,16 +14,6 @@ use super::visited::Visited;
 const LINES_AHEAD: usize = 8;
 /// Maximum number of vertices of an upper layer that a search scans, for each candidate of its beam.
 const SCANNED_PER_CANDIDATE: usize = 4;
-
-/// The distances of the `k`-th and the last candidate of a search. Each is infinite until there are that many
-/// candidates.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Bounds {
-    /// Nearer vertices change the result.
-    pub(super) result: f32,
-    /// Nearer vertices become candidates.
-    pub(super) beam: f32,
-}
 
 /// The distances from the query of a search to rows, as integers with the same order.
 pub(super) trait QueryDistance: Sized {
@@ -166,6 +157,36 @@ fn descend<L: Layer, M: QueryDistance>(
         });
         if vertex == previous {
             return (vertex, distance);
+        }
+    }
+}
+
+impl Scratch {
+    /// Searches `layer` from `starts` and leaves the `width` nearest vertices in the beam. It skips the
+    /// vertices `excluded`. Returns the number of expanded vertices.
+    pub(super) fn search_layer<L: Layer, M: QueryDistance>(
+        &mut self,
+        layer: &L,
+        probe: &mut M,
+        size: BeamSize,
+        excluded: &[u32],
+    ) -> u64 {
+        self.start(layer, size, excluded);
+        let mut expanded = 0;
+        loop {
+            self.select_vertices(M::EXPAND_BATCH);
+            if self.expanding.is_empty() {
+                return expanded;
+            }
+            expanded += self.expanding.len() as u64;
+            if M::EXPAND_BATCH > 1 {
+                self.expanding.iter().for_each(|vertex| probe.prefetch(layer, *vertex));
+            }
+            self.beam.ahead().take(self.expanding.len()).for_each(|vertex| probe.prefetch(layer, vertex));
+            let Scratch { beam, visited, fresh, expanding, .. } = self;
+            probe.expand(layer, expanding, beam.bounds(), visited, fresh, |link, distance| {
+                beam.offer(link, distance);
+            });
         }
     }
 }

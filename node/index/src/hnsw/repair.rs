@@ -6,9 +6,8 @@
 //! one to `v -> row -> w`. Reachable vertices stay reachable, so one pass over the rows is sufficient.
 
 use super::super::{Bitset, Cancelled, Duplicates, Progress};
-use super::NONE;
 use super::beam::{BeamSize, Scratch};
-use super::layer::Layer;
+use super::layer::{Layer, NONE};
 use super::metric::RowMetric;
 use super::query_distance::QueryDistance as _;
 

@@ -9,11 +9,11 @@ use super::super::codes::scan::{CodeScan, ERROR_FACTOR};
 use super::super::neighbor::from_ordered;
 use super::super::row_filter::is_live;
 use super::super::{Codes, Duplicates, Effort, IndexSearch, Neighbor, RowFilter, Stats, TopK, VectorQuery};
-use super::beam::{BeamSize, SINGLE_STEPS, Scratch};
+use super::beam::{BeamSize, Bounds, SINGLE_STEPS, Scratch};
 use super::coded::{CodedDistance, ProductProbe, ScalarProbe};
 use super::format::{FrozenLayer, Graph};
 use super::layer::Layer;
-use super::query_distance::{Bounds, Probe, QueryDistance};
+use super::query_distance::{Probe, QueryDistance};
 use super::{coarse_codes, near_copies};
 
 impl Graph {

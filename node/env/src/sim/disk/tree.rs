@@ -4,8 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-use super::error;
-
 const ROOT: u64 = 0;
 
 /// The file or folder behind a name.
@@ -214,4 +212,8 @@ impl Tree {
         files.sort();
         files
     }
+}
+
+pub(super) fn error(number: i32) -> io::Error {
+    io::Error::from_raw_os_error(number)
 }
