@@ -30,7 +30,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_env::{clock, mmap, task};
+use flotilla_env::{clock, segment_file, task};
 use flotilla_log::Lanes;
 use flotilla_meta::MetaGroup;
 use flotilla_meta::catalogue::moves::Move;
@@ -166,7 +166,7 @@ impl Node {
             MetaGroup::open(&folder.path().join("meta"), lanes.clone(), start, context.clone()).await?;
         let meta = Arc::new(meta);
         let threads = options.threads.max(1);
-        mmap::set_mapping_enabled(options.is_mmap_enabled);
+        segment_file::set_mapping_enabled(options.is_mmap_enabled);
         let bytes_max = options.vector_cache.bytes_max.min(resources.memory_fraction(VECTOR_CACHE_DIVISOR));
         VectorCache::shared(|| vector_cache::Options { bytes_max, ..options.vector_cache });
         let read_permits = Arc::new(Semaphore::new(threads * 4));

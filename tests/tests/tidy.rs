@@ -199,7 +199,7 @@ fn unsafe_code_is_confined() {
     let allowed = [
         "node/index/src/distance.rs",
         "node/index/src/distance/",
-        "node/env/src/mmap.rs",
+        "node/env/src/segment_file.rs",
         // The simulator replaces functions of the C library.
         "tests/sim/src/system_calls.rs",
     ];

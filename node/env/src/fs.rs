@@ -132,9 +132,7 @@ impl File {
     /// Returns the offset after which the file was never written; `None` if the file system does not report
     /// it.
     fn data_end(&self) -> io::Result<Option<u64>> {
-        // In the product `Inner` has only one variant.
-        #[allow(irrefutable_let_patterns)]
-        let Inner::Real(file) = &self.file else { return Ok(None) };
+        let Some(file) = self.real() else { return Ok(None) };
         let mut end = 0;
         loop {
             let start = rustix::fs::seek(file, rustix::fs::SeekFrom::Data(end));
@@ -177,15 +175,10 @@ impl File {
 
     /// Returns the identity of the file. All files of simulated disks have the same one.
     pub fn identity(&self) -> io::Result<FileIdentity> {
-        match &self.file {
-            Inner::Real(file) => {
-                let metadata = file.metadata().map_err(|error| with_path(&self.path, error))?;
-                let created = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-                Ok(FileIdentity { inode: metadata.ino(), created })
-            }
-            #[cfg(any(test, feature = "sim"))]
-            Inner::Simulated(_) => Ok(FileIdentity { inode: 0, created: None }),
-        }
+        let Some(file) = self.real() else { return Ok(FileIdentity { inode: 0, created: None }) };
+        let metadata = file.metadata().map_err(|error| with_path(&self.path, error))?;
+        let created = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        Ok(FileIdentity { inode: metadata.ino(), created })
     }
 
     /// Whether the length is 0.
@@ -203,9 +196,7 @@ impl File {
     /// on a full disk. Only sets the length if the file system does not support reservation.
     pub fn preallocate(&self, len: u64) -> io::Result<()> {
         check_injected_fault(FileOp::Preallocate, &self.path)?;
-        // In the product `Inner` has only one variant.
-        #[allow(irrefutable_let_patterns)]
-        if let Inner::Real(file) = &self.file {
+        if let Some(file) = self.real() {
             match rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, len) {
                 Ok(()) | Err(rustix::io::Errno::OPNOTSUPP) => {}
                 Err(error) => return Err(with_path(&self.path, error.into())),
@@ -228,44 +219,14 @@ impl File {
         either!(&self.file, file => file.sync_all()).map_err(|error| with_path(&self.path, error))
     }
 
-    fn read_all(&self) -> io::Result<Vec<u8>> {
-        let len = usize::try_from(self.len()?).map_err(io::Error::other)?;
-        let mut bytes = Vec::new();
-        bytes.try_reserve_exact(len).map_err(|error| with_path(&self.path, io::Error::other(error)))?;
-        bytes.resize(len, 0);
-        let mut offset = 0;
-        while offset < len {
-            match self.read_at(&mut bytes[offset..], offset as u64)? {
-                0 => break,
-                count => offset += count,
-            }
-        }
-        bytes.truncate(offset);
-        Ok(bytes)
-    }
-
-    /// Maps a whole sealed file with `map`. Reads it instead if there is no such function, or if the disk is
-    /// simulated.
-    pub(super) fn map(
-        &self,
-        map: Option<fn(&std::fs::File) -> io::Result<memmap2::Mmap>>,
-    ) -> io::Result<SealedBytes> {
-        match (&self.file, map) {
-            (Inner::Real(file), Some(map)) => map(file).map(SealedBytes::Real),
-            (Inner::Real(_), None) => self.read_all().map(SealedBytes::Read),
+    /// Returns the file of the operating system; `None` on a simulated disk.
+    pub(super) fn real(&self) -> Option<&real::File> {
+        match &self.file {
+            Inner::Real(file) => Some(file),
             #[cfg(any(test, feature = "sim"))]
-            (Inner::Simulated(file), _) => file.bytes().map(SealedBytes::Read),
+            Inner::Simulated(_) => None,
         }
     }
-}
-
-/// The content of a sealed file.
-#[derive(Debug)]
-pub(super) enum SealedBytes {
-    /// A memory map.
-    Real(memmap2::Mmap),
-    /// A copy in memory: for simulated disks, and if mapping is disabled.
-    Read(Vec<u8>),
 }
 
 impl io::Read for File {
@@ -295,7 +256,7 @@ fn with_path(path: &Path, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-/// Reads a whole file. Has no size limit, so use it only for small files.
+/// Reads a whole file into memory, without a limit for its size.
 pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     check_injected_fault(FileOp::Read, path)?;
     simulate!(path, disk => disk.open(path, OpenMode::Read).and_then(|file| file.bytes()));

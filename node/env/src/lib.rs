@@ -21,14 +21,17 @@ pub mod fs;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod memory;
-pub mod mmap;
 mod open_mode;
+mod page_buffer;
 #[cfg(any(test, feature = "sim"))]
 pub mod planted;
 pub mod random;
+pub mod segment_file;
 #[cfg(any(test, feature = "sim"))]
 pub mod sim;
 pub mod task;
 pub mod usage;
 
 pub use self::fault::Fault;
+pub use self::page_buffer::page_buffer;
+pub use self::segment_file::SegmentFile;

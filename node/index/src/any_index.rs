@@ -2,11 +2,13 @@
 
 use std::borrow::Cow;
 
+use bytes::Bytes;
+
 use super::codes::scan::{CodeScan, ERROR_FACTOR};
 use super::quantized_graph::{self, QuantizedGraph};
 use super::{
-    Backing, Bitset, Calibration, Cancelled, Clusters, Codes, Distance, Duplicates, Effort, IndexError,
-    IndexSearch, Lsh, Neighbor, PackedCodes, Progress, RowFilter, Rows, Stats, VectorIndex, VectorQuery, lsh,
+    Bitset, Calibration, Cancelled, Clusters, Codes, Distance, Duplicates, Effort, IndexError, IndexSearch,
+    Lsh, Neighbor, PackedCodes, Progress, RowFilter, Rows, Stats, VectorIndex, VectorQuery, lsh,
 };
 
 /// Build parameters.
@@ -266,13 +268,13 @@ impl VectorIndex for AnyIndex {
         }
     }
 
-    fn open(backing: Backing) -> Result<AnyIndex, IndexError> {
-        if Lsh::has_magic((*backing).as_ref()) {
-            Lsh::open(backing).map(AnyIndex::Lsh)
-        } else if Clusters::has_magic((*backing).as_ref()) {
-            Clusters::open(backing).map(AnyIndex::Clusters)
+    fn open(bytes: Bytes) -> Result<AnyIndex, IndexError> {
+        if bytes.starts_with(&lsh::FORMAT.magic) {
+            Lsh::open(bytes).map(AnyIndex::Lsh)
+        } else if Clusters::has_magic(&bytes) {
+            Clusters::open(bytes).map(AnyIndex::Clusters)
         } else {
-            QuantizedGraph::open(backing).map(AnyIndex::Graph)
+            QuantizedGraph::open(bytes).map(AnyIndex::Graph)
         }
     }
 }
@@ -343,7 +345,7 @@ mod tests {
             let distance = Distance::Euclidean;
             let mut built = AnyIndex::build(rows, distance, &params, 1, &Progress::new()).unwrap();
             built.calibrate(rows, distance, 1, &Progress::new()).unwrap();
-            let opened = AnyIndex::open(Arc::new(built.to_bytes())).unwrap();
+            let opened = AnyIndex::open(built.to_bytes().into()).unwrap();
             let is_lsh = matches!(params, IndexBuildParams::Lsh(_));
             assert_eq!(matches!(opened, AnyIndex::Lsh(_)), is_lsh);
             assert_eq!((opened.len(), opened.has_codes()), (300, !is_lsh));

@@ -30,17 +30,18 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use self::checksums::{HEADER, PageChecksums};
-use self::format::{BodyLayout, ClustersHeader, LINKS, List, MAGIC};
+use self::format::{BodyLayout, ClustersHeader, FORMAT, LINKS, List};
 use self::space::Space;
-use crate::codes::aligned_bytes::AlignedBytes;
 use crate::codes::link_sketches::LinkSketches;
 use crate::distance::code_kernels::SketchBlock;
 use crate::distance::prefetch::prefetch;
-use crate::quantized_graph::ByteRange;
+use crate::file_format::{aligned, check_header};
 use crate::{
-    Backing, Bitset, Calibration, Cancelled, Codes, Distance, Duplicates, Effort, IndexError, Neighbor,
-    Progress, Rows, Stats, VectorIndex, VectorQuery,
+    Bitset, Calibration, Cancelled, Codes, Distance, Duplicates, Effort, IndexError, Neighbor, Progress,
+    Rows, Stats, VectorIndex, VectorQuery,
 };
 
 /// Minimum number of dimensions for the sketches in row order. Shorter vectors are read as quickly as their
@@ -67,8 +68,8 @@ pub struct Clusters {
     layout: BodyLayout,
     space: Space,
     /// The sections from the centre to the blocks, aligned to 4 bytes.
-    body: Backing,
-    duplicates: Backing,
+    body: Bytes,
+    duplicates: Bytes,
     row_codes: Option<Codes>,
     file: Option<Arc<dyn IndexFile>>,
     /// `None` if the index was built instead of opened.
@@ -90,19 +91,19 @@ struct IndexBody<'a> {
 impl Clusters {
     fn from_parts(
         header: ClustersHeader,
-        body: Backing,
-        duplicates: Backing,
+        body: Bytes,
+        duplicates: Bytes,
         row_codes: Option<Codes>,
     ) -> Clusters {
         let layout = header.layout();
-        let centre = words((*body).as_ref(), layout.centre.clone()).to_vec();
+        let centre = words(&body, layout.centre.clone()).to_vec();
         let space = Space::new(header.distance, centre, header.query_length, header.seed);
         Clusters { header, layout, space, body, duplicates, row_codes, file: None, checksums: None }
     }
 
     /// Whether the bytes start like a cluster index.
     pub fn has_magic(bytes: &[u8]) -> bool {
-        bytes.starts_with(&MAGIC)
+        bytes.starts_with(&FORMAT.magic)
     }
 
     /// Sets the file over whose bytes the index was opened.
@@ -120,8 +121,8 @@ impl Clusters {
     /// Returns the parts of [`VectorIndex::to_bytes`], without a copy of the large ones.
     pub fn sections(&self) -> Vec<Cow<'_, [u8]>> {
         let codes = self.row_codes.as_ref().map_or(&[][..], Codes::bytes);
-        let large = [(*self.body).as_ref(), (*self.duplicates).as_ref(), codes];
-        let mut sections = vec![Cow::Owned(self.header.encode().to_vec())];
+        let large = [&self.body[..], &self.duplicates, codes];
+        let mut sections = vec![Cow::Owned(self.header.encode())];
         sections.extend(large.map(Cow::Borrowed));
         sections.push(Cow::Owned(checksums::table(&large)));
         sections
@@ -187,11 +188,11 @@ impl Clusters {
     }
 
     fn duplicate_groups(&self) -> Duplicates<'_> {
-        Duplicates::new(words((*self.duplicates).as_ref(), 0..self.header.duplicate_words() * 4))
+        Duplicates::new(words(&self.duplicates, 0..self.header.duplicate_words() * 4))
     }
 
     fn body(&self) -> IndexBody<'_> {
-        let bytes = (*self.body).as_ref();
+        let bytes = &self.body[..];
         IndexBody {
             bytes,
             layout: &self.layout,
@@ -329,27 +330,18 @@ impl VectorIndex for Clusters {
         self.sections().concat()
     }
 
-    fn open(mut backing: Backing) -> Result<Clusters, IndexError> {
-        let bytes = (*backing).as_ref();
-        let header = ClustersHeader::decode(bytes)?;
-        let len = bytes.len();
-        if bytemuck::try_cast_slice::<u8, u32>(&bytes[..HEADER]).is_err() {
-            let mut copy = AlignedBytes::new(len);
-            copy.bytes_mut().copy_from_slice(bytes);
-            backing = Arc::new(copy);
-        }
+    fn open(bytes: Bytes) -> Result<Clusters, IndexError> {
+        let header = ClustersHeader::decode(&bytes)?;
+        let bytes = aligned(bytes);
         let duplicates = header.duplicates();
-        let checksums = PageChecksums::new(backing.clone(), header.row_codes().end);
+        let checksums = PageChecksums::new(bytes.clone(), header.row_codes().end);
         checksums.note(&(HEADER..HEADER + header.layout().links.end));
         checksums.note(&duplicates);
-        if !checksums.verify() {
-            return Err(IndexError::InvalidHeader);
-        }
+        check_header(checksums.verify())?;
         let row_codes = (header.codes_len > 0)
-            .then(|| Codes::open(ByteRange::of(&backing, header.row_codes()), header.rows as usize));
-        let body = ByteRange::of(&backing, HEADER..duplicates.start);
-        let mut index =
-            Clusters::from_parts(header, body, ByteRange::of(&backing, duplicates), row_codes.transpose()?);
+            .then(|| Codes::open(bytes.slice(header.row_codes()), header.rows as usize));
+        let body = bytes.slice(HEADER..duplicates.start);
+        let mut index = Clusters::from_parts(header, body, bytes.slice(duplicates), row_codes.transpose()?);
         index.checksums = Some(Box::new(checksums));
         if index.duplicate_groups().is_sound() { Ok(index) } else { Err(IndexError::InvalidHeader) }
     }

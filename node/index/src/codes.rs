@@ -38,11 +38,10 @@
 //! links      per row: the sketches of its links, see [`link_sketches`]
 //! ```
 //!
-//! Numbers are little-endian; big-endian machines search without codes. Opening checks only the header, which
+//! Numbers are little-endian. Opening checks only the header, which
 //! makes it fast. The rest is checked with the whole file. Damage there only causes wrong results, never a
 //! panic.
 
-pub(crate) mod aligned_bytes;
 mod centred_vector;
 pub mod codebooks;
 pub mod link_sketches;
@@ -59,7 +58,8 @@ mod tests;
 
 use std::sync::Arc;
 
-use self::aligned_bytes::AlignedBytes;
+use bytes::{Bytes, BytesMut};
+
 use self::centred_vector::CentredVector;
 use self::codebooks::Codebooks;
 use self::link_sketches::LinkSketches;
@@ -71,19 +71,21 @@ use super::distance::code_kernels::SketchTable;
 use super::distance::prefetch::prefetch;
 use super::distance::product_kernels::CentroidBlock;
 use super::distance::vectorized::vectorized;
+use super::file_format::{IndexFormat, LINE, aligned, aligned_zeros, check_header, check_len, u64_at};
 use super::rotation::Rotation;
-use super::{Backing, Cancelled, Distance, Duplicates, Graph, IndexError, Progress, Rows, u64_at};
+use super::{Cancelled, Distance, Duplicates, IndexError, Progress, Rows};
 
-const MAGIC: [u8; 8] = *b"FLCODES\n";
-const VERSION: u32 = 2;
+const FORMAT: IndexFormat<{ HEADER / 4 }> = IndexFormat { magic: *b"FLCODES\n", version: 2 };
 const HEADER: usize = 64;
-const LINE: usize = 64;
+/// The position of a distance or a kind in these tables is its number in the header.
+const DISTANCES: [Distance; 3] = [Distance::Dot, Distance::Cosine, Distance::Euclidean];
+const KINDS: [CodeKind; 3] = [CodeKind::Scalar, CodeKind::Binary, CodeKind::Product];
 /// Length of `add` and `unit` after the bytes of a row.
 const FACTORS: usize = 8;
 /// Cache lines of a code to prefetch: all lines of a scalar code with 384 dims.
 const LINES_AHEAD: usize = 7;
 
-/// Determines which codes are stored.
+/// Determines which codes are stored. Files contain the position of the variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CodeKind {
     /// Scalar codes, sketches, and sketches of the links.
@@ -107,17 +109,11 @@ pub struct CodeBuildParams {
 
 /// The quantized codes of a block of rows.
 pub struct Codes {
-    storage: CodeStorage,
+    bytes: Bytes,
     header: CodesHeader,
     layout: CodesLayout,
     centre: Vec<f32>,
     rotation: Rotation,
-}
-
-/// The storage of the bytes.
-enum CodeStorage {
-    Built(Arc<AlignedBytes>),
-    Opened(Backing),
 }
 
 /// The contents of the header.
@@ -168,63 +164,27 @@ fn dot(a: &[f32], b: &[f32]) -> f32 {
 }
 
 impl CodesHeader {
-    fn encode(self) -> [u8; HEADER] {
-        let mut bytes = [0; HEADER];
-        let distance = match self.distance {
-            Distance::Dot => 0u32,
-            Distance::Cosine => 1,
-            Distance::Euclidean => 2,
-            // Codes do not support the other distances. `decode` rejects this value.
-            _ => u32::MAX,
-        };
-        bytes[..8].copy_from_slice(&MAGIC);
-        bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
-        bytes[12..16].copy_from_slice(&(self.dims as u32).to_le_bytes());
-        bytes[16..24].copy_from_slice(&(self.len as u64).to_le_bytes());
-        bytes[24..32].copy_from_slice(&self.seed.to_le_bytes());
-        bytes[32..36].copy_from_slice(&distance.to_le_bytes());
-        bytes[36..40].copy_from_slice(&(self.blocks as u32).to_le_bytes());
-        let kind = match self.kind {
-            CodeKind::Scalar => 0u32,
-            CodeKind::Binary => 1,
-            CodeKind::Product => 2,
-        };
-        bytes[40..44].copy_from_slice(&kind.to_le_bytes());
-        let crc = crc32fast::hash(&bytes[..HEADER - 4]);
-        bytes[HEADER - 4..].copy_from_slice(&crc.to_le_bytes());
-        bytes
+    /// Returns the buffer for the whole file, with the header and the centre.
+    fn start_file(self, centre: &[f32]) -> BytesMut {
+        // Codes do not support the other distances. `decode` rejects their number.
+        let distance = DISTANCES.iter().position(|other| *other == self.distance).unwrap_or(usize::MAX);
+        let rest = [distance as u32, self.blocks as u32, self.kind as u32];
+        let header =
+            FORMAT.encode(&[self.dims as u32], &[self.len as u64, self.seed], bytemuck::cast_slice(&rest));
+        let mut buffer = aligned_zeros(self.layout().end);
+        buffer[..HEADER].copy_from_slice(&header);
+        buffer[HEADER..][..size_of_val(centre)].copy_from_slice(bytemuck::cast_slice(centre));
+        buffer
     }
 
     fn decode(bytes: &[u8]) -> Result<CodesHeader, IndexError> {
-        let header = bytes.first_chunk::<HEADER>().ok_or(IndexError::WrongMagic)?;
-        let words: [u32; HEADER / 4] = std::array::from_fn(|i| {
-            header.as_chunks::<4>().0.get(i).map_or(0, |word| u32::from_le_bytes(*word))
-        });
-        if header[..8] != MAGIC {
-            return Err(IndexError::WrongMagic);
-        }
-        if words[2] != VERSION {
-            return Err(IndexError::UnsupportedVersion(words[2]));
-        }
-        let distance = match words[8] {
-            0 => Distance::Dot,
-            1 => Distance::Cosine,
-            2 => Distance::Euclidean,
-            _ => return Err(IndexError::InvalidHeader),
-        };
-        let kind = match words[10] {
-            0 => CodeKind::Scalar,
-            1 => CodeKind::Binary,
-            2 => CodeKind::Product,
-            _ => return Err(IndexError::InvalidHeader),
-        };
+        let words = FORMAT.decode(bytes)?;
+        let distance = *DISTANCES.get(words[8] as usize).ok_or(IndexError::InvalidHeader)?;
+        let kind = *KINDS.get(words[10] as usize).ok_or(IndexError::InvalidHeader)?;
         let dims = words[3] as usize;
         let blocks = words[9] as usize;
         let len = u64_at(&words, 4);
-        let is_sound = (1..=1 << 16).contains(&dims) && blocks <= 8 && len <= super::MAX_ROWS as u64;
-        if crc32fast::hash(&header[..HEADER - 4]) != words[15] || !is_sound {
-            return Err(IndexError::InvalidHeader);
-        }
+        check_header((1..=1 << 16).contains(&dims) && blocks <= 8 && len <= super::MAX_ROWS as u64)?;
         Ok(CodesHeader { dims, len: len as usize, seed: u64_at(&words, 6), distance, blocks, kind })
     }
 
@@ -278,10 +238,7 @@ impl Codes {
         let layout = header.layout();
         let centre = duplicates.centre(rows);
         let rotation = Rotation::new(dims, seed);
-        let mut buffer = AlignedBytes::new(layout.end);
-        buffer.part_mut(0..HEADER).copy_from_slice(&header.encode());
-        let values = buffer.part_mut(HEADER..HEADER + dims * 4).chunks_exact_mut(4);
-        values.zip(&centre).for_each(|(to, value)| to.copy_from_slice(&value.to_le_bytes()));
+        let mut buffer = header.start_file(&centre);
         let centred_row = |row: u32| CentredVector::of_row(rows.row(row), &centre, &rotation, Vec::new());
         let codebooks = match kind {
             CodeKind::Product => {
@@ -290,11 +247,8 @@ impl Codes {
             CodeKind::Scalar | CodeKind::Binary => None,
         };
         let codebook_bytes = codebooks.as_ref().map_or(&[][..], Codebooks::bytes);
-        buffer
-            .part_mut(layout.codebooks..layout.codebooks + codebook_bytes.len())
-            .copy_from_slice(codebook_bytes);
-        let (bytes, sketches) =
-            buffer.part_mut(layout.rows..layout.fans).split_at_mut(layout.sketches - layout.rows);
+        buffer[layout.codebooks..layout.codebooks + codebook_bytes.len()].copy_from_slice(codebook_bytes);
+        let (bytes, sketches) = buffer[layout.rows..layout.fans].split_at_mut(layout.sketches - layout.rows);
         let codes = RowParts::new(bytes, layout.row);
         let sketches = RowParts::new(sketches, layout.sketch);
         in_parallel(len, threads, codes, sketches, progress, |row, code, sketch, buffer| {
@@ -310,61 +264,49 @@ impl Codes {
             }
             *buffer = centred.values;
         })?;
-        Ok(Codes { storage: CodeStorage::Built(Arc::new(buffer)), header, layout, centre, rotation })
+        Ok(Codes { bytes: buffer.freeze(), header, layout, centre, rotation })
     }
 
     /// Adds the sketches of the links of each vertex.
     ///
     /// # Errors
     /// [`Cancelled`] if `progress` was cancelled before the end.
-    pub fn add_link_sketches(
-        mut self,
-        graph: &Graph,
+    pub fn add_link_sketches<L: Iterator<Item = u32>>(
+        self,
+        links_of: impl Fn(u32) -> L + Sync,
         threads: usize,
         progress: &Progress,
     ) -> Result<Codes, Cancelled> {
-        let CodeStorage::Built(mut buffer) = self.storage else { return Ok(self) };
-        let Some(unique) = Arc::get_mut(&mut buffer) else {
-            return Ok(Codes { storage: CodeStorage::Built(buffer), ..self });
-        };
-        let (code_sections, fans) = unique.bytes_mut().split_at_mut(self.layout.fans);
+        // Codes that were just built have no other owner, so this does not copy them.
+        let mut buffer = BytesMut::from(self.bytes);
+        let (code_sections, fans) = buffer.split_at_mut(self.layout.fans);
         let sketches = &code_sections[self.layout.sketches..];
         let dims = self.header.dims;
         let stride = link_sketches::block_words(self.header.dims) * 4 * self.header.blocks;
         let blocks = RowParts::new(fans, stride);
         in_parallel(self.header.len, threads, blocks, RowParts::default(), progress, |vertex, to, _, _| {
-            let links = graph.links(vertex);
+            let links = links_of(vertex);
             link_sketches::write_blocks(links, dims, |row| part(sketches, row, self.layout.sketch), to)
         })?;
-        self.storage = CodeStorage::Built(buffer);
-        Ok(self)
+        Ok(Codes { bytes: aligned(buffer.freeze()), ..self })
     }
 
     /// Opens codes of `rows` rows over bytes: in place if they are aligned to 4 bytes, otherwise as a copy.
     ///
     /// # Errors
     /// [`IndexError`] if the bytes are not codes or have another number of rows.
-    pub fn open(backing: Backing, rows: usize) -> Result<Codes, IndexError> {
-        let bytes = (*backing).as_ref();
-        let header = CodesHeader::decode(bytes)?;
-        if header.len != rows {
-            return Err(IndexError::InvalidHeader);
-        }
-        let layout = header.layout();
-        if layout.end != bytes.len() {
-            return Err(IndexError::WrongLength { expected: layout.end as u64, actual: bytes.len() as u64 });
-        }
-        let centre = bytes[HEADER..HEADER + header.dims * 4].as_chunks::<4>().0;
-        let centre = centre.iter().map(|value| f32::from_le_bytes(*value)).collect();
-        let is_aligned = bytemuck::try_cast_slice::<u8, u32>(&bytes[..HEADER]).is_ok();
-        let storage = if is_aligned {
-            CodeStorage::Opened(backing)
-        } else {
-            let mut copy = AlignedBytes::new(bytes.len());
-            copy.bytes_mut().copy_from_slice(bytes);
-            CodeStorage::Built(Arc::new(copy))
-        };
-        Ok(Codes { storage, header, layout, centre, rotation: Rotation::new(header.dims, header.seed) })
+    pub fn open(bytes: Bytes, rows: usize) -> Result<Codes, IndexError> {
+        let header = CodesHeader::decode(&bytes)?;
+        check_header(header.len == rows)?;
+        check_len(&bytes, header.layout().end as u64)?;
+        Ok(Codes::from_parts(header, aligned(bytes)))
+    }
+
+    /// `bytes` must be aligned, and must have the length that follows from the header.
+    fn from_parts(header: CodesHeader, bytes: Bytes) -> Codes {
+        let centre = bytemuck::cast_slice(&bytes[HEADER..][..header.dims * 4]).to_vec();
+        let rotation = Rotation::new(header.dims, header.seed);
+        Codes { bytes, header, layout: header.layout(), centre, rotation }
     }
 
     /// Values per row.
@@ -390,10 +332,7 @@ impl Codes {
     /// Returns the codes as bytes for [`Codes::open`].
     #[inline]
     pub fn bytes(&self) -> &[u8] {
-        match &self.storage {
-            CodeStorage::Built(buffer) => (**buffer).as_ref(),
-            CodeStorage::Opened(backing) => (**backing).as_ref(),
-        }
+        &self.bytes
     }
 
     /// Prepares a query for scalar codes and the sketches of links.

@@ -269,7 +269,7 @@ fn open<I: VectorIndex>(bytes: &[u8], shift: usize) -> Result<I, super::IndexErr
             &self.0[self.1..]
         }
     }
-    I::open(Arc::new(Shifted([&vec![0; shift], bytes].concat(), shift)))
+    I::open(bytes::Bytes::from_owner(Shifted([&vec![0; shift], bytes].concat(), shift)))
 }
 
 fn round_trip<I: VectorIndex>(params: &I::Params) {

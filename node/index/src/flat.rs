@@ -8,11 +8,13 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
+
 use super::distance::prefetch::prefetch;
 use super::row_filter::is_live;
 use super::{
-    Backing, Cancelled, Distance, Effort, IndexError, Neighbor, Progress, RowFilter, Rows, Stats, TopK,
-    VectorIndex, VectorQuery,
+    Cancelled, Distance, Effort, IndexError, Neighbor, Progress, RowFilter, Rows, Stats, TopK, VectorIndex,
+    VectorQuery,
 };
 
 /// Number of rows between two checks for a cancellation. A multiple of 4.
@@ -201,8 +203,8 @@ impl VectorIndex for FlatIndex {
         bytes
     }
 
-    fn open(backing: Backing) -> Result<Self, IndexError> {
-        let bytes = (*backing).as_ref();
+    fn open(bytes: Bytes) -> Result<Self, IndexError> {
+        let bytes = (*bytes).as_ref();
         let Some((magic, [version, len, crc])) = bytes.split_first_chunk::<8>().and_then(|(magic, rest)| {
             let words = rest.first_chunk::<12>()?.as_chunks::<4>().0;
             Some((magic, [words[0], words[1], words[2]].map(u32::from_le_bytes)))

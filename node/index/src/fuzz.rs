@@ -26,7 +26,7 @@ pub fn graph(bytes: &[u8]) {
 }
 
 fn open_and_search(bytes: Vec<u8>) {
-    let Ok(graph) = Graph::open(Arc::new(bytes.clone())) else { return };
+    let Ok(graph) = Graph::open(bytes.clone().into()) else { return };
     assert_eq!(graph.to_bytes(), bytes);
     let data: Vec<f32> = (0..graph.len() * DIMS).map(|n| (n * 37 % 101) as f32 / 101.0).collect();
     let Ok(rows) = Rows::new(&data, DIMS) else { return };

@@ -24,6 +24,8 @@
 //! `ef` accepted rows visits the whole graph, so the planner uses an exact scan if the filter accepts few
 //! rows.
 
+use bytes::Bytes;
+
 mod beam;
 mod build;
 mod cells;
@@ -55,8 +57,7 @@ pub use params::HnswBuildParams;
 
 pub use super::error::IndexError;
 use super::{
-    Backing, Cancelled, Distance, Duplicates, Effort, Neighbor, Progress, Rows, Stats, VectorIndex,
-    VectorQuery,
+    Cancelled, Distance, Duplicates, Effort, Neighbor, Progress, Rows, Stats, VectorIndex, VectorQuery,
 };
 
 impl VectorIndex for Graph {
@@ -94,7 +95,7 @@ impl VectorIndex for Graph {
         Graph::to_bytes(self)
     }
 
-    fn open(backing: Backing) -> Result<Self, IndexError> {
-        Graph::open(backing)
+    fn open(bytes: Bytes) -> Result<Self, IndexError> {
+        Graph::open(bytes)
     }
 }

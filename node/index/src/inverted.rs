@@ -21,13 +21,15 @@ mod search;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use bytes::Bytes;
+
 use self::search::{Extremes, SparseList};
+use super::file_format::{IndexFormat, check_header, check_len, u64_at};
 use super::pruning::{Collector, skip_below};
 use super::row_lists::{RowLists, pairs};
-use super::{Backing, IndexError, MAX_ROWS, u64_at};
+use super::{IndexError, MAX_ROWS};
 
-const MAGIC: [u8; 8] = *b"FLINVERT";
-const VERSION: u32 = 1;
+const FORMAT: IndexFormat<{ HEADER / 4 }> = IndexFormat { magic: *b"FLINVERT", version: 1 };
 const HEADER: usize = 64;
 /// Size and alignment of a posting in bytes.
 const POSTING: usize = 8;
@@ -38,7 +40,7 @@ pub const POSTINGS_PER_PASS: usize = 8 << 20;
 
 /// An inverted index, opened over its bytes.
 pub struct InvertedIndex {
-    bytes: Backing,
+    bytes: Bytes,
     header: InvertedHeader,
     blocks: Vec<Extremes>,
 }
@@ -52,30 +54,14 @@ struct InvertedHeader {
 }
 
 impl InvertedHeader {
-    fn encode(self) -> [u8; HEADER] {
-        let mut bytes = [0; HEADER];
-        bytes[..8].copy_from_slice(&MAGIC);
-        bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
-        bytes[16..24].copy_from_slice(&(self.lists as u64).to_le_bytes());
-        bytes[24..32].copy_from_slice(&(self.indices as u64).to_le_bytes());
-        bytes[32..40].copy_from_slice(&(self.postings as u64).to_le_bytes());
-        let crc = crc32fast::hash(&bytes[..HEADER - 4]);
-        bytes[HEADER - 4..].copy_from_slice(&crc.to_le_bytes());
-        bytes
+    fn encode(self) -> Vec<u8> {
+        FORMAT.encode(&[0], &[self.lists as u64, self.indices as u64, self.postings as u64], &[])
     }
 
     fn decode(bytes: &[u8]) -> Result<InvertedHeader, IndexError> {
-        let header = bytes.first_chunk::<HEADER>().filter(|header| header[..8] == MAGIC);
-        let header = header.ok_or(IndexError::WrongMagic)?;
-        let words = bytemuck::cast::<_, [u32; HEADER / 4]>(*header).map(u32::from_le);
-        if words[2] != VERSION {
-            return Err(IndexError::UnsupportedVersion(words[2]));
-        }
+        let words = FORMAT.decode(bytes)?;
         let [lists, indices, postings] = [4, 6, 8].map(|i| u64_at(&words, i));
-        let is_sound = [lists, indices, postings].into_iter().all(|count| count <= MAX_ROWS as u64);
-        if crc32fast::hash(&bytes[..HEADER - 4]) != words[15] || !is_sound {
-            return Err(IndexError::InvalidHeader);
-        }
+        check_header([lists, indices, postings].into_iter().all(|count| count <= MAX_ROWS as u64))?;
         Ok(InvertedHeader { lists: lists as usize, indices: indices as usize, postings: postings as usize })
     }
 
@@ -175,20 +161,15 @@ impl InvertedIndex {
     ///
     /// # Errors
     /// [`IndexError`] if the bytes are damaged, belong to other lists, or are not aligned.
-    pub fn open(bytes: Backing, lists: usize) -> Result<InvertedIndex, IndexError> {
-        let all = (*bytes).as_ref();
-        let header = InvertedHeader::decode(all)?;
-        if header.bytes() != all.len() as u64 {
-            return Err(IndexError::WrongLength { expected: header.bytes(), actual: all.len() as u64 });
-        }
-        let (body, footer) = all.split_at(all.len() - FOOTER);
+    pub fn open(bytes: Bytes, lists: usize) -> Result<InvertedIndex, IndexError> {
+        let header = InvertedHeader::decode(&bytes)?;
+        check_len(&bytes, header.bytes())?;
+        let (body, footer) = bytes.split_at(bytes.len() - FOOTER);
         if footer != u64::from(crc32fast::hash(body)).to_le_bytes() {
             return Err(IndexError::ChecksumMismatch(0));
         }
-        let mut inverted = InvertedIndex { bytes: bytes.clone(), header, blocks: Vec::new() };
-        if header.lists != lists || !inverted.is_sound() {
-            return Err(IndexError::InvalidHeader);
-        }
+        let mut inverted = InvertedIndex { bytes, header, blocks: Vec::new() };
+        check_header(header.lists == lists && inverted.is_sound())?;
         inverted.blocks = Extremes::of_blocks(inverted.postings());
         Ok(inverted)
     }
@@ -210,7 +191,7 @@ impl InvertedIndex {
 
     /// Returns indices, starts and postings, or `None` if the bytes are not aligned.
     fn parts(&self) -> Option<Parts<'_>> {
-        let all = (*self.bytes).as_ref();
+        let all = &self.bytes;
         Some((
             bytemuck::try_cast_slice(all.get(self.header.indices())?).ok()?,
             bytemuck::try_cast_slice(all.get(self.header.starts())?).ok()?,
@@ -331,10 +312,10 @@ mod tests {
         }
     }
 
-    fn backing(bytes: &[u8]) -> Backing {
+    fn backing(bytes: &[u8]) -> Bytes {
         let mut words = vec![0_u64; bytes.len().div_ceil(8)];
         bytemuck::cast_slice_mut(&mut words)[..bytes.len()].copy_from_slice(bytes);
-        Arc::new(Aligned(words, bytes.len()))
+        Bytes::from_owner(Aligned(words, bytes.len()))
     }
 
     fn words(vector: &BTreeMap<u32, f32>) -> Vec<f32> {
@@ -445,7 +426,7 @@ mod tests {
         let lists = RowLists::new(Rows::new(&data, 2).unwrap(), &ends).unwrap();
         let good = bytes(lists, POSTINGS_PER_PASS);
         assert!(InvertedIndex::open(backing(&good), 19).is_err(), "another number of lists");
-        assert!(InvertedIndex::open(Arc::new(Aligned(Vec::new(), 0)), 0).is_err());
+        assert!(InvertedIndex::open(Bytes::from_owner(Aligned(Vec::new(), 0)), 0).is_err());
         for i in 0..good.len() {
             let mut damaged = good.clone();
             damaged[i] ^= 1 << (i % 8);

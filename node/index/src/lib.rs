@@ -35,6 +35,8 @@
 //! Not done here: choosing between exact and graph search (see the query planner), normalising vectors for
 //! [`Distance::Cosine`] (done once, on upsert), and spreading one search over several threads.
 
+use bytes::Bytes;
+
 pub mod any_index;
 pub mod bitset;
 pub mod calibration;
@@ -44,6 +46,7 @@ pub mod device;
 pub mod distance;
 pub mod duplicates;
 pub mod error;
+mod file_format;
 pub mod flat;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
@@ -70,8 +73,6 @@ mod conformance;
 #[cfg(any(test, feature = "fuzz"))]
 mod test_vectors;
 
-use std::sync::Arc;
-
 pub use any_index::AnyIndex;
 pub use bitset::Bitset;
 pub use calibration::Calibration;
@@ -95,9 +96,6 @@ pub use row_lists::RowLists;
 pub use rows::{InvalidShape, MAX_ROWS, Rows};
 pub use shortlist::Shortlist;
 pub use vector_query::VectorQuery;
-
-/// The bytes over which an index is opened in place: a memory map, a `Vec<u8>`, a `Bytes`.
-pub type Backing = Arc<dyn AsRef<[u8]> + Send + Sync>;
 
 /// Counters of a search. Searches add to them, so one value can be used for several segments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -206,10 +204,5 @@ pub trait VectorIndex: Sized + Send + Sync {
     ///
     /// # Errors
     /// [`IndexError`] describes the defect; the caller rebuilds the index from its rows.
-    fn open(backing: Backing) -> Result<Self, IndexError>;
-}
-
-/// Returns the 64-bit number in the header words `i` (low half) and `i + 1`.
-fn u64_at(words: &[u32], i: usize) -> u64 {
-    u64::from(words[i]) | u64::from(words[i + 1]) << 32
+    fn open(bytes: Bytes) -> Result<Self, IndexError>;
 }

@@ -30,14 +30,16 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
+use bytes::Bytes;
+
+use super::file_format::{IndexFormat, check_header, check_len};
 use super::rotation::Rotation;
 use super::{
-    Backing, Calibration, Cancelled, Distance, Duplicates, Effort, IndexError, MAX_ROWS, Neighbor, Progress,
-    Rows, Stats, VectorIndex, VectorQuery, calibration, duplicates,
+    Calibration, Cancelled, Distance, Duplicates, Effort, IndexError, MAX_ROWS, Neighbor, Progress, Rows,
+    Stats, VectorIndex, VectorQuery, calibration, duplicates,
 };
 
-const MAGIC: [u8; 8] = *b"FLLSH\r\n\n";
-const VERSION: u32 = 1;
+pub(super) const FORMAT: IndexFormat<{ HEADER / 4 }> = IndexFormat { magic: *b"FLLSH\r\n\n", version: 1 };
 const HEADER: usize = 64;
 /// Offset of the calibration in the header.
 const CALIBRATION: usize = 40;
@@ -180,11 +182,6 @@ impl Iterator for BucketProbes {
 }
 
 impl Lsh {
-    /// Whether the bytes start with the magic number of an LSH index.
-    pub(super) fn has_magic(bytes: &[u8]) -> bool {
-        bytes.starts_with(&MAGIC)
-    }
-
     /// Returns the rows of a bucket with their fine hashes.
     fn bucket(&self, bucket: u32) -> impl Iterator<Item = (u32, u64)> + '_ {
         let range = match self.buckets.binary_search(&bucket) {
@@ -286,62 +283,28 @@ impl VectorIndex for Lsh {
 
     fn to_bytes(&self) -> Vec<u8> {
         let HashFunctions { params, centre, .. } = &self.functions;
-        let words = centre.len() + 2 * self.starts.len() + 3 * self.rows.len() + self.duplicates.len();
-        let mut body = Vec::with_capacity(4 * words);
-        centre.iter().for_each(|value| body.extend(value.to_le_bytes()));
-        self.buckets
-            .iter()
-            .chain(&self.starts)
-            .chain(&self.rows)
-            .for_each(|word| body.extend(word.to_le_bytes()));
-        self.fine.iter().for_each(|fine| body.extend(fine.to_le_bytes()));
-        self.duplicates.iter().for_each(|word| body.extend(word.to_le_bytes()));
-        let mut bytes = MAGIC.to_vec();
-        let dims = centre.len() as u32;
-        let len = self.rows.len() as u32;
-        let buckets = self.buckets.len() as u32;
-        let words = [VERSION, dims, len, params.coarse, params.fine, buckets];
-        words.iter().for_each(|word| bytes.extend(word.to_le_bytes()));
-        bytes.extend(params.seed.to_le_bytes());
-        bytes.resize(CALIBRATION, 0);
-        bytes.extend(self.calibration.to_short_bytes());
-        bytes.extend(u16::from(!self.duplicates.is_empty()).to_le_bytes());
-        bytes.extend(crc32fast::hash(&body).to_le_bytes());
-        bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
-        bytes.extend(body);
-        bytes
+        let tables = [bytemuck::cast_slice(centre), &self.buckets[..], &self.starts, &self.rows].concat();
+        let body = [&tables[..], bytemuck::cast_slice(&self.fine), &self.duplicates].concat();
+        let body: &[u8] = bytemuck::cast_slice(&body);
+        let mut rest = self.calibration.to_short_bytes().to_vec();
+        rest.extend(u16::from(!self.duplicates.is_empty()).to_le_bytes());
+        rest.extend(crc32fast::hash(body).to_le_bytes());
+        let [dims, len, buckets] =
+            [centre.len(), self.rows.len(), self.buckets.len()].map(|count| count as u32);
+        let header = FORMAT.encode(&[dims, len, params.coarse, params.fine, buckets], &[params.seed], &rest);
+        [&header[..], body].concat()
     }
 
-    fn open(backing: Backing) -> Result<Lsh, IndexError> {
-        let bytes = (*backing).as_ref();
-        let header = bytes
-            .first_chunk::<HEADER>()
-            .filter(|header| header[..8] == MAGIC)
-            .ok_or(IndexError::WrongMagic)?;
-        let words: [u32; HEADER / 4] = std::array::from_fn(|i| {
-            header.as_chunks::<4>().0.get(i).map_or(0, |word| u32::from_le_bytes(*word))
-        });
-        let [_, _, version, dims, len, coarse, fine, buckets, seed, seed_high, .., body_crc, crc] = words;
-        if version != VERSION {
-            return Err(IndexError::UnsupportedVersion(version));
-        }
+    fn open(bytes: Bytes) -> Result<Lsh, IndexError> {
+        let [_, _, _, dims, len, coarse, fine, buckets, seed, seed_high, .., body_crc, _] =
+            FORMAT.decode(&bytes)?;
         let params = LshBuildParams { coarse, fine, seed: u64::from(seed) | u64::from(seed_high) << 32 };
-        let has_duplicates = header[HAS_DUPLICATES] == 1;
-        let is_sound = params == params.bounded()
-            && (1..=1 << 16).contains(&dims)
-            && len as usize <= MAX_ROWS
-            && buckets <= len;
-        if crc32fast::hash(&header[..HEADER - 4]) != crc || !is_sound {
-            return Err(IndexError::InvalidHeader);
-        }
-        let dims = dims as usize;
-        let len = len as usize;
-        let buckets = buckets as usize;
+        let has_duplicates = bytes[HAS_DUPLICATES] == 1;
+        let [dims, len, buckets] = [dims, len, buckets].map(|count| count as usize);
+        check_header(params == params.bounded() && (1..=1 << 16).contains(&dims))?;
+        check_header(len <= MAX_ROWS && buckets <= len)?;
         let duplicates = if has_duplicates { 8 * len } else { 0 };
-        let expected = (HEADER + 4 * (dims + 2 * buckets) + 12 * len + duplicates) as u64;
-        if expected != bytes.len() as u64 {
-            return Err(IndexError::WrongLength { expected, actual: bytes.len() as u64 });
-        }
+        check_len(&bytes, (HEADER + 4 * (dims + 2 * buckets) + 12 * len + duplicates) as u64)?;
         let body = &bytes[HEADER..];
         if crc32fast::hash(body) != body_crc {
             return Err(IndexError::ChecksumMismatch(0));
@@ -352,10 +315,7 @@ impl VectorIndex for Lsh {
         let (rows, rest) = rest.split_at(4 * len);
         let (hashes, duplicates) = rest.split_at(8 * len);
         let centre = centre.as_chunks::<4>().0.iter().map(|value| f32::from_le_bytes(*value)).collect();
-        let numbers = read_words(numbers);
-        let starts = read_words(starts);
-        let rows = read_words(rows);
-        let duplicates = read_words(duplicates);
+        let [numbers, starts, rows, duplicates] = [numbers, starts, rows, duplicates].map(read_words);
         let is_sound =
             numbers.is_sorted() && starts.is_sorted() && starts.first().is_none_or(|first| *first == 0);
         let has_invalid_row = rows.iter().chain(&starts).any(|row| *row as usize >= len);
@@ -364,7 +324,7 @@ impl VectorIndex for Lsh {
         }
         let fine = hashes.as_chunks::<8>().0.iter().map(|hash| u64::from_le_bytes(*hash)).collect();
         let calibration =
-            header[CALIBRATION..].first_chunk().map(Calibration::from_short_bytes).unwrap_or_default();
+            bytes[CALIBRATION..].first_chunk().map(Calibration::from_short_bytes).unwrap_or_default();
         let functions = HashFunctions::new(params, centre);
         Ok(Lsh { functions, buckets: numbers, starts, rows, fine, duplicates, calibration })
     }

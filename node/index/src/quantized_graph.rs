@@ -10,16 +10,17 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::codes::{CodeBuildParams, CodeKind};
+use super::file_format::{IndexFormat, LINE, check_header, check_len, u64_at};
 use super::{
-    Backing, Calibration, Cancelled, Codes, Distance, Duplicates, Effort, Graph, IndexError, IndexSearch,
-    Neighbor, Progress, Rows, Stats, VectorIndex, VectorQuery, calibration, duplicates, hnsw, u64_at,
+    Calibration, Cancelled, Codes, Distance, Duplicates, Effort, Graph, IndexError, IndexSearch, Neighbor,
+    Progress, Rows, Stats, VectorIndex, VectorQuery, calibration, duplicates, hnsw,
 };
 
-const MAGIC: [u8; 8] = *b"FLQUANT\n";
-const VERSION: u32 = 1;
+const FORMAT: IndexFormat<{ HEADER / 4 }> = IndexFormat { magic: *b"FLQUANT\n", version: 1 };
 const HEADER: usize = 64;
-const LINE: usize = 64;
 /// Offset of the calibration in the header.
 const CALIBRATION: usize = 32;
 
@@ -39,7 +40,6 @@ pub enum Quantization {
 impl Quantization {
     fn kind(self) -> Option<CodeKind> {
         match self {
-            _ if cfg!(target_endian = "big") => None,
             Self::None => None,
             Self::Scalar => Some(CodeKind::Scalar),
             Self::Product => Some(CodeKind::Product),
@@ -65,20 +65,6 @@ pub struct QuantizedGraph {
 }
 
 impl QuantizedGraph {
-    /// Creates the header of a file. The lengths are in bytes.
-    fn header(kind: u32, graph: usize, codes: usize, calibration: Calibration) -> [u8; HEADER] {
-        let mut header = [0; HEADER];
-        header[..8].copy_from_slice(&MAGIC);
-        header[8..12].copy_from_slice(&VERSION.to_le_bytes());
-        header[12..16].copy_from_slice(&kind.to_le_bytes());
-        header[16..24].copy_from_slice(&(graph as u64).to_le_bytes());
-        header[24..32].copy_from_slice(&(codes as u64).to_le_bytes());
-        header[CALIBRATION..CALIBRATION + calibration::BYTES].copy_from_slice(&calibration.to_bytes());
-        let crc = crc32fast::hash(&header[..HEADER - 4]);
-        header[HEADER - 4..].copy_from_slice(&crc.to_le_bytes());
-        header
-    }
-
     /// Returns the results of [`VectorIndex::search_distinct`] for two searches, or `None` if they cannot be
     /// interleaved.
     pub(super) fn search_pair(&self, searches: &[IndexSearch<'_>; 2]) -> Option<[(Vec<Neighbor>, Stats); 2]> {
@@ -87,24 +73,6 @@ impl QuantizedGraph {
 
     pub(super) fn codes(&self) -> Option<&Codes> {
         self.codes.as_ref()
-    }
-}
-
-/// A range of the bytes of an index.
-pub(super) struct ByteRange {
-    backing: Backing,
-    range: Range<usize>,
-}
-
-impl ByteRange {
-    pub fn of(backing: &Backing, range: Range<usize>) -> Backing {
-        Arc::new(ByteRange { backing: backing.clone(), range })
-    }
-}
-
-impl AsRef<[u8]> for ByteRange {
-    fn as_ref(&self) -> &[u8] {
-        (*self.backing).as_ref().get(self.range.clone()).unwrap_or_default()
     }
 }
 
@@ -127,7 +95,9 @@ impl VectorIndex for QuantizedGraph {
         let builder =
             hnsw::GraphBuilder { rows, distance, duplicate_words, params: &params.graph, threads, progress };
         let graph = builder.build(codes.as_ref())?;
-        let codes = codes.map(|codes| codes.add_link_sketches(&graph, threads, progress)).transpose()?;
+        let codes = codes
+            .map(|codes| codes.add_link_sketches(|row| graph.links(row), threads, progress))
+            .transpose()?;
         Ok(Self { graph, codes, calibration: Calibration::default() })
     }
 
@@ -160,50 +130,33 @@ impl VectorIndex for QuantizedGraph {
         let codes = self.codes.as_ref().map_or(&[][..], Codes::bytes);
         let mut bytes = Vec::with_capacity(HEADER + graph.len().next_multiple_of(LINE) + codes.len());
         let kind = u32::from(self.codes.is_some());
-        bytes.extend(Self::header(kind, graph.len(), codes.len(), self.calibration));
+        let lengths = [graph.len() as u64, codes.len() as u64];
+        bytes.extend(FORMAT.encode(&[kind], &lengths, &self.calibration.to_bytes()));
         bytes.extend(&graph);
         bytes.resize(bytes.len().next_multiple_of(LINE), 0);
         bytes.extend(codes);
         bytes
     }
 
-    fn open(backing: Backing) -> Result<Self, IndexError> {
-        let bytes = (*backing).as_ref();
-        let actual = bytes.len() as u64;
-        let header = bytes.first_chunk::<HEADER>().filter(|header| header[..8] == MAGIC);
-        let header = header.ok_or(IndexError::WrongMagic)?;
-        let words: [u32; HEADER / 4] = std::array::from_fn(|i| {
-            header.as_chunks::<4>().0.get(i).map_or(0, |word| u32::from_le_bytes(*word))
-        });
-        if words[2] != VERSION {
-            return Err(IndexError::UnsupportedVersion(words[2]));
-        }
+    fn open(bytes: Bytes) -> Result<Self, IndexError> {
+        let words = FORMAT.decode(&bytes)?;
         let kind = words[3];
         let graph = u64_at(&words, 4);
         let codes = u64_at(&words, 6);
-        if crc32fast::hash(&header[..HEADER - 4]) != words[15] || kind > 1 || (kind == 0) != (codes == 0) {
-            return Err(IndexError::InvalidHeader);
-        }
+        check_header(kind == u32::from(codes > 0))?;
         let codes_offset =
             graph.checked_next_multiple_of(LINE as u64).and_then(|len| len.checked_add(HEADER as u64));
         let expected = codes_offset.and_then(|i| i.checked_add(codes)).ok_or(IndexError::InvalidHeader)?;
-        if expected != actual {
-            return Err(IndexError::WrongLength { expected, actual });
-        }
+        check_len(&bytes, expected)?;
         // Both are smaller than the length of the file, so they fit into a `usize`.
         let graph = graph as usize;
         let codes_offset = codes_offset.unwrap_or_default() as usize;
-        let graph = Graph::open(ByteRange::of(&backing, HEADER..HEADER + graph))?;
-        let codes = match kind {
-            1 if cfg!(target_endian = "little") => {
-                Some(Codes::open(ByteRange::of(&backing, codes_offset..bytes.len()), graph.len())?)
-            }
-            _ => None,
-        };
+        let graph = Graph::open(bytes.slice(HEADER..HEADER + graph))?;
+        let codes = (kind == 1).then(|| Codes::open(bytes.slice(codes_offset..), graph.len())).transpose()?;
         if codes.as_ref().is_some_and(|codes| codes.kind() == CodeKind::Binary) {
             return Err(IndexError::Outdated);
         }
-        let calibration = header[CALIBRATION..].first_chunk().map(Calibration::from_bytes);
+        let calibration = bytes[CALIBRATION..].first_chunk().map(Calibration::from_bytes);
         Ok(Self { graph, codes, calibration: calibration.unwrap_or_default() })
     }
 }
@@ -257,13 +210,13 @@ mod tests {
         let codes =
             Codes::build(sample.rows(), Duplicates::default(), Distance::Dot, params, 1, progress).ok();
         let bytes = QuantizedGraph { codes, ..graph.unwrap() }.to_bytes();
-        assert_eq!(QuantizedGraph::open(Arc::new(bytes)).unwrap_err(), IndexError::Outdated);
+        assert_eq!(QuantizedGraph::open(bytes.into()).unwrap_err(), IndexError::Outdated);
     }
 
     #[test]
     fn graph_without_codes_round_trips() {
         let (_, index) = build_index(graph_params(Quantization::None));
-        let opened = AnyIndex::open(Arc::new(index.to_bytes())).unwrap();
+        let opened = AnyIndex::open(index.to_bytes().into()).unwrap();
         assert!(!opened.has_codes() && opened.len() == 3_000);
     }
 
@@ -272,7 +225,7 @@ mod tests {
     fn codes_have_high_recall() {
         for params in coded_params() {
             let (sample, index) = build_index(params);
-            let opened = AnyIndex::open(Arc::new(index.to_bytes())).unwrap();
+            let opened = AnyIndex::open(index.to_bytes().into()).unwrap();
             let queries = test_vectors::clustered(5, 50, 96, 30);
             let third = Bitset::with_rows(3_000, (0..3_000).filter(|row| row % 3 == 0));
             let packed = opened.pack(&third).unwrap();
@@ -357,7 +310,7 @@ mod tests {
     #[test]
     fn codes_reduce_distances_at_same_recall() {
         let (sample, index) = build_index(graph_params(Quantization::Scalar));
-        let opened = AnyIndex::open(Arc::new(index.to_bytes())).unwrap();
+        let opened = AnyIndex::open(index.to_bytes().into()).unwrap();
         assert!(opened.has_codes());
         let AnyIndex::Graph(graph) = index else { unreachable!() };
         let queries = test_vectors::clustered(5, 100, 96, 30);

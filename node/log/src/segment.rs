@@ -13,8 +13,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use flotilla_env::mmap::PageBuffer;
-use flotilla_env::{fs, random};
+use flotilla_env::{fs, page_buffer, random};
 
 use super::record::{self, HEADER_BYTES, RecordHeader, u32_at, u64_at};
 
@@ -170,8 +169,8 @@ pub fn load(file: &fs::File) -> io::Result<SegmentContent> {
             format!("the segment file has {len} bytes, the limit is {FILE_BYTES_MAX} bytes"),
         ));
     }
-    let mut bytes = PageBuffer::zeroed(len as usize)?;
-    let unwritten = file.read_data(&mut bytes)?;
+    let mut bytes = page_buffer(len as usize)?;
+    let unwritten = file.read_data(bytes.as_mut())?;
     Ok(SegmentContent { bytes: Bytes::from_owner(bytes), unwritten })
 }
 

@@ -1,4 +1,4 @@
-//! A sealed segment: an immutable folder, read through memory maps.
+//! A sealed segment: an immutable folder, read through [`SegmentFile`](flotilla_env::SegmentFile).
 //!
 //! ```text
 //! seg-<number>/
@@ -44,6 +44,7 @@ mod index_pages;
 mod index_size;
 mod keys;
 mod parts;
+mod row_numbers;
 mod versions;
 mod view;
 
@@ -64,7 +65,6 @@ pub(super) use draft_options::DraftOptions;
 use expiry_times::{EXPIRIES, ExpiryTimes};
 pub(super) use file::FileEntry;
 use flotilla_env::fs;
-use flotilla_env::mmap::Advice;
 use flotilla_index::{AnyIndex, InvertedIndex, VectorIndex};
 use flotilla_model::ids::LogIndex;
 use flotilla_model::schema::FieldType;
@@ -76,6 +76,7 @@ use index_pages::IndexPages;
 pub use index_size::IndexSize;
 use keys::Keys;
 use parking_lot::Mutex;
+use row_numbers::RowNumbers;
 use serde::{Deserialize, Serialize};
 use versions::RowVersions;
 use view::SealedView;
@@ -169,11 +170,7 @@ impl SealedSegment {
         let bloom = header.file(dir, keys::BLOOM)?;
         let keys = Keys::open(dir, header.rows, header.file(dir, keys::KEYS)?, bloom)?;
         let versions = RowVersions::open(dir, &header)?;
-        // The file is optional: the error only means that the header does not list it.
-        let expiring = match header.file(dir, EXPIRIES) {
-            Ok(entry) => Some(ExpiryTimes::open(dir, entry.map_checked(dir)?, header.rows)?),
-            Err(_) => None,
-        };
+        let expiring = RowNumbers::open_optional(dir, &header, EXPIRIES)?.map(ExpiryTimes::new);
         let columns = (0..header.columns.len()).map(|ordinal| MappedColumn::open(dir, &header, ordinal));
         let columns = columns.collect::<Result<_, _>>()?;
         let payloads = PayloadIndex::open(&payload_dir(dir), &header.fields, header.rows, verify_mode)?;
@@ -256,14 +253,14 @@ impl SealedSegment {
         let dir = &self.files.dir;
         let ordinal = usize::from(entry.ordinal);
         let path = entry.file.path(dir);
-        let map = Arc::new(entry.file.map(dir)?);
+        let file = entry.file.open(dir)?;
         // Opening reads the start of the file.
-        map.prefetch(0, INDEX_START_BYTES);
-        map.advise(Advice::Random).map_err(|error| Fault::io(&path, &error))?;
+        file.prefetch(0..INDEX_START_BYTES);
+        file.disable_read_ahead();
         let mut graph =
-            AnyIndex::open(map.clone()).map_err(|error| Fault::damaged(&path, 0, error.to_string()))?;
+            AnyIndex::open(file.bytes()).map_err(|error| Fault::damaged(&path, 0, error.to_string()))?;
         if let AnyIndex::Clusters(clusters) = &mut graph {
-            clusters.set_file(Arc::new(IndexPages::new(map)));
+            clusters.set_file(Arc::new(IndexPages::new(file)));
         }
         let vertices = self.column(ordinal).map_or(0, |column| column.rows.len());
         if entry.file.name != header::graph_name(ordinal) || graph.len() != vertices {
@@ -415,11 +412,7 @@ impl SealedSegment {
 
     /// Returns when the row expires; `None` if it never does.
     pub fn expires_at_ms(&self, row: u32) -> Option<u64> {
-        self.files
-            .expiring
-            .as_ref()
-            .map(|expiring| expiring.at(row))
-            .filter(|expires_at_ms| *expires_at_ms != 0)
+        Some(self.files.expiring.as_ref()?.times.get(row)).filter(|expires_at_ms| *expires_at_ms != 0)
     }
 
     /// Whether a live row may have an expiry time.

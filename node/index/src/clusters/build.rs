@@ -7,18 +7,19 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::BytesMut;
 use parking_lot::Mutex;
 
 use super::Clusters;
-use super::format::{BodyLayout, ClustersHeader, LINE, List};
+use super::format::{BodyLayout, ClustersHeader, List};
 use super::kmeans::{BytePoints, stretch};
 use super::space::{Space, squared_length};
 use super::tree::CentroidTree;
-use crate::codes::aligned_bytes::AlignedBytes;
 use crate::codes::sketch_writer::SketchWriter;
 use crate::codes::{link_sketches, sketch};
 use crate::distance::code_kernels::SLOTS;
 use crate::duplicates::DuplicateFinder;
+use crate::file_format::{LINE, aligned_zeros};
 use crate::hnsw::HnswBuildParams;
 use crate::{Calibration, Cancelled, Device, Distance, Progress, Rows, duplicates, parallel};
 
@@ -75,9 +76,9 @@ pub(super) fn build(
     let body = writer.finish(&space, &tree, threads, progress)?;
     let row_codes = row_codes.map(SketchWriter::finish);
     header.codes_len = row_codes.as_ref().map_or(0, |codes| codes.bytes().len() as u64);
-    let mut duplicates = AlignedBytes::new((duplicate_words.len() * 4).next_multiple_of(LINE));
-    duplicates.part_mut(0..duplicate_words.len() * 4).copy_from_slice(bytemuck::cast_slice(&duplicate_words));
-    Ok(Clusters::from_parts(header, Arc::new(body), Arc::new(duplicates), row_codes))
+    let mut duplicates = aligned_zeros((duplicate_words.len() * 4).next_multiple_of(LINE));
+    duplicates[0..duplicate_words.len() * 4].copy_from_slice(bytemuck::cast_slice(&duplicate_words));
+    Ok(Clusters::from_parts(header, body.freeze(), duplicates.freeze(), row_codes))
 }
 
 /// Computes the sketches of rows.
@@ -222,7 +223,7 @@ struct OpenList {
 /// A slot of an open block contains the bits and factors of a sketch, and the row number in place of its last
 /// word.
 struct ListWriter {
-    body: AlignedBytes,
+    body: BytesMut,
     layout: BodyLayout,
     width: usize,
     lists: Vec<OpenList>,
@@ -236,7 +237,7 @@ impl ListWriter {
     fn new(header: &ClustersHeader) -> ListWriter {
         let layout = header.layout();
         ListWriter {
-            body: AlignedBytes::new(layout.blocks.end),
+            body: aligned_zeros(layout.blocks.end),
             layout,
             width: header.width(),
             lists: vec![OpenList::default(); header.lists as usize],
@@ -261,7 +262,7 @@ impl ListWriter {
         let slot_len = self.layout.block_len / SLOTS;
         let start =
             self.layout.blocks.start + list.open_block as usize * self.layout.block_len + slot * slot_len;
-        let (to, row_number) = self.body.part_mut(start..start + slot_len).split_at_mut(slot_len - 4);
+        let (to, row_number) = self.body[start..start + slot_len].split_at_mut(slot_len - 4);
         to.copy_from_slice(&sketch[..slot_len - 4]);
         row_number.copy_from_slice(&row.row.to_le_bytes());
         self.centroid_sums[row.row as usize] = row.centroid_sum;
@@ -274,7 +275,7 @@ impl ListWriter {
         tree: &CentroidTree,
         threads: usize,
         progress: &Progress,
-    ) -> Result<AlignedBytes, Cancelled> {
+    ) -> Result<BytesMut, Cancelled> {
         let centroids = &tree.means.values;
         let table = self.table(centroids);
         self.sort_blocks(&table);
@@ -284,10 +285,10 @@ impl ListWriter {
             self.layout;
         let list_links = tree.links(threads, progress)?;
         let link_bytes: &[u8] = bytemuck::cast_slice(list_links.as_flattened());
-        self.body.part_mut(links.start..links.start + link_bytes.len()).copy_from_slice(link_bytes);
-        self.body.part_mut(centre).copy_from_slice(bytemuck::cast_slice(&space.centre));
-        self.body.part_mut(centroid_range).copy_from_slice(bytemuck::cast_slice(centroids));
-        for (to, list) in self.body.part_mut(lists).chunks_exact_mut(List::LEN).zip(&table) {
+        self.body[links.start..links.start + link_bytes.len()].copy_from_slice(link_bytes);
+        self.body[centre].copy_from_slice(bytemuck::cast_slice(&space.centre));
+        self.body[centroid_range].copy_from_slice(bytemuck::cast_slice(centroids));
+        for (to, list) in self.body[lists].chunks_exact_mut(List::LEN).zip(&table) {
             to.copy_from_slice(bytemuck::cast_slice(&list.encode()));
         }
         self.body.truncate(blocks.start + self.block_lists.len() * block_len);
@@ -316,7 +317,7 @@ impl ListWriter {
         let mut targets: Vec<u32> =
             self.block_lists.iter().filter_map(|list| free[*list as usize].next()).collect();
         let block_len = self.layout.block_len;
-        let blocks = self.body.part_mut(self.layout.blocks.clone());
+        let blocks = &mut self.body[self.layout.blocks.clone()];
         for position in 0..targets.len() {
             // Earlier positions are final, so the target is always later.
             while targets[position] as usize != position {
@@ -331,7 +332,7 @@ impl ListWriter {
     /// Converts the sorted blocks to the format of searches.
     fn interleave(&mut self, table: &[List], threads: usize, progress: &Progress) -> Result<(), Cancelled> {
         let block_len = self.layout.block_len;
-        let mut rest = self.body.part_mut(self.layout.blocks.clone());
+        let mut rest = &mut self.body[self.layout.blocks.clone()];
         let mut tasks = Vec::with_capacity(table.len());
         for (entry, list) in table.iter().zip(&self.lists) {
             let blocks = rest.split_off_mut(..entry.blocks.len() * block_len).unwrap_or_default();
@@ -364,7 +365,7 @@ impl ListWriter {
             0..table.len() as u32,
             self.width,
             |list| &sketches[list as usize * sketch_len..][..sketch_len],
-            self.body.part_mut(self.layout.routing.clone()),
+            &mut self.body[self.layout.routing.clone()],
         );
     }
 }

@@ -8,9 +8,8 @@ use std::ops::Range;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
-
-use crate::Backing;
 
 /// Size of the header of the file in bytes. It has its own checksum.
 pub(super) const HEADER: usize = 128;
@@ -45,7 +44,7 @@ pub(super) fn table(sections: &[&[u8]]) -> Vec<u8> {
 
 /// The state of the verification of a file that ends with its [`table`].
 pub(super) struct PageChecksums {
-    file: Backing,
+    file: Bytes,
     /// Offset of the table.
     covered_len: usize,
     /// One bit per page.
@@ -58,7 +57,7 @@ pub(super) struct PageChecksums {
 
 impl PageChecksums {
     /// The file must have the length `covered_len` plus [`table_len`].
-    pub fn new(file: Backing, covered_len: usize) -> PageChecksums {
+    pub fn new(file: Bytes, covered_len: usize) -> PageChecksums {
         let verified = (0..covered_len.div_ceil(64 * PAGE_BYTES)).map(|_| AtomicU64::new(0)).collect();
         PageChecksums { file, covered_len, verified, pending: Mutex::default(), damage: OnceLock::new() }
     }
@@ -85,7 +84,7 @@ impl PageChecksums {
         // The lock is held to the end, so that a search whose pages another thread verifies waits for the
         // result.
         let mut pending = self.pending.lock();
-        let file = (*self.file).as_ref();
+        let file = &self.file;
         let table = file[self.covered_len..].as_chunks::<4>().0;
         for page in pending.drain(..).flatten().filter(|page| !self.is_verified(*page)) {
             let bytes = &file[HEADER.max(page * PAGE_BYTES)..self.covered_len.min((page + 1) * PAGE_BYTES)];

@@ -24,11 +24,10 @@ use std::ops::Range;
 use super::checksums::HEADER;
 use super::{checksums, space};
 use crate::codes::link_sketches;
-use crate::{Calibration, Distance, IndexError, MAX_ROWS, PackedMetric, calibration, u64_at};
+use crate::file_format::{IndexFormat, LINE, check_header, check_len, u64_at};
+use crate::{Calibration, Distance, IndexError, MAX_ROWS, PackedMetric, calibration};
 
-pub(super) const MAGIC: [u8; 8] = *b"FLCLUST\n";
-const VERSION: u32 = 1;
-pub(super) const LINE: usize = 64;
+pub(super) const FORMAT: IndexFormat<{ HEADER / 4 }> = IndexFormat { magic: *b"FLCLUST\n", version: 1 };
 /// Number of links of a list.
 pub(super) const LINKS: usize = 24;
 /// Offset of the calibration in the header.
@@ -127,37 +126,19 @@ impl List {
 }
 
 impl ClustersHeader {
-    pub fn encode(&self) -> [u8; HEADER] {
+    pub fn encode(&self) -> Vec<u8> {
         let distance =
             DISTANCES.iter().position(|distance| *distance == self.distance).unwrap_or(DISTANCES.len());
-        let words = [
-            VERSION,
-            distance as u32,
-            self.words,
-            self.rows,
-            self.lists,
-            self.blocks,
-            if self.has_duplicates { self.rows } else { 0 },
-            self.query_length.to_bits(),
-        ];
-        let mut bytes = [0; HEADER];
-        bytes[..8].copy_from_slice(&MAGIC);
-        bytes[8..40].copy_from_slice(words.map(u32::to_le_bytes).as_flattened());
-        bytes[40..56].copy_from_slice([self.seed, self.codes_len].map(u64::to_le_bytes).as_flattened());
-        bytes[CALIBRATION..][..calibration::BYTES].copy_from_slice(&self.calibration.to_bytes());
-        let crc = crc32fast::hash(&bytes[..HEADER - 4]);
-        bytes[HEADER - 4..].copy_from_slice(&crc.to_le_bytes());
-        bytes
+        let grouped_rows = if self.has_duplicates { self.rows } else { 0 };
+        let query_length = self.query_length.to_bits();
+        let words =
+            [distance as u32, self.words, self.rows, self.lists, self.blocks, grouped_rows, query_length];
+        FORMAT.encode(&words, &[self.seed, self.codes_len], &self.calibration.to_bytes())
     }
 
     /// Reads the header of a file, and checks the length of the file.
     pub fn decode(file: &[u8]) -> Result<ClustersHeader, IndexError> {
-        let bytes = file.first_chunk::<HEADER>().filter(|bytes| bytes[..8] == MAGIC);
-        let bytes = bytes.ok_or(IndexError::WrongMagic)?;
-        let words: [u32; HEADER / 4] = bytemuck::cast::<_, [u32; HEADER / 4]>(*bytes).map(u32::from_le);
-        if words[2] != VERSION {
-            return Err(IndexError::UnsupportedVersion(words[2]));
-        }
+        let words = FORMAT.decode(file)?;
         let distance = *DISTANCES.get(words[3] as usize).ok_or(IndexError::InvalidHeader)?;
         let header = ClustersHeader {
             distance,
@@ -169,17 +150,11 @@ impl ClustersHeader {
             query_length: f32::from_bits(words[9]),
             seed: u64_at(&words, 10),
             codes_len: u64_at(&words, 12),
-            calibration: bytes[CALIBRATION..].first_chunk().map(Calibration::from_bytes).unwrap_or_default(),
+            calibration: file[CALIBRATION..].first_chunk().map(Calibration::from_bytes).unwrap_or_default(),
         };
-        let is_sound = header.words > 0 && header.width() <= WIDTH_MAX && header.rows as usize <= MAX_ROWS;
-        if crc32fast::hash(&bytes[..HEADER - 4]) != words[HEADER / 4 - 1] || !is_sound {
-            return Err(IndexError::InvalidHeader);
-        }
+        check_header(header.words > 0 && header.width() <= WIDTH_MAX && header.rows as usize <= MAX_ROWS)?;
         let covered_len = (header.duplicates().end as u64).saturating_add(header.codes_len);
-        let expected = covered_len.saturating_add(checksums::table_len(covered_len));
-        if expected != file.len() as u64 {
-            return Err(IndexError::WrongLength { expected, actual: file.len() as u64 });
-        }
+        check_len(file, covered_len.saturating_add(checksums::table_len(covered_len)))?;
         Ok(header)
     }
 

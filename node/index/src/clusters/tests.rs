@@ -58,7 +58,7 @@ impl Fixture {
         let progress = Progress::new();
         let mut built = AnyIndex::build(rows, distance, &IndexBuildParams::Clusters, 1, &progress).unwrap();
         built.calibrate(rows, distance, 1, &progress).unwrap();
-        Fixture { index: AnyIndex::open(Arc::new(built.to_bytes())).unwrap(), data, distance }
+        Fixture { index: AnyIndex::open(built.to_bytes().into()).unwrap(), data, distance }
     }
 
     fn queries(&self) -> impl Iterator<Item = VectorQuery<'_>> {
@@ -202,7 +202,7 @@ fn search_requests_all_bytes_that_it_reads() {
     let query = fixture.queries().next().unwrap();
     for (effort, share_max) in [(16, 0.3), (usize::MAX, 0.8)] {
         let file = Arc::new(RecordingFile::default());
-        let mut index = Clusters::open(Arc::new(bytes.clone())).unwrap();
+        let mut index = Clusters::open(bytes.clone().into()).unwrap();
         index.set_file(file.clone());
         let expected = index.search(&query, 10, effort, &mut Stats::default());
         let mut is_read = vec![false; bytes.len()];
@@ -215,7 +215,7 @@ fn search_requests_all_bytes_that_it_reads() {
         let partial: Vec<u8> =
             bytes.iter().zip(&is_read).map(|(byte, is_read)| if *is_read { *byte } else { 0 }).collect();
         assert_eq!(
-            Clusters::open(Arc::new(partial)).unwrap().search(&query, 10, effort, &mut Stats::default()),
+            Clusters::open(partial.into()).unwrap().search(&query, 10, effort, &mut Stats::default()),
             expected
         );
         let share = is_read.iter().filter(|is_read| **is_read).count() as f32 / bytes.len() as f32;
@@ -244,7 +244,7 @@ fn damage_that_changes_a_result_is_reported() {
         for start in (4_096..bytes.len() - 4_096).step_by(4_096) {
             let mut damaged = bytes.clone();
             damaged[start..start + 4_096].fill(0x55);
-            let Ok(index) = AnyIndex::open(Arc::new(damaged)) else { continue };
+            let Ok(index) = AnyIndex::open(damaged.into()) else { continue };
             if run(&index, method) != expected {
                 assert!(!index.verify_reads(), "method {method}, offset {start}");
                 changed += 1;

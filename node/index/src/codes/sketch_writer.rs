@@ -3,8 +3,9 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::aligned_bytes::AlignedBytes;
-use super::{CodeKind, CodeStorage, Codes, CodesHeader, HEADER, dot, sketch};
+use bytes::BytesMut;
+
+use super::{CodeKind, Codes, CodesHeader, HEADER, dot, sketch};
 use crate::Distance;
 use crate::rotation::Rotation;
 
@@ -12,7 +13,7 @@ use crate::rotation::Rotation;
 pub(crate) struct SketchWriter {
     header: CodesHeader,
     centre: Vec<f32>,
-    buffer: AlignedBytes,
+    buffer: BytesMut,
 }
 
 impl Codes {
@@ -29,10 +30,7 @@ impl SketchWriter {
     pub fn new(distance: Distance, centre: &[f32], seed: u64, len: usize) -> SketchWriter {
         let header =
             CodesHeader { dims: centre.len(), len, seed, distance, blocks: 0, kind: CodeKind::Binary };
-        let mut buffer = AlignedBytes::new(header.layout().end);
-        buffer.part_mut(0..HEADER).copy_from_slice(&header.encode());
-        buffer.part_mut(HEADER..HEADER + size_of_val(centre)).copy_from_slice(bytemuck::cast_slice(centre));
-        SketchWriter { header, centre: centre.to_vec(), buffer }
+        SketchWriter { header, centre: centre.to_vec(), buffer: header.start_file(centre) }
     }
 
     /// Writes the sketch of a row to `to`. `point` is the centred and rotated row.
@@ -50,18 +48,10 @@ impl SketchWriter {
     pub fn write(&mut self, first_row: usize, sketches: &[u8]) {
         let layout = self.header.layout();
         let start = layout.sketches + first_row * layout.sketch;
-        self.buffer.part_mut(start..start + sketches.len()).copy_from_slice(sketches);
+        self.buffer[start..start + sketches.len()].copy_from_slice(sketches);
     }
 
     pub fn finish(self) -> Codes {
-        let SketchWriter { header, centre, buffer } = self;
-        let rotation = Rotation::new(header.dims, header.seed);
-        Codes {
-            storage: CodeStorage::Built(Arc::new(buffer)),
-            header,
-            layout: header.layout(),
-            centre,
-            rotation,
-        }
+        Codes::from_parts(self.header, self.buffer.freeze())
     }
 }

@@ -110,7 +110,7 @@ fn equal_and_non_finite_rows_do_not_panic() {
 fn open_accepts_only_valid_codes() {
     let sample = clustered(6, 300, 67, 9);
     let codes = build_codes(&sample, Distance::Dot, 2);
-    let open = |bytes: &[u8], rows: usize| Codes::open(Arc::new(bytes.to_vec()), rows);
+    let open = |bytes: &[u8], rows: usize| Codes::open(bytes.to_vec().into(), rows);
     let opened = open(codes.bytes(), 300).unwrap();
     assert_eq!(
         (opened.kind(), opened.header, opened.bytes()),
@@ -121,7 +121,7 @@ fn open_accepts_only_valid_codes() {
     let after = opened.product_query(query);
     assert!((0..300).all(|row| before.one(row) == after.one(row)));
     let shifted = Shifted([&[0], codes.bytes()].concat());
-    let shifted = Codes::open(Arc::new(shifted), 300).unwrap();
+    let shifted = Codes::open(bytes::Bytes::from_owner(shifted), 300).unwrap();
     assert!((0..300).all(|row| before.one(row) == shifted.product_query(query).one(row)));
     assert!(open(codes.bytes(), 299).is_err());
     for i in 0..HEADER {
@@ -142,7 +142,7 @@ fn damaged_body_does_not_panic() {
     for i in HEADER..codes.bytes().len() {
         let mut damaged = codes.bytes().to_vec();
         damaged[i] ^= 0xff;
-        let opened = Codes::open(Arc::new(damaged), 40).unwrap();
+        let opened = Codes::open(damaged.into(), 40).unwrap();
         let tables = opened.product_query(sample.rows().row(1));
         assert!((40..50).all(|row| tables.one(row) == f32::INFINITY), "byte {i}");
         (0..40).for_each(|row| _ = black_box(tables.one(row)));

@@ -19,13 +19,15 @@
 use std::collections::HashSet;
 use std::sync::OnceLock;
 
+use bytes::Bytes;
+
 use super::super::distance::prefetch::prefetch;
-use super::super::{Backing, Codes, Duplicates, IndexError, PackedCodes};
+use super::super::{Codes, Duplicates, IndexError, PackedCodes};
 use super::beam::ScratchPool;
 use super::layer::{LAYERS_MAX, Layer, NONE};
+use crate::file_format::{IndexFormat, aligned, aligned_zeros, check_header, check_len};
 
-const MAGIC: [u32; 2] = [u32::from_le_bytes(*b"FLHN"), u32::from_le_bytes(*b"SW\r\n")];
-const VERSION: u32 = 1;
+const FORMAT: IndexFormat<HEADER> = IndexFormat { magic: *b"FLHNSW\r\n", version: 1 };
 const HEADER: usize = 48;
 const COUNTS: usize = 6;
 const CHECKSUMS: usize = COUNTS + LAYERS_MAX;
@@ -37,7 +39,8 @@ const START_SKETCHES_MAX: usize = 4096;
 
 /// A frozen graph over a block of rows; see [`super`].
 pub struct Graph {
-    words: GraphWords,
+    /// Aligned to 4 bytes.
+    bytes: Bytes,
     header: GraphHeader,
     pool: ScratchPool,
     /// The sketches that searches with scalar codes scan for their starts. The first such search copies them.
@@ -62,34 +65,22 @@ impl Graph {
             header.counts[number] =
                 if number == 0 { layer.links.len() / (2 * m) } else { layer.rows.len() } as u32;
         }
-        let mut words = AlignedWords::with_capacity(header.words() as usize);
-        words.push(&header.header());
-        for layer in layers {
-            [&layer.rows, &layer.below, &layer.links].into_iter().for_each(|part| words.push(part));
+        let mut buffer = aligned_zeros(header.words() as usize * 4);
+        buffer[..HEADER * 4].copy_from_slice(&header.encode());
+        let words: &mut [u32] = bytemuck::cast_slice_mut(&mut buffer);
+        let mut start = HEADER;
+        let parts = layers.iter().flat_map(|layer| [&layer.rows[..], &layer.below, &layer.links]);
+        for part in parts.chain([duplicates]) {
+            words[start..][..part.len()].copy_from_slice(part);
+            start += part.len();
         }
-        words.push(duplicates);
-        for number in 0..header.layers {
-            words.words_mut()[CHECKSUMS + number] = checksum(&words.words()[header.section(number)]);
-        }
-        words.words_mut()[DUPLICATES_CHECKSUM] = checksum(duplicates);
-        words.words_mut()[HEADER_CHECKSUM] = checksum(&words.words()[..HEADER_CHECKSUM]);
-        Self {
-            words: GraphWords::Owned(words),
-            header,
-            pool: ScratchPool::default(),
-            start_sketches: OnceLock::new(),
-        }
+        header.write_checksums(words);
+        Self { bytes: buffer.freeze(), header, pool: ScratchPool::default(), start_sketches: OnceLock::new() }
     }
 
     /// Returns the graph as bytes for [`Graph::open`].
     pub fn to_bytes(&self) -> Vec<u8> {
-        match &self.words {
-            GraphWords::Owned(words) if cfg!(target_endian = "little") => {
-                bytemuck::cast_slice(words.words()).to_vec()
-            }
-            GraphWords::Owned(words) => words.words().iter().flat_map(|word| word.to_le_bytes()).collect(),
-            GraphWords::Mapped(backing) => (**backing).as_ref().to_vec(),
-        }
+        self.bytes.to_vec()
     }
 
     /// Opens a graph over bytes: in place if they are aligned to 4 bytes, as in a memory map, otherwise as a
@@ -97,17 +88,11 @@ impl Graph {
     ///
     /// # Errors
     /// [`IndexError`] if the bytes are not a graph or were changed.
-    pub fn open(backing: Backing) -> Result<Self, IndexError> {
-        let bytes = (*backing).as_ref();
-        let header = GraphHeader::read(bytes)?;
-        let in_place = cfg!(target_endian = "little") && bytemuck::try_cast_slice::<u8, u32>(bytes).is_ok();
-        let words = if in_place {
-            GraphWords::Mapped(backing)
-        } else {
-            GraphWords::Owned(AlignedWords::decode(bytes))
-        };
-        header.check(words.words())?;
-        Ok(Self { words, header, pool: ScratchPool::default(), start_sketches: OnceLock::new() })
+    pub fn open(bytes: Bytes) -> Result<Self, IndexError> {
+        let header = GraphHeader::read(&bytes)?;
+        let bytes = aligned(bytes);
+        header.check(bytemuck::cast_slice(&bytes))?;
+        Ok(Self { bytes, header, pool: ScratchPool::default(), start_sketches: OnceLock::new() })
     }
 
     /// Number of rows in the graph.
@@ -125,18 +110,13 @@ impl Graph {
         self.view().layer(0).block(vertex).iter().copied().take_while(|link| *link != NONE)
     }
 
-    /// Size in bytes, both in a file and in memory.
-    pub fn bytes(&self) -> usize {
-        size_of_val(self.words.words())
-    }
-
     /// Returns the groups of equal rows. Only the first row of each group has links.
     pub fn duplicates(&self) -> Duplicates<'_> {
         self.view().duplicates()
     }
 
     pub(super) fn view(&self) -> GraphView<'_> {
-        GraphView { words: self.words.words(), header: &self.header }
+        GraphView { words: bytemuck::cast_slice(&self.bytes), header: &self.header }
     }
 
     /// Returns the sketches of vertices of the upper layers, those of higher layers first. `codes` must be
@@ -162,57 +142,7 @@ impl Graph {
 
 impl std::fmt::Debug for Graph {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Graph").field("header", &self.header).field("bytes", &self.bytes()).finish()
-    }
-}
-
-/// The storage of the words.
-enum GraphWords {
-    Owned(AlignedWords),
-    Mapped(Backing),
-}
-
-impl GraphWords {
-    fn words(&self) -> &[u32] {
-        match self {
-            Self::Owned(words) => words.words(),
-            Self::Mapped(backing) => bytemuck::try_cast_slice((**backing).as_ref()).unwrap_or_default(),
-        }
-    }
-}
-
-/// Words that start on a cache line.
-struct AlignedWords {
-    buffer: Vec<u32>,
-    start: usize,
-}
-
-impl AlignedWords {
-    const LINE: usize = 64;
-
-    fn with_capacity(words: usize) -> Self {
-        let mut buffer: Vec<u32> = Vec::with_capacity(words + Self::LINE / size_of::<u32>());
-        let start = buffer.as_ptr().align_offset(Self::LINE).min(Self::LINE / size_of::<u32>());
-        buffer.resize(start, 0);
-        Self { buffer, start }
-    }
-
-    fn decode(bytes: &[u8]) -> Self {
-        let mut words = Self::with_capacity(bytes.len() / 4);
-        words.buffer.extend(bytes.as_chunks::<4>().0.iter().map(|word| u32::from_le_bytes(*word)));
-        words
-    }
-
-    fn push(&mut self, words: &[u32]) {
-        self.buffer.extend_from_slice(words);
-    }
-
-    fn words(&self) -> &[u32] {
-        &self.buffer[self.start..]
-    }
-
-    fn words_mut(&mut self) -> &mut [u32] {
-        &mut self.buffer[self.start..]
+        f.debug_struct("Graph").field("header", &self.header).field("bytes", &self.bytes.len()).finish()
     }
 }
 
@@ -227,35 +157,28 @@ struct GraphHeader {
 }
 
 impl GraphHeader {
-    fn header(&self) -> [u32; HEADER] {
-        let mut header = [0; HEADER];
-        header[..2].copy_from_slice(&MAGIC);
-        header[2..COUNTS].copy_from_slice(&[VERSION, self.m as u32, self.layers as u32, self.entry]);
-        header[COUNTS..CHECKSUMS].copy_from_slice(&self.counts);
-        header[HAS_DUPLICATES] = u32::from(self.has_duplicates);
-        header
+    /// Returns the header without the checksums of the sections.
+    fn encode(&self) -> Vec<u8> {
+        let start = [self.m as u32, self.layers as u32, self.entry];
+        let words = [&start[..], &self.counts, &[0; LAYERS_MAX], &[self.has_duplicates.into()]];
+        FORMAT.encode(&words.concat(), &[], &[])
+    }
+
+    /// Writes all checksums into the header of a file with the right length.
+    fn write_checksums(&self, words: &mut [u32]) {
+        for number in 0..self.layers {
+            words[CHECKSUMS + number] = checksum(&words[self.section(number)]);
+        }
+        words[DUPLICATES_CHECKSUM] = checksum(&words[words.len() - self.duplicates_words()..]);
+        words[HEADER_CHECKSUM] = checksum(&words[..HEADER_CHECKSUM]);
     }
 
     /// Reads the header and checks the length of the file.
     fn read(bytes: &[u8]) -> Result<Self, IndexError> {
-        let words = bytes.as_chunks::<4>().0.first_chunk::<HEADER>().ok_or(IndexError::WrongMagic)?;
-        let words = words.map(u32::from_le_bytes);
-        if words[..2] != MAGIC {
-            return Err(IndexError::WrongMagic);
-        }
-        if words[2] != VERSION {
-            return Err(IndexError::UnsupportedVersion(words[2]));
-        }
+        let words = FORMAT.decode(bytes)?;
         let header = Self::decode(&words);
-        let is_intact = checksum(&words[..HEADER_CHECKSUM]) == words[HEADER_CHECKSUM];
-        if !is_intact || !header.is_sound() || words[HAS_DUPLICATES] > 1 {
-            return Err(IndexError::InvalidHeader);
-        }
-        let expected = header.words() * 4;
-        let actual = bytes.len() as u64;
-        if expected != actual {
-            return Err(IndexError::WrongLength { expected, actual });
-        }
+        check_header(header.is_sound() && words[HAS_DUPLICATES] <= 1)?;
+        check_len(bytes, header.words() * 4)?;
         Ok(header)
     }
 
@@ -352,10 +275,7 @@ pub fn correct_checksums(bytes: &mut Vec<u8>, len_max: usize) {
     let Some(header) = words.first_chunk().map(GraphHeader::decode) else { return };
     if header.is_sound() && header.words() <= len_max as u64 / 4 {
         words.resize(header.words() as usize, 0);
-        for number in 0..header.layers {
-            words[CHECKSUMS + number] = checksum(&words[header.section(number)]);
-        }
-        words[DUPLICATES_CHECKSUM] = checksum(&words[words.len() - header.duplicates_words()..]);
+        header.write_checksums(&mut words);
     }
     words[HEADER_CHECKSUM] = checksum(&words[..HEADER_CHECKSUM]);
     *bytes = words.iter().flat_map(|word| word.to_le_bytes()).collect();
@@ -410,6 +330,7 @@ pub(super) struct FrozenLayer<'a> {
 
 impl<'a> FrozenLayer<'a> {
     /// Returns the link slots of a vertex.
+    #[inline]
     fn block(&self, vertex: u32) -> &'a [u32] {
         let start = vertex as usize * self.stride;
         self.links.get(start..start + self.stride).unwrap_or_default()
@@ -442,25 +363,15 @@ impl Layer for FrozenLayer<'_> {
 
     #[inline]
     fn links(&self, vertex: u32) -> impl Iterator<Item = u32> + '_ {
-        let start = vertex as usize * self.stride;
-        let block = self.links.get(start..start + self.stride).unwrap_or_default();
-        block.iter().copied().take_while(|link| *link != NONE)
+        self.block(vertex).iter().copied().take_while(|link| *link != NONE)
     }
 
     #[inline]
     fn prefetch_links(&self, vertex: u32) {
-        let start = vertex as usize * self.stride;
-        prefetch(self.links.get(start..start + self.stride).unwrap_or_default(), 4);
+        prefetch(self.block(vertex), 4);
     }
 }
 
-/// Returns the CRC-32 of the words in little-endian byte order.
 fn checksum(words: &[u32]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    if cfg!(target_endian = "little") {
-        hasher.update(bytemuck::cast_slice(words));
-    } else {
-        words.iter().for_each(|word| hasher.update(&word.to_le_bytes()));
-    }
-    hasher.finalize()
+    crc32fast::hash(bytemuck::cast_slice(words))
 }

@@ -5,10 +5,6 @@ use super::super::test_vectors::{Sample, SeededRandom, clustered, with_copies};
 use super::*;
 use crate::Preset;
 
-fn backing(bytes: Vec<u8>) -> Backing {
-    Arc::new(bytes)
-}
-
 #[test]
 #[ignore = "slow"]
 fn passes_conformance_suite() {
@@ -170,7 +166,7 @@ fn open_reports_kind_of_damage() {
     let open_damaged = |i: usize, flip: u8| {
         let mut bytes = good.clone();
         bytes[i] ^= flip;
-        Graph::open(backing(bytes)).unwrap_err()
+        Graph::open(Bytes::from(bytes)).unwrap_err()
     };
     assert_eq!(open_damaged(0, 1), IndexError::WrongMagic);
     assert_eq!(open_damaged(8, 2), IndexError::UnsupportedVersion(3));
@@ -179,7 +175,7 @@ fn open_reports_kind_of_damage() {
     assert_eq!(open_damaged(good.len() - 1, 1), IndexError::ChecksumMismatch(usize::from(good[16]) - 1));
     let truncated_len = good.len() as u64 - 4;
     let len = good.len() as u64;
-    let short = Graph::open(backing(good[..truncated_len as usize].to_vec())).unwrap_err();
+    let short = Graph::open(Bytes::from(good[..truncated_len as usize].to_vec())).unwrap_err();
     assert_eq!(short, IndexError::WrongLength { expected: len, actual: truncated_len });
 }
 
@@ -202,7 +198,7 @@ fn open_rejects_invalid_ids_with_valid_checksums() {
         let bytes = |words: &[u32]| words.iter().flat_map(|word| word.to_le_bytes()).collect::<Vec<u8>>();
         words[22 + layer] = crc32fast::hash(&bytes(&words[section]));
         words[47] = crc32fast::hash(&bytes(&words[..47]));
-        Graph::open(backing(bytes(&words))).map(drop)
+        Graph::open(Bytes::from(bytes(&words))).map(drop)
     };
     let upper = 48 + 400 * 32;
     assert_eq!(open_forged(48, 0, 0), Ok(()), "a valid change with corrected checksums");

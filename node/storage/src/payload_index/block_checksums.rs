@@ -9,8 +9,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use flotilla_env::fs;
-use flotilla_env::mmap::Mmap;
+use flotilla_env::{SegmentFile, fs};
 use serde::{Deserialize, Serialize};
 
 use super::super::Fault;
@@ -68,7 +67,7 @@ impl BlockChecksums {
             let path = dir.join(&name);
             let file = fs::open_write(&path).map_err(|error| io_fault(&path, &error))?;
             file.sync_all().map_err(|error| io_fault(&path, &error))?;
-            let bytes = Mmap::of(&file).map_err(|error| io_fault(&path, &error))?;
+            let bytes = SegmentFile::open(&path).map_err(|error| io_fault(&path, &error))?;
             if name.starts_with(WORD_FILES_PREFIX) || name == ROWS && PayloadFooter::has_symbol_tables(&bytes)
             {
                 version = VERSION;

@@ -9,8 +9,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use flotilla_env::fs;
-use flotilla_env::mmap::Mmap;
+use flotilla_env::{SegmentFile, fs};
 use tantivy::directory::error::{DeleteError, LockError, OpenReadError, OpenWriteError};
 use tantivy::directory::{
     AntiCallToken, DirectoryLock, FileHandle, Lock, OwnedBytes, TerminatingWrite, WatchCallback, WatchHandle,
@@ -105,10 +104,7 @@ impl VerifiedFile {
 
     /// Maps a file without checksums.
     pub(super) fn unverified(path: &Path) -> io::Result<VerifiedFile> {
-        Ok(VerifiedFile {
-            bytes: Mmap::open(path)?.into_owned_with(OwnedBytes::new, OwnedBytes::new),
-            guard: None,
-        })
+        Ok(VerifiedFile { bytes: OwnedBytes::new(SegmentFile::open(path)?), guard: None })
     }
 
     /// Returns these bytes. Verifies the checksums of their blocks on the first read.

@@ -7,10 +7,9 @@
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use flotilla_env::mmap::Mmap;
+use flotilla_env::SegmentFile;
 use flotilla_index::{DeviceSlot, IndexError, InvertedIndex, RowLists};
 use flotilla_model::ids::LogIndex;
 use flotilla_model::schema::VectorForm;
@@ -33,10 +32,10 @@ const READ_AHEAD_ROWS: u32 = 2_048;
 #[derive(Debug)]
 pub(super) struct MappedColumn {
     pub values: VectorParts,
-    map: Option<Mmap>,
-    norms: Option<Mmap>,
-    ends: Option<Mmap>,
-    sums: Mmap,
+    map: Option<SegmentFile>,
+    norms: Option<SegmentFile>,
+    ends: Option<SegmentFile>,
+    sums: SegmentFile,
     pub inverted: Option<InvertedIndex>,
     /// The slots with an empty sparse vector, ascending.
     pub empty_slots: Vec<u32>,
@@ -48,7 +47,7 @@ impl MappedColumn {
         let column = &header.columns[ordinal];
         let shape = &header.shapes[ordinal];
         let first_part = header.file(dir, &header::part_name(ordinal, shape, 0))?;
-        let table = |name: String| header.file(dir, &name)?.map_checked(dir);
+        let table = |name: String| header.file(dir, &name)?.open_checked(dir);
         let is_sparse = shape.spec.form == VectorForm::Sparse;
         let mut mapped = MappedColumn {
             values: VectorParts::open(dir, header.parts(ordinal), shape)?,
@@ -137,7 +136,7 @@ impl MappedColumn {
 /// Opening verifies the checksums that the inverted index contains.
 fn open_inverted(dir: &Path, header: &SegmentHeader, ordinal: usize) -> Result<InvertedIndex, Fault> {
     let entry = header.file(dir, &header::inverted_name(ordinal))?;
-    InvertedIndex::open(Arc::new(entry.map(dir)?), header.columns[ordinal].count as usize)
+    InvertedIndex::open(entry.open(dir)?.bytes(), header.columns[ordinal].count as usize)
         .map_err(|error: IndexError| Fault::damaged(entry.path(dir), 0, error.to_string()))
 }
 

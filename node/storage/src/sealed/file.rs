@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use bytemuck::AnyBitPattern;
+use flotilla_env::SegmentFile;
 use flotilla_env::fs::{self, File};
-use flotilla_env::mmap::Mmap;
 use serde::{Deserialize, Serialize};
 
 use crate::Fault;
@@ -137,19 +137,19 @@ impl FileEntry {
         Err(Fault::damaged(path, 0, format!("the checksum is {crc:08x} instead of {:08x}", self.crc)))
     }
 
-    /// Maps the file. Checks its length, but not its content.
-    pub fn map(&self, dir: &Path) -> Result<Mmap, Fault> {
+    /// Opens the file. Checks its length, but not its content.
+    pub fn open(&self, dir: &Path) -> Result<SegmentFile, Fault> {
         let path = self.path(dir);
-        let map = Mmap::open(&path).map_err(|error| Fault::io(&path, &error))?;
-        self.verify_len(&path, map.len() as u64)?;
-        Ok(map)
+        let file = SegmentFile::open(&path).map_err(|error| Fault::io(&path, &error))?;
+        self.verify_len(&path, file.len() as u64)?;
+        Ok(file)
     }
 
-    /// Maps the file and verifies every byte.
-    pub fn map_checked(&self, dir: &Path) -> Result<Mmap, Fault> {
-        let map = self.map(dir)?;
-        self.verify_crc(&self.path(dir), crc32fast::hash(&map))?;
-        Ok(map)
+    /// Opens the file and verifies every byte.
+    pub fn open_checked(&self, dir: &Path) -> Result<SegmentFile, Fault> {
+        let file = self.open(dir)?;
+        self.verify_crc(&self.path(dir), crc32fast::hash(&file))?;
+        Ok(file)
     }
 }
 

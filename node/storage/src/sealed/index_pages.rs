@@ -5,34 +5,31 @@
 //! requested again.
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use flotilla_env::SegmentFile;
 use flotilla_env::clock::{self, Instant};
-use flotilla_env::mmap::Mmap;
 use flotilla_index::clusters::IndexFile;
 use parking_lot::Mutex;
 
 const PAGE_BYTES: usize = 4_096;
 /// Time after which the kernel may have evicted a requested page.
 const FORGET_AFTER: Duration = Duration::from_secs(30);
-/// Maximum size of one request. The kernel ignores the part beyond the read-ahead limit of the device.
-const REQUEST_BYTES_MAX: usize = 128 << 10;
 
 /// The mapped file of a cluster index.
 #[derive(Debug)]
 pub(super) struct IndexPages {
-    map: Arc<Mmap>,
+    file: SegmentFile,
     /// One bit per page, set if it was requested since `cleared_at`.
     requested: Vec<AtomicU64>,
     cleared_at: Mutex<Instant>,
 }
 
 impl IndexPages {
-    pub fn new(map: Arc<Mmap>) -> IndexPages {
+    pub fn new(file: SegmentFile) -> IndexPages {
         let requested = (0..map.len().div_ceil(64 * PAGE_BYTES)).map(|_| AtomicU64::new(0)).collect();
-        IndexPages { map, requested, cleared_at: Mutex::new(clock::now()) }
+        IndexPages { file, requested, cleared_at: Mutex::new(clock::now()) }
     }
 
     /// Marks the pages of a range, and returns whether one of them was not marked.
@@ -63,9 +60,7 @@ impl IndexFile for IndexPages {
 
     fn request(&self, bytes: Range<usize>) {
         if self.mark(&bytes) {
-            for start in bytes.clone().step_by(REQUEST_BYTES_MAX) {
-                self.map.prefetch(start, REQUEST_BYTES_MAX.min(bytes.end - start));
-            }
+            self.file.prefetch(bytes);
         }
     }
 }
@@ -79,7 +74,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("index");
         flotilla_env::fs::write_atomic(&path, &[0; 3 * PAGE_BYTES]).unwrap();
-        let pages = IndexPages::new(Arc::new(Mmap::open(&path).unwrap()));
+        let pages = IndexPages::new(SegmentFile::open(&path).unwrap());
         pages.request(10..PAGE_BYTES + 1);
         assert!(!pages.mark(&(0..2 * PAGE_BYTES)));
         assert!(pages.mark(&(PAGE_BYTES..2 * PAGE_BYTES + 1)));

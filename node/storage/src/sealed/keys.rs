@@ -6,7 +6,7 @@
 use std::cmp::Ordering;
 use std::path::{Path, PathBuf};
 
-use flotilla_env::mmap::{Advice, Mmap};
+use flotilla_env::SegmentFile;
 use flotilla_index::distance::prefetch::prefetch;
 use flotilla_model::limits::KEY_BYTES_MAX;
 
@@ -21,8 +21,8 @@ pub(super) const BLOOM: &str = "bloom";
 #[derive(Debug)]
 pub(super) struct Keys {
     path: PathBuf,
-    keys: Mmap,
-    bloom: Mmap,
+    keys: SegmentFile,
+    bloom: SegmentFile,
     rows: usize,
     /// Length of each key, if all have the same length; the key ends then need not be read.
     key_len: Option<usize>,
@@ -95,8 +95,8 @@ impl Keys {
     /// Opens both files and verifies every byte.
     pub fn open(dir: &Path, rows: u32, keys: &FileEntry, bloom: &FileEntry) -> Result<Keys, Fault> {
         let path = keys.path(dir);
-        let keys = keys.map_checked(dir)?;
-        let bloom = bloom.map_checked(dir)?;
+        let keys = keys.open_checked(dir)?;
+        let bloom = bloom.open_checked(dir)?;
         if keys.len() < rows as usize * 12 || bloom.len() % 8 != 0 {
             let reason = format!(
                 "{} bytes of keys or {} bytes of Bloom filter do not fit {rows} rows",
@@ -105,9 +105,8 @@ impl Keys {
             );
             return Err(Fault::damaged(path, 0, reason));
         }
-        for map in [&keys, &bloom] {
-            map.advise(Advice::Random).map_err(|error| Fault::io(&path, &error))?;
-        }
+        keys.disable_read_ahead();
+        bloom.disable_read_ahead();
         let rows = rows as usize;
         let key_len = common_key_len(&keys[..rows * 8]);
         let mut keys = Keys { path, keys, bloom, rows, key_len, last: Vec::new() };

@@ -11,8 +11,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
-use flotilla_env::mmap::{Advice, Mmap, UnmappedReader};
+use flotilla_env::segment_file::{RangeRead, SegmentFile, read_ranges};
 use flotilla_index::Rows;
 use flotilla_index::rows::{RowPartTable, RowReader};
 
@@ -34,8 +33,8 @@ pub(super) struct VectorParts {
     bytes: u64,
     /// See [`LARGE_BYTES`]. Without an index, each search reads all rows, so they stay mapped.
     is_large: bool,
-    /// See [`VectorParts::keep_on_disk`].
-    on_disk: OnceLock<DiskAccess>,
+    /// See [`VectorParts::keep_on_disk`]. Contains the entry in the vector cache, if the process has one.
+    on_disk: OnceLock<Option<VectorFile>>,
 }
 
 #[derive(Debug)]
@@ -43,22 +42,7 @@ pub(super) struct MappedPart {
     /// The file's name, length and checksum.
     pub entry: FileEntry,
     pub path: PathBuf,
-    map: Arc<Mmap>,
-}
-
-#[derive(Debug)]
-struct DiskAccess {
-    /// By part; `None` if the part can only be read through its map.
-    readers: Vec<Option<UnmappedReader>>,
-    cache: Option<VectorFile>,
-}
-
-struct SharedMap(Arc<Mmap>);
-
-impl AsRef<[u8]> for SharedMap {
-    fn as_ref(&self) -> &[u8] {
-        &self.0
-    }
+    file: SegmentFile,
 }
 
 impl VectorParts {
@@ -69,16 +53,12 @@ impl VectorParts {
         for entry in entries {
             let path = entry.path(dir);
             if !entry.len.is_multiple_of(row_bytes as u64) {
-                return Err(Fault::damaged(
-                    path,
-                    0,
-                    format!("its length is not a multiple of {row_bytes} bytes"),
-                ));
+                let reason = format!("its length is not a multiple of {row_bytes} bytes");
+                return Err(Fault::damaged(path, 0, reason));
             }
-            parts.push(MappedPart { entry: entry.clone(), path, map: Arc::new(entry.map(dir)?) });
+            parts.push(MappedPart { entry: entry.clone(), path, file: entry.open(dir)? });
         }
-        let buffers = parts.iter().map(|part| Bytes::from_owner(SharedMap(Arc::clone(&part.map))));
-        let rows = RowPartTable::new(buffers, shape.words())
+        let rows = RowPartTable::new(parts.iter().map(|part| part.file.bytes()), shape.words())
             .map_err(|error| Fault::damaged(dir, 0, error.to_string()))?;
         let bytes = entries.iter().map(|entry| entry.len).sum();
         let is_large = bytes >= LARGE_BYTES && shape.has_index();
@@ -88,20 +68,15 @@ impl VectorParts {
     /// Prepares the files for searches that read few scattered rows, until they are closed. Does nothing if
     /// they are not mapped.
     pub fn keep_on_disk(&self) {
-        if !self.parts.iter().any(|part| part.map.is_mapped()) {
+        if self.parts.iter().all(|part| part.file.is_in_memory()) {
             return;
         }
         self.on_disk.get_or_init(|| {
-            for MappedPart { map, .. } in &self.parts {
-                if let Err(error) = map.advise(Advice::Random) {
-                    tracing::debug!(%error, "cannot turn off read-ahead of vectors; reads may load more than needed");
-                }
-                map.release(0, map.len());
+            for MappedPart { file, .. } in &self.parts {
+                file.disable_read_ahead();
+                file.release(0..file.len());
             }
-            DiskAccess {
-                readers: self.parts.iter().map(|part| UnmappedReader::new(&part.path).ok()).collect(),
-                cache: VectorCache::existing().map(|cache| cache.register_file(self.bytes)),
-            }
+            VectorCache::existing().map(|cache| cache.register_file(self.bytes))
         });
     }
 
@@ -127,66 +102,46 @@ impl VectorParts {
         Some((part, (row - self.rows.part_rows(part).start) * self.row_bytes))
     }
 
-    /// Calls `each` with the map, the offset and the length of each piece of `rows`.
-    fn for_each_piece(&self, mut rows: Range<usize>, each: fn(&Mmap, usize, usize)) {
+    /// Calls `each` with the file and the bytes of each piece of `rows`.
+    fn for_each_piece(&self, mut rows: Range<usize>, each: fn(&SegmentFile, Range<usize>)) {
         while let Some((part, offset)) = self.locate(rows.start).filter(|_| !rows.is_empty()) {
             let end = rows.end.min(self.rows.part_rows(part).end);
-            each(&self.parts[part].map, offset, (end - rows.start) * self.row_bytes);
+            each(&self.parts[part].file, offset..offset + (end - rows.start) * self.row_bytes);
             rows.start = end;
         }
     }
 
-    /// Copies a row with `read`, which returns whether it has succeeded.
-    fn copy_row(
-        &self,
-        disk: &DiskAccess,
-        row: u32,
-        read: fn(&UnmappedReader, &mut [u8], u64) -> bool,
-    ) -> Option<Arc<[f32]>> {
-        let (part, offset) = self.locate(row as usize)?;
-        let mut vector: Arc<[f32]> = std::iter::repeat_n(0.0, self.row_bytes / size_of::<f32>()).collect();
-        let bytes = bytemuck::cast_slice_mut(Arc::get_mut(&mut vector)?);
-        read(disk.readers[part].as_ref()?, bytes, offset as u64).then_some(vector)
-    }
-
-    fn copy_rows<'a>(
-        &self,
-        disk: &DiskAccess,
-        rows: &[u32],
-        in_place: &dyn Fn(u32) -> &'a [f32],
-    ) -> Vec<Arc<[f32]>> {
-        let mut cached = Vec::with_capacity(rows.len());
-        for row in rows {
-            let vector = self.copy_row(disk, *row, UnmappedReader::read_cached);
-            if vector.is_none() {
-                self.will_read(*row as usize..*row as usize + 1);
-            }
-            cached.push(vector);
+    /// Copies rows with one wait for the disk; `None` if one of them does not exist.
+    fn copy_rows(&self, rows: &[u32]) -> Option<Vec<Arc<[f32]>>> {
+        let zeros = std::iter::repeat_n(0.0, self.row_bytes / size_of::<f32>());
+        let mut vectors: Vec<Arc<[f32]>> = rows.iter().map(|_| zeros.clone().collect()).collect();
+        let mut reads = Vec::with_capacity(rows.len());
+        for (row, vector) in rows.iter().zip(&mut vectors) {
+            let (part, offset) = self.locate(*row as usize)?;
+            let buffer = bytemuck::cast_slice_mut(Arc::get_mut(vector)?);
+            reads.push(RangeRead { file: &self.parts[part].file, offset, buffer });
         }
-        // The disk now works on all missing rows, so one wait serves all of them.
-        let vectors = rows.iter().zip(cached).map(|(row, vector)| {
-            vector
-                .or_else(|| self.copy_row(disk, *row, |file, bytes, offset| file.read(bytes, offset).is_ok()))
-                .unwrap_or_else(|| in_place(*row).into())
-        });
-        vectors.collect()
+        read_ranges(reads).ok()?;
+        Some(vectors)
     }
 }
 
 impl RowReader for VectorParts {
     fn vectors<'a>(&self, rows: &[u32], read: &dyn Fn(u32) -> &'a [f32]) -> Option<Vec<Arc<[f32]>>> {
-        let disk = self.on_disk.get()?;
-        Some(match &disk.cache {
-            Some(cache) => cache.vectors(rows, |missing| self.copy_rows(disk, missing, read)),
-            None => self.copy_rows(disk, rows, read),
+        let copy = |rows: &[u32]| {
+            self.copy_rows(rows).unwrap_or_else(|| rows.iter().map(|row| read(*row).into()).collect())
+        };
+        Some(match self.on_disk.get()? {
+            Some(cache) => cache.vectors(rows, copy),
+            None => copy(rows),
         })
     }
 
     fn will_read(&self, rows: Range<usize>) {
-        self.for_each_piece(rows, Mmap::prefetch);
+        self.for_each_piece(rows, SegmentFile::prefetch);
     }
 
     fn release(&self, rows: Range<usize>) {
-        self.for_each_piece(rows, Mmap::release);
+        self.for_each_piece(rows, SegmentFile::release);
     }
 }

@@ -41,13 +41,9 @@ fn identity(metadata: &Metadata) -> (u64, u64) {
 }
 
 impl UnmappedReader {
-    /// Creates a reader for the file that is at `path` now. Does not open it.
-    pub fn new(path: &Path) -> io::Result<UnmappedReader> {
-        Ok(UnmappedReader {
-            path: path.to_owned(),
-            identity: identity(&path.metadata()?),
-            kept: OnceLock::new(),
-        })
+    /// Creates a reader for the file with this metadata. Does not open it.
+    pub fn new(path: &Path, metadata: &Metadata) -> UnmappedReader {
+        UnmappedReader { path: path.to_owned(), identity: identity(metadata), kept: OnceLock::new() }
     }
 
     /// Fills `bytes` from `offset` on.
@@ -98,14 +94,16 @@ fn read_without_waiting(_: &File, _: &mut [u8], _: u64) -> io::Result<usize> {
 mod tests {
     use super::*;
     use crate::fs;
-    use crate::mmap::Mmap;
+    use crate::segment_file::tests::DESCRIPTORS;
 
     #[test]
     fn readers_keep_a_limited_number_of_descriptors() {
+        let _guard = DESCRIPTORS.lock();
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("sealed");
         fs::write_atomic(&path, b"twelve bytes").unwrap();
-        let readers: Vec<_> = (0..2 * KEPT_FILES_MAX).map(|_| UnmappedReader::new(&path).unwrap()).collect();
+        let readers: Vec<_> =
+            (0..2 * KEPT_FILES_MAX).map(|_| UnmappedReader::new(&path, &path.metadata().unwrap())).collect();
         for reader in &readers {
             let mut bytes = [0; 5];
             reader.read(&mut bytes, 7).unwrap();
@@ -122,8 +120,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("sealed");
         fs::write_atomic(&path, b"old").unwrap();
-        let _map = Mmap::open(&path).unwrap();
-        let reader = UnmappedReader::new(&path).unwrap();
+        let _kept_inode = File::open(&path).unwrap();
+        let reader = UnmappedReader::new(&path, &path.metadata().unwrap());
         fs::write_atomic(&path, b"new").unwrap();
         assert!(reader.read(&mut [0; 3], 0).is_err());
     }

@@ -1,0 +1,196 @@
+//! Immutable files of sealed segments. Storage and indexes read them through [`SegmentFile`], so only this
+//! module depends on where the bytes are. It is the only module of this crate with `unsafe` code.
+//!
+//! | reader | calls |
+//! |---|---|
+//! | tables that each request uses | the file as a slice, or [`SegmentFile::bytes`] |
+//! | lists of clusters, passes over rows | [`SegmentFile::prefetch`], the slice, [`SegmentFile::release`] |
+//! | scattered rows of large files | [`read_ranges`] |
+//!
+//! A local file is a memory map. [`set_mapping_enabled`] makes the process read files into memory instead.
+//! Then a disk failure cannot end the process, but the memory must hold all files.
+//!
+//! **Invariant (sealed):** a file is complete before it is opened here. Afterwards it is never written or
+//! truncated, only unlinked; it stays readable until its last clone is dropped. If an operator truncates a
+//! mapped file, the process ends with SIGBUS. The checksums of the readers detect changed bytes.
+
+mod unmapped;
+
+use std::ops::{Deref, Range};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fmt, io};
+
+use bytes::Bytes;
+use memmap2::{Advice, Mmap, UncheckedAdvice};
+
+use self::unmapped::UnmappedReader;
+use super::fs;
+
+/// Linux shortens a request to load a range to the read-ahead size of the device, which is 128 KiB by
+/// default.
+const PREFETCH_BYTES_MAX: usize = 128 << 10;
+/// A page fault can also map other cached pages within the aligned range of this size, which one page table
+/// covers.
+const FAULT_AROUND_BYTES_MAX: usize = 2 << 20;
+
+static MAPPING_ENABLED: AtomicBool = AtomicBool::new(true);
+
+/// Sets whether files opened from now on are mapped (default) or read into memory.
+pub fn set_mapping_enabled(is_enabled: bool) {
+    MAPPING_ENABLED.store(is_enabled, Ordering::Relaxed);
+}
+
+/// The content of a file that never changes. Clones share it. Access to the slice needs no call and no
+/// branch.
+#[derive(Clone)]
+pub struct SegmentFile {
+    bytes: Bytes,
+    /// `None` if `bytes` is a copy in memory.
+    mapped: Option<MappedFile>,
+}
+
+#[derive(Clone)]
+struct MappedFile {
+    map: Arc<Mmap>,
+    reader: Arc<UnmappedReader>,
+}
+
+impl AsRef<[u8]> for MappedFile {
+    fn as_ref(&self) -> &[u8] {
+        &self.map
+    }
+}
+
+impl SegmentFile {
+    /// Opens the sealed file at `path`. Keeps no file descriptor.
+    pub fn open(path: &Path) -> io::Result<SegmentFile> {
+        let file = fs::open(path)?;
+        let Some(file) = file.real().filter(|_| MAPPING_ENABLED.load(Ordering::Relaxed)) else {
+            return fs::read(path).map(SegmentFile::from);
+        };
+        let metadata = file.metadata()?;
+        if metadata.len() == 0 {
+            return Ok(Vec::new().into());
+        }
+        // SAFETY: sealed files are never changed or truncated, only unlinked (see the module docs). The bytes
+        // therefore stay the same as long as the map exists.
+        let map = Arc::new(unsafe { Mmap::map(file) }?);
+        let mapped = MappedFile { map, reader: Arc::new(UnmappedReader::new(path, &metadata)) };
+        Ok(SegmentFile { bytes: Bytes::from_owner(mapped.clone()), mapped: Some(mapped) })
+    }
+
+    /// Returns the content without a copy. It keeps the file readable.
+    pub fn bytes(&self) -> Bytes {
+        self.bytes.clone()
+    }
+
+    /// Whether the whole content is a copy in memory, so that no read waits.
+    pub fn is_in_memory(&self) -> bool {
+        self.mapped.is_none()
+    }
+
+    /// Stops loading more than the bytes that are read or prefetched. It only affects the speed.
+    pub fn disable_read_ahead(&self) {
+        if let Some(Err(error)) = self.mapped.as_ref().map(|mapped| mapped.map.advise(Advice::Random)) {
+            tracing::debug!(%error, "cannot turn off read-ahead; reads may load more than needed");
+        }
+    }
+
+    /// Starts to load a range, and returns immediately. The range may exceed the file.
+    pub fn prefetch(&self, range: Range<usize>) {
+        let Some(MappedFile { map, .. }) = &self.mapped else { return };
+        let end = range.end.min(map.len());
+        for start in (range.start..end).step_by(PREFETCH_BYTES_MAX) {
+            let len = PREFETCH_BYTES_MAX.min(end - start);
+            if let Err(error) = map.advise_range(Advice::WillNeed, start, len) {
+                tracing::debug!(%error, start, len, "cannot prefetch a range of a file");
+            }
+        }
+    }
+
+    /// Removes a range from the resident set, with the pages that reads of it may have mapped too. The pages
+    /// stay in the page cache, and remain readable. The range may exceed the file.
+    pub fn release(&self, range: Range<usize>) {
+        let Some(MappedFile { map, .. }) = &self.mapped else { return };
+        let end = range.end.min(map.len());
+        if range.start >= end {
+            return;
+        }
+        let address = map.as_ptr().addr();
+        let start = range.start.saturating_sub((address + range.start) % FAULT_AROUND_BYTES_MAX);
+        let end = ((address + end).next_multiple_of(FAULT_AROUND_BYTES_MAX) - address).min(map.len());
+        // SAFETY: the range is inside a read-only, shared map of a sealed file. The next access maps the same
+        // bytes again.
+        let result = unsafe { map.unchecked_advise_range(UncheckedAdvice::DontNeed, start, end - start) };
+        if let Err(error) = result {
+            tracing::debug!(%error, start, end, "cannot release a range of a file");
+        }
+    }
+
+    fn reader(&self) -> Option<&UnmappedReader> {
+        self.mapped.as_ref().map(|mapped| &*mapped.reader)
+    }
+}
+
+/// One range of a call of [`read_ranges`].
+#[derive(Debug)]
+pub struct RangeRead<'a> {
+    /// The ranges of one call may belong to different files.
+    pub file: &'a SegmentFile,
+    /// Start of the range, in bytes.
+    pub offset: usize,
+    /// Has the length of the range, and receives its bytes.
+    pub buffer: &'a mut [u8],
+}
+
+/// Copies several ranges, and waits about as long as for one. The files do not become resident.
+///
+/// # Errors
+/// `UnexpectedEof` if a range exceeds its file. The content of all buffers is then unspecified.
+pub fn read_ranges(mut reads: Vec<RangeRead<'_>>) -> io::Result<()> {
+    reads.retain_mut(|RangeRead { file, offset, buffer }| {
+        let is_cached = file.reader().is_some_and(|reader| reader.read_cached(buffer, *offset as u64));
+        if !is_cached {
+            file.prefetch(*offset..offset.saturating_add(buffer.len()));
+        }
+        !is_cached
+    });
+    // The disk now works on all missing ranges, so one wait serves all of them.
+    for RangeRead { file, offset, buffer } in reads {
+        if file.reader().is_none_or(|reader| reader.read(buffer, offset as u64).is_err()) {
+            // A merge may have removed the file, or no descriptor is free. The slice is always readable.
+            let range = offset..offset.saturating_add(buffer.len());
+            buffer.copy_from_slice(file.get(range).ok_or(io::ErrorKind::UnexpectedEof)?);
+        }
+    }
+    Ok(())
+}
+
+impl From<Vec<u8>> for SegmentFile {
+    fn from(bytes: Vec<u8>) -> SegmentFile {
+        SegmentFile { bytes: bytes.into(), mapped: None }
+    }
+}
+
+impl Deref for SegmentFile {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+// SAFETY: `Bytes` points to a map or to the heap, so a move keeps the address. No method changes it.
+unsafe impl stable_deref_trait::StableDeref for SegmentFile {}
+
+impl fmt::Debug for SegmentFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "SegmentFile({} bytes)", self.len())
+    }
+}
+
+#[cfg(test)]
+mod tests;
