@@ -12,8 +12,8 @@ use std::time::Instant;
 use anyhow::Result;
 use flotilla_node::index::hnsw::HnswBuildParams;
 use flotilla_node::index::{
-    Clusters, Effort, FlatIndex, Lsh, Neighbor, Progress, Quantization, QuantizedGraph, Stats, VectorIndex,
-    VectorQuery, lsh, quantized_graph,
+    BuildInput, Clusters, Effort, FlatIndex, Lsh, Neighbor, Progress, Quantization, QuantizedGraph, Stats,
+    VectorIndex, VectorQuery, lsh, quantized_graph,
 };
 use flotilla_node::storage::vectors;
 
@@ -66,7 +66,10 @@ fn measure<I: VectorIndex>(args: &EngineArgs, input: &Input, params: &I::Params)
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let started = Instant::now();
     let distance = vectors::distance(&input.spec);
-    let index = I::build(rows, distance, params, args.threads.unwrap_or(cores), &Progress::new())?;
+    let index = I::build(
+        BuildInput { rows, distance, threads: args.threads.unwrap_or(cores), progress: &Progress::new() },
+        params,
+    )?;
     let build_s = started.elapsed().as_secs_f64();
     let bytes = (input.vectors.len() * size_of::<f32>() + index.to_bytes().len()) as f64;
     for ef in &args.ef {
@@ -157,9 +160,11 @@ mod tests {
             let input = Input::read(&args).unwrap();
             let rows = input.rows().unwrap();
             let distance = vectors::distance(&input.spec);
-            let graph = QuantizedGraph::build(rows, distance, &params(&args), 1, &Progress::new()).unwrap();
+            let graph =
+                QuantizedGraph::build(BuildInput::new(rows, distance, &Progress::new()), &params(&args))
+                    .unwrap();
             assert_eq!(measure_searches(&args, &input, &graph, 20).unwrap().recall, 1.0);
-            let flat = FlatIndex::build(rows, distance, &(), 1, &Progress::new()).unwrap();
+            let flat = FlatIndex::build(BuildInput::new(rows, distance, &Progress::new()), &()).unwrap();
             assert_eq!(measure_searches(&args, &input, &flat, 0).unwrap().recall, 1.0);
         }
     }
@@ -177,7 +182,9 @@ mod tests {
             let args = EngineArgs { index, datatype, ..args.clone() };
             let input = Input::read(&args).unwrap();
             let distance = vectors::distance(&input.spec);
-            let flat = FlatIndex::build(input.rows().unwrap(), distance, &(), 1, &Progress::new()).unwrap();
+            let flat =
+                FlatIndex::build(BuildInput::new(input.rows().unwrap(), distance, &Progress::new()), &())
+                    .unwrap();
             assert!(
                 measure_searches(&args, &input, &flat, 0).unwrap().recall > 0.9,
                 "{index:?} {datatype:?}"
@@ -218,7 +225,7 @@ mod tests {
         assert!(input.queries.iter().all(|query| query.truth_len() == args.limit));
         let rows = input.rows().unwrap();
         let distance = vectors::distance(&input.spec);
-        let flat = FlatIndex::build(rows, distance, &(), 1, &Progress::new()).unwrap();
+        let flat = FlatIndex::build(BuildInput::new(rows, distance, &Progress::new()), &()).unwrap();
         assert_eq!(measure_searches(&args, &input, &flat, 0).unwrap().recall, 1.0);
     }
 

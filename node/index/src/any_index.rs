@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
+use super::BuildInput;
 use super::codes::scan::{CodeScan, ERROR_FACTOR};
 use super::quantized_graph::{self, QuantizedGraph};
 use super::{
@@ -52,14 +53,8 @@ impl AnyIndex {
     ///
     /// # Errors
     /// [`Cancelled`] if `progress` was cancelled before the end.
-    pub fn calibrate(
-        &mut self,
-        rows: Rows<'_>,
-        distance: Distance,
-        threads: usize,
-        progress: &Progress,
-    ) -> Result<(), Cancelled> {
-        let calibration = Calibration::measure(self, rows, distance, threads, progress)?;
+    pub fn calibrate(&mut self, input: BuildInput<'_>) -> Result<(), Cancelled> {
+        let calibration = Calibration::measure(self, input)?;
         match self {
             AnyIndex::Graph(graph) => graph.calibration = calibration,
             AnyIndex::Clusters(clusters) => clusters.set_calibration(calibration),
@@ -83,16 +78,15 @@ impl AnyIndex {
     /// vectors.
     pub fn search_within(
         &self,
-        query: &VectorQuery<'_>,
-        k: usize,
-        effort: Effort,
+        search: &IndexSearch<'_>,
         distance_max: Option<f32>,
         stats: &mut Stats,
     ) -> Vec<Neighbor> {
-        let AnyIndex::Clusters(clusters) = self else { return self.search(query, k, effort, stats) };
-        let found = clusters.search_lists(query, k, effort, distance_max, stats);
-        self.duplicates()
-            .expand(found, k, |row| (row as usize) < query.rows.len() && query.filter.contains(row))
+        let found = match self {
+            AnyIndex::Clusters(clusters) => clusters.search_lists(search, distance_max, stats),
+            AnyIndex::Graph(_) | AnyIndex::Lsh(_) => self.search_distinct(search, stats),
+        };
+        self.duplicates().expand(found, search.k, |row| search.query.accepts(row))
     }
 
     /// Returns the parts of [`VectorIndex::to_bytes`]. Those of clusters are not copied.
@@ -156,14 +150,8 @@ impl AnyIndex {
     ) -> Option<CodeScan<'a>> {
         // The codes of clusters may be padded.
         let codes = self.codes().filter(|codes| codes.dims() >= query.rows.dims())?;
-        Some(CodeScan {
-            codes,
-            duplicates: self.duplicates(),
-            query,
-            k,
-            rerank_count,
-            error_factor: ERROR_FACTOR,
-        })
+        let duplicates = self.duplicates();
+        Some(CodeScan { codes, duplicates, query, k, rerank_count, error_factor: ERROR_FACTOR })
     }
 
     /// Requests the codes of these rows, or of all rows, from the disk if they may not be in memory.
@@ -196,44 +184,26 @@ impl AnyIndex {
 
     fn search_alone(&self, search: &IndexSearch<'_>) -> (Vec<Neighbor>, Stats) {
         let mut stats = Stats::default();
-        (self.search(&search.query, search.k, search.effort, &mut stats), stats)
+        (self.search_within(search, None, &mut stats), stats)
     }
 }
 
 impl VectorIndex for AnyIndex {
     type Params = IndexBuildParams;
 
-    fn build(
-        rows: Rows<'_>,
-        distance: Distance,
-        params: &IndexBuildParams,
-        threads: usize,
-        progress: &Progress,
-    ) -> Result<AnyIndex, Cancelled> {
+    fn build(input: BuildInput<'_>, params: &IndexBuildParams) -> Result<AnyIndex, Cancelled> {
         match params {
-            IndexBuildParams::Graph(params) => {
-                QuantizedGraph::build(rows, distance, params, threads, progress).map(AnyIndex::Graph)
-            }
-            IndexBuildParams::Clusters => {
-                Clusters::build(rows, distance, &(), threads, progress).map(AnyIndex::Clusters)
-            }
-            IndexBuildParams::Lsh(params) => {
-                Lsh::build(rows, distance, params, threads, progress).map(AnyIndex::Lsh)
-            }
+            IndexBuildParams::Graph(params) => QuantizedGraph::build(input, params).map(AnyIndex::Graph),
+            IndexBuildParams::Clusters => Clusters::build(input, &()).map(AnyIndex::Clusters),
+            IndexBuildParams::Lsh(params) => Lsh::build(input, params).map(AnyIndex::Lsh),
         }
     }
 
-    fn search_distinct(
-        &self,
-        query: &VectorQuery<'_>,
-        k: usize,
-        effort: impl Into<Effort>,
-        stats: &mut Stats,
-    ) -> Vec<Neighbor> {
+    fn search_distinct(&self, search: &IndexSearch<'_>, stats: &mut Stats) -> Vec<Neighbor> {
         match self {
-            AnyIndex::Graph(graph) => graph.search_distinct(query, k, effort, stats),
-            AnyIndex::Clusters(clusters) => clusters.search_distinct(query, k, effort, stats),
-            AnyIndex::Lsh(lsh) => lsh.search_distinct(query, k, effort, stats),
+            AnyIndex::Graph(graph) => graph.search_distinct(search, stats),
+            AnyIndex::Clusters(clusters) => clusters.search_distinct(search, stats),
+            AnyIndex::Lsh(lsh) => lsh.search_distinct(search, stats),
         }
     }
 
@@ -303,7 +273,8 @@ mod tests {
         let searches: Vec<IndexSearch<'_>> = (0..21).map(search).collect();
         for quantization in [Quantization::None, Quantization::Scalar, Quantization::Product] {
             let params = quantized_graph::GraphBuildParams { quantization, ..Default::default() };
-            let graph = QuantizedGraph::build(rows, distance, &params, 1, &Progress::new()).unwrap();
+            let graph =
+                QuantizedGraph::build(BuildInput::new(rows, distance, &Progress::new()), &params).unwrap();
             let is_interleaved = graph.search_pair(&[searches[2], searches[3]]).is_some();
             assert_eq!(is_interleaved, quantization == Quantization::Scalar);
             let index = AnyIndex::Graph(graph);
@@ -327,7 +298,7 @@ mod tests {
         let distance = Distance::Euclidean;
         for quantization in [Quantization::None, Quantization::Scalar, Quantization::Product] {
             let params = IndexBuildParams::Graph(quantized_graph::GraphBuildParams { graph, quantization });
-            let index = AnyIndex::build(rows, distance, &params, 1, &Progress::new()).unwrap();
+            let index = AnyIndex::build(BuildInput::new(rows, distance, &Progress::new()), &params).unwrap();
             for row in 0..2_000 {
                 let limit = if is_copy(row) { 300 } else { 1 };
                 let query = VectorQuery::new(rows, distance, rows.row(row));
@@ -343,8 +314,9 @@ mod tests {
         for params in [IndexBuildParams::default(), IndexBuildParams::Lsh(lsh::LshBuildParams::default())] {
             let rows = sample.rows();
             let distance = Distance::Euclidean;
-            let mut built = AnyIndex::build(rows, distance, &params, 1, &Progress::new()).unwrap();
-            built.calibrate(rows, distance, 1, &Progress::new()).unwrap();
+            let mut built =
+                AnyIndex::build(BuildInput::new(rows, distance, &Progress::new()), &params).unwrap();
+            built.calibrate(BuildInput::new(rows, distance, &Progress::new())).unwrap();
             let opened = AnyIndex::open(built.to_bytes().into()).unwrap();
             let is_lsh = matches!(params, IndexBuildParams::Lsh(_));
             assert_eq!(matches!(opened, AnyIndex::Lsh(_)), is_lsh);

@@ -23,9 +23,10 @@
 
 use std::collections::HashSet;
 
+use super::BuildInput;
 use super::{
     AnyIndex, Cancelled, Distance, IndexSearch, Neighbor, Progress, RowFilter, Rows, Stats, TopK,
-    VectorIndex as _, VectorQuery, parallel,
+    VectorIndex as _, VectorQuery,
 };
 
 /// The values of effort for which the recall of [`K`] rows is measured.
@@ -87,22 +88,15 @@ struct Measurement<'a> {
 }
 
 impl Calibration {
-    /// Measures an index of these rows with up to `threads` threads.
+    /// Measures an index that was built from `input`.
     ///
     /// # Errors
     /// [`Cancelled`] if `progress` was cancelled before the end.
-    pub fn measure(
-        index: &AnyIndex,
-        rows: Rows<'_>,
-        distance: Distance,
-        threads: usize,
-        progress: &Progress,
-    ) -> Result<Calibration, Cancelled> {
+    pub fn measure(index: &AnyIndex, input: BuildInput<'_>) -> Result<Calibration, Cancelled> {
+        let BuildInput { rows, distance, progress, .. } = input;
         let measurement = Measurement { index, rows, distance };
         let queries = measurement.sample();
-        let tasks: Vec<&[SampleQuery]> =
-            queries.chunks(queries.len().div_ceil(threads.max(1)).max(1)).collect();
-        let results = parallel::map(&tasks, threads, progress, |queries| {
+        let results = input.map_chunks(&queries, |queries| {
             let mut recalls = Vec::with_capacity(queries.len());
             for (query, nearest) in queries.iter().zip(measurement.nearest(queries, progress)?) {
                 progress.advance(0)?;
@@ -114,7 +108,7 @@ impl Calibration {
             Ok(recalls)
         })?;
         rows.release(0..rows.len());
-        let (few, many): (Vec<_>, Vec<_>) = results.into_iter().flatten().unzip();
+        let (few, many): (Vec<_>, Vec<_>) = results.into_iter().unzip();
         Ok(Calibration { few: RecallCurve::of(&few), many: RecallCurve::of(&many) })
     }
 
@@ -309,8 +303,9 @@ mod tests {
             let queries = test_vectors::clustered(5, 5_200, 64, clusters);
             let rows = sample.rows();
             let distance = Distance::Cosine;
-            let index = AnyIndex::build(rows, distance, &params, 1, &Progress::new()).unwrap();
-            let calibration = Calibration::measure(&index, rows, distance, 1, &Progress::new()).unwrap();
+            let index = AnyIndex::build(BuildInput::new(rows, distance, &Progress::new()), &params).unwrap();
+            let calibration =
+                Calibration::measure(&index, BuildInput::new(rows, distance, &Progress::new())).unwrap();
             assert_eq!(Calibration::from_bytes(&calibration.to_bytes()), calibration);
             let mut last = 0;
             for target in [0.5, 0.8, 0.9, 0.95] {
@@ -354,10 +349,13 @@ mod tests {
             let sample = test_vectors::clustered(7, count, 8, 2);
             let rows = sample.rows();
             let distance = Distance::Euclidean;
-            let index =
-                AnyIndex::build(rows, distance, &any_index::IndexBuildParams::default(), 1, &Progress::new())
-                    .unwrap();
-            let calibration = Calibration::measure(&index, rows, distance, 1, &Progress::new()).unwrap();
+            let index = AnyIndex::build(
+                BuildInput::new(rows, distance, &Progress::new()),
+                &any_index::IndexBuildParams::default(),
+            )
+            .unwrap();
+            let calibration =
+                Calibration::measure(&index, BuildInput::new(rows, distance, &Progress::new())).unwrap();
             assert_eq!(calibration.effort(0.8, K), Some(EFFORTS[0]), "{count} rows: {calibration:?}");
         }
     }

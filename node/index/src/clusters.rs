@@ -43,6 +43,7 @@ use crate::{
     Bitset, Calibration, Cancelled, Codes, Distance, Duplicates, Effort, IndexError, Neighbor, Progress,
     Rows, Stats, VectorIndex, VectorQuery,
 };
+use crate::{BuildInput, IndexSearch};
 
 /// Minimum number of dimensions for the sketches in row order. Shorter vectors are read as quickly as their
 /// sketches.
@@ -187,10 +188,6 @@ impl Clusters {
         self.header.calibration = calibration;
     }
 
-    fn duplicate_groups(&self) -> Duplicates<'_> {
-        Duplicates::new(words(&self.duplicates, 0..self.header.duplicate_words() * 4))
-    }
-
     fn body(&self) -> IndexBody<'_> {
         let bytes = &self.body[..];
         IndexBody {
@@ -294,28 +291,16 @@ impl fmt::Debug for Clusters {
 impl VectorIndex for Clusters {
     type Params = ();
 
-    fn build(
-        rows: Rows<'_>,
-        distance: Distance,
-        _: &(),
-        threads: usize,
-        progress: &Progress,
-    ) -> Result<Clusters, Cancelled> {
-        build::build(rows, distance, threads, progress)
+    fn build(input: BuildInput<'_>, _: &()) -> Result<Clusters, Cancelled> {
+        build::build(input)
     }
 
-    fn search_distinct(
-        &self,
-        query: &VectorQuery<'_>,
-        k: usize,
-        effort: impl Into<Effort>,
-        stats: &mut Stats,
-    ) -> Vec<Neighbor> {
-        self.search_lists(query, k, effort.into(), None, stats)
+    fn search_distinct(&self, search: &IndexSearch<'_>, stats: &mut Stats) -> Vec<Neighbor> {
+        self.search_lists(search, None, stats)
     }
 
     fn duplicates(&self) -> Duplicates<'_> {
-        self.duplicate_groups()
+        Duplicates::new(words(&self.duplicates, 0..self.header.duplicate_words() * 4))
     }
 
     fn verify_reads(&self) -> bool {
@@ -343,6 +328,6 @@ impl VectorIndex for Clusters {
         let body = bytes.slice(HEADER..duplicates.start);
         let mut index = Clusters::from_parts(header, body, bytes.slice(duplicates), row_codes.transpose()?);
         index.checksums = Some(Box::new(checksums));
-        if index.duplicate_groups().is_sound() { Ok(index) } else { Err(IndexError::InvalidHeader) }
+        if index.duplicates().is_sound() { Ok(index) } else { Err(IndexError::InvalidHeader) }
     }
 }

@@ -67,6 +67,7 @@ use self::parallel::{RowParts, in_parallel};
 pub use self::product_query::ProductQuery;
 pub use self::scalar_query::ScalarQuery;
 pub use self::sketch_query::SketchQuery;
+use super::BuildInput;
 use super::distance::code_kernels::SketchTable;
 use super::distance::prefetch::prefetch;
 use super::distance::product_kernels::CentroidBlock;
@@ -220,13 +221,11 @@ impl Codes {
     /// # Errors
     /// [`Cancelled`] if `progress` was cancelled before the end.
     pub fn build(
-        rows: Rows<'_>,
+        input: BuildInput<'_>,
         duplicates: Duplicates<'_>,
-        distance: Distance,
         params: CodeBuildParams,
-        threads: usize,
-        progress: &Progress,
     ) -> Result<Codes, Cancelled> {
+        let BuildInput { rows, distance, .. } = input;
         let CodeBuildParams { kind, links, seed } = params;
         let dims = rows.dims();
         let len = rows.len();
@@ -241,9 +240,7 @@ impl Codes {
         let mut buffer = header.start_file(&centre);
         let centred_row = |row: u32| CentredVector::of_row(rows.row(row), &centre, &rotation, Vec::new());
         let codebooks = match kind {
-            CodeKind::Product => {
-                Some(Codebooks::train(dims, len, duplicates, centred_row, seed, threads, progress)?)
-            }
+            CodeKind::Product => Some(Codebooks::train(input, duplicates, centred_row, seed)?),
             CodeKind::Scalar | CodeKind::Binary => None,
         };
         let codebook_bytes = codebooks.as_ref().map_or(&[][..], Codebooks::bytes);
@@ -251,7 +248,7 @@ impl Codes {
         let (bytes, sketches) = buffer[layout.rows..layout.fans].split_at_mut(layout.sketches - layout.rows);
         let codes = RowParts::new(bytes, layout.row);
         let sketches = RowParts::new(sketches, layout.sketch);
-        in_parallel(len, threads, codes, sketches, progress, |row, code, sketch, buffer| {
+        in_parallel(input, len, codes, sketches, &|row, code, sketch, buffer| {
             let centred = CentredVector::of_row(rows.row(row), &centre, &rotation, std::mem::take(buffer));
             let add = match distance {
                 Distance::Euclidean => centred.length * centred.length,
@@ -274,8 +271,7 @@ impl Codes {
     pub fn add_link_sketches<L: Iterator<Item = u32>>(
         self,
         links_of: impl Fn(u32) -> L + Sync,
-        threads: usize,
-        progress: &Progress,
+        input: BuildInput<'_>,
     ) -> Result<Codes, Cancelled> {
         // Codes that were just built have no other owner, so this does not copy them.
         let mut buffer = BytesMut::from(self.bytes);
@@ -284,7 +280,7 @@ impl Codes {
         let dims = self.header.dims;
         let stride = link_sketches::block_words(self.header.dims) * 4 * self.header.blocks;
         let blocks = RowParts::new(fans, stride);
-        in_parallel(self.header.len, threads, blocks, RowParts::default(), progress, |vertex, to, _, _| {
+        in_parallel(input, self.header.len, blocks, RowParts::default(), &|vertex, to, _, _| {
             let links = links_of(vertex);
             link_sketches::write_blocks(links, dims, |row| part(sketches, row, self.layout.sketch), to)
         })?;
@@ -388,11 +384,8 @@ impl Codes {
 
     /// Returns the sketches of the links of all vertices.
     pub(super) fn link_sketches(&self) -> LinkSketches<'_> {
-        LinkSketches::new(
-            self.bytes().get(self.layout.fans..).unwrap_or_default(),
-            self.header.dims,
-            self.header.blocks,
-        )
+        let bytes = self.bytes.get(self.layout.fans..).unwrap_or_default();
+        LinkSketches::new(bytes, self.header.dims, self.header.blocks)
     }
 }
 

@@ -8,6 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::BuildInput;
 use super::test_vectors::{Sample, SeededRandom, clustered, with_copies};
 use super::{
     Bitset, Cancelled, Distance, Neighbor, Progress, RowFilter, Rows, Stats, VectorIndex, VectorQuery,
@@ -36,7 +37,7 @@ pub(super) fn check_all<I: VectorIndex>(params: &I::Params, is_exact: bool) {
 }
 
 fn build<I: VectorIndex>(params: &I::Params, rows: Rows<'_>, distance: Distance) -> I {
-    I::build(rows, distance, params, 1, &Progress::new()).unwrap()
+    I::build(BuildInput::new(rows, distance, &Progress::new()), params).unwrap()
 }
 
 fn ids(neighbors: &[Neighbor]) -> HashSet<u32> {
@@ -98,7 +99,16 @@ fn recall_on_clusters<I: VectorIndex>(params: &I::Params, is_exact: bool) {
     let sample = clustered(11, 4000, 24, 40);
     let queries = clustered(11, 50, 24, 40);
     for threads in [1, 3] {
-        let index = I::build(sample.rows(), Distance::Cosine, params, threads, &Progress::new()).unwrap();
+        let index = I::build(
+            BuildInput {
+                rows: sample.rows(),
+                distance: Distance::Cosine,
+                threads,
+                progress: &Progress::new(),
+            },
+            params,
+        )
+        .unwrap();
         let recall = recall(&index, &sample, &queries, RowFilter::All);
         assert!(recall >= if is_exact { 1.0 } else { 0.95 }, "recall {recall} with {threads} threads");
     }
@@ -339,12 +349,19 @@ fn damage_of<I: VectorIndex>(params: &I::Params, sample: &Sample) {
 fn progress_and_cancel<I: VectorIndex>(params: &I::Params) {
     let sample = clustered(3, 300, 8, 6);
     let progress = Progress::new();
-    I::build(sample.rows(), Distance::Dot, params, 2, &progress).unwrap();
+    I::build(
+        BuildInput { rows: sample.rows(), distance: Distance::Dot, threads: 2, progress: &progress },
+        params,
+    )
+    .unwrap();
     assert_eq!(progress.done(), 300);
     let progress = Progress::new();
     progress.cancel();
     for threads in [0, 1, 4] {
-        let result = I::build(sample.rows(), Distance::Dot, params, threads, &progress);
+        let result = I::build(
+            BuildInput { rows: sample.rows(), distance: Distance::Dot, threads, progress: &progress },
+            params,
+        );
         assert!(matches!(result, Err(Cancelled)));
     }
 }

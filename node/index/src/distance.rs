@@ -89,6 +89,16 @@ impl Distance {
         matches!(self, Self::Dot | Self::Cosine | Self::Euclidean)
     }
 
+    /// Replaces a dot product by the angle, which ignores the lengths.
+    pub(crate) fn by_direction(self) -> Self {
+        match self {
+            Self::Dot => Self::UnnormalizedCosine,
+            Self::Half(PackedMetric::Dot) => Self::Half(PackedMetric::Angle),
+            Self::Byte(PackedMetric::Dot) => Self::Byte(PackedMetric::Angle),
+            other => other,
+        }
+    }
+
     /// Returns the functions for this distance, for use in a loop.
     pub fn kernel(self) -> Kernel {
         let family = *BEST;

@@ -11,7 +11,9 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::distance::prefetch::prefetch;
+use super::file_format::{IndexFormat, check_len};
 use super::row_filter::is_live;
+use super::{BuildInput, IndexSearch};
 use super::{
     Cancelled, Distance, Effort, IndexError, Neighbor, Progress, RowFilter, Rows, Stats, TopK, VectorIndex,
     VectorQuery,
@@ -50,12 +52,10 @@ impl VectorQuery<'_> {
                 let rows = bits.iter().take_while(|row| (*row as usize) < self.rows.len());
                 self.offer(rows, base_row, top, is_cancelled)
             }
-            RowFilter::Bits(bits) => self.offer(
-                all.filter(|row| bits.contains(base_row.saturating_add(*row))),
-                base_row,
-                top,
-                is_cancelled,
-            ),
+            RowFilter::Bits(bits) => {
+                let accepted = all.filter(|row| bits.contains(base_row.saturating_add(*row)));
+                self.offer(accepted, base_row, top, is_cancelled)
+            }
             RowFilter::Live { deleted_at, at } => {
                 let live = all.filter(|row| is_live(deleted_at, at, base_row.saturating_add(*row)));
                 self.offer(live, base_row, top, is_cancelled)
@@ -165,27 +165,22 @@ pub struct FlatIndex {
     len: u32,
 }
 
-impl FlatIndex {
-    const MAGIC: [u8; 8] = *b"FLFLAT\r\n";
-    const VERSION: u32 = 1;
-}
+const FORMAT: IndexFormat<5> = IndexFormat { magic: *b"FLFLAT\r\n", version: 1 };
 
 impl VectorIndex for FlatIndex {
     type Params = ();
 
-    fn build(rows: Rows<'_>, _: Distance, _: &(), _: usize, progress: &Progress) -> Result<Self, Cancelled> {
+    fn build(BuildInput { rows, progress, .. }: BuildInput<'_>, _: &()) -> Result<Self, Cancelled> {
         progress.advance(rows.len() as u64)?;
         Ok(Self { len: rows.len() as u32 })
     }
 
     fn search_distinct(
         &self,
-        query: &VectorQuery<'_>,
-        k: usize,
-        _: impl Into<Effort>,
+        IndexSearch { query, k, .. }: &IndexSearch<'_>,
         stats: &mut Stats,
     ) -> Vec<Neighbor> {
-        let mut top = TopK::new(k);
+        let mut top = TopK::new(*k);
         stats.distances += query.scan(0, &mut top);
         stats.visited += query.rows.len() as u64;
         top.into_sorted()
@@ -196,34 +191,13 @@ impl VectorIndex for FlatIndex {
     }
 
     fn to_bytes(&self) -> Vec<u8> {
-        let mut bytes = Self::MAGIC.to_vec();
-        bytes.extend(Self::VERSION.to_le_bytes());
-        bytes.extend(self.len.to_le_bytes());
-        bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
-        bytes
+        FORMAT.encode(&[self.len], &[], &[])
     }
 
     fn open(bytes: Bytes) -> Result<Self, IndexError> {
-        let bytes = (*bytes).as_ref();
-        let Some((magic, [version, len, crc])) = bytes.split_first_chunk::<8>().and_then(|(magic, rest)| {
-            let words = rest.first_chunk::<12>()?.as_chunks::<4>().0;
-            Some((magic, [words[0], words[1], words[2]].map(u32::from_le_bytes)))
-        }) else {
-            return Err(IndexError::WrongMagic);
-        };
-        if *magic != Self::MAGIC {
-            return Err(IndexError::WrongMagic);
-        }
-        if version != Self::VERSION {
-            return Err(IndexError::UnsupportedVersion(version));
-        }
-        if crc32fast::hash(&bytes[..16]) != crc {
-            return Err(IndexError::InvalidHeader);
-        }
-        if bytes.len() != 20 {
-            return Err(IndexError::WrongLength { expected: 20, actual: bytes.len() as u64 });
-        }
-        Ok(Self { len })
+        let header = FORMAT.decode(&bytes)?;
+        check_len(&bytes, size_of_val(&header) as u64)?;
+        Ok(Self { len: header[3] })
     }
 }
 

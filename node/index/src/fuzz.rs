@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use super::BuildInput;
 use super::{Distance, Graph, RowFilter, Rows, Stats, VectorIndex as _, VectorQuery};
 
 /// Maximum size in bytes of a graph with repaired length and checksums.
@@ -49,6 +50,7 @@ fn open_and_search(bytes: Vec<u8>) {
 pub fn sample(rows: usize) -> Vec<u8> {
     let sample = super::test_vectors::clustered(3, rows, DIMS, 3);
     let params = super::hnsw::HnswBuildParams { m: 2, ef_construction: 8, seed: 1 };
-    let graph = Graph::build(sample.rows(), Distance::Euclidean, &params, 1, &super::Progress::new());
+    let graph =
+        Graph::build(BuildInput::new(sample.rows(), Distance::Euclidean, &super::Progress::new()), &params);
     graph.expect("failed to build the sample graph").to_bytes()
 }

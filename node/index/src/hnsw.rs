@@ -4,7 +4,7 @@
 //! layer above. A search scans a sample of the vertices of the upper layers for near ones. Then it explores
 //! layer 0 with a beam of the `ef` nearest vertices found so far.
 //!
-//! * [`build`] finds the links with matrix products, not with one search per vertex. The seed determines the
+//! * A build finds the links with matrix products, not with one search per vertex. The seed determines the
 //!   layers of the vertices, and the graph is the same with any number of threads.
 //! * [`Graph`] is the frozen form: one slice of `u32` words, identical in memory, in a file and in a memory
 //!   map. Layer 0 stores a block of `2 m` links per row. The upper layers number their vertices densely and
@@ -43,19 +43,18 @@ mod query_distance;
 mod repair;
 mod search;
 mod visited;
-mod workers;
 
 #[cfg(test)]
 mod tests;
 
 pub(crate) use build::GraphBuilder;
-pub use build::build;
 pub use format::Graph;
 #[cfg(any(test, feature = "fuzz"))]
 pub use format::correct_checksums;
 pub use params::HnswBuildParams;
 
 pub use super::error::IndexError;
+use super::{BuildInput, IndexSearch, duplicates};
 use super::{
     Cancelled, Distance, Duplicates, Effort, Neighbor, Progress, Rows, Stats, VectorIndex, VectorQuery,
 };
@@ -63,24 +62,16 @@ use super::{
 impl VectorIndex for Graph {
     type Params = HnswBuildParams;
 
-    fn build(
-        rows: Rows<'_>,
-        distance: Distance,
-        params: &HnswBuildParams,
-        threads: usize,
-        progress: &Progress,
-    ) -> Result<Self, Cancelled> {
-        build(rows, distance, params, threads, progress)
+    /// In addition to the graph, a build needs about `48 m + 100` bytes per row, and two bytes per value if
+    /// the
+    /// distance supports codes.
+    fn build(input: BuildInput<'_>, params: &HnswBuildParams) -> Result<Self, Cancelled> {
+        let duplicate_words = &duplicates::find(input.rows, input.progress)?;
+        GraphBuilder { input, duplicate_words, params }.build(None)
     }
 
-    fn search_distinct(
-        &self,
-        query: &VectorQuery<'_>,
-        k: usize,
-        effort: impl Into<Effort>,
-        stats: &mut Stats,
-    ) -> Vec<Neighbor> {
-        self.search_vectors(query, k, effort.into().width, stats)
+    fn search_distinct(&self, search: &IndexSearch<'_>, stats: &mut Stats) -> Vec<Neighbor> {
+        self.search_vectors(search, stats)
     }
 
     fn duplicates(&self) -> Duplicates<'_> {

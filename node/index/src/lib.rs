@@ -39,6 +39,7 @@ use bytes::Bytes;
 
 pub mod any_index;
 pub mod bitset;
+mod build_input;
 pub mod calibration;
 pub mod clusters;
 pub mod codes;
@@ -54,9 +55,7 @@ pub mod hnsw;
 pub mod inverted;
 pub mod lsh;
 pub mod neighbor;
-mod parallel;
 pub mod postings;
-pub mod preset;
 pub mod progress;
 pub mod pruning;
 pub mod quantized_graph;
@@ -75,6 +74,7 @@ mod test_vectors;
 
 pub use any_index::AnyIndex;
 pub use bitset::Bitset;
+pub use build_input::BuildInput;
 pub use calibration::Calibration;
 pub use clusters::Clusters;
 pub use codes::Codes;
@@ -88,7 +88,6 @@ pub use hnsw::Graph;
 pub use inverted::InvertedIndex;
 pub use lsh::Lsh;
 pub use neighbor::{Neighbor, TopK};
-pub use preset::Preset;
 pub use progress::{Cancelled, Progress};
 pub use quantized_graph::{Quantization, QuantizedGraph};
 pub use row_filter::RowFilter;
@@ -117,7 +116,7 @@ pub struct Effort {
     pub rerank_count: Option<usize>,
 }
 
-/// One search of a batch, with the parameters of [`VectorIndex::search`].
+/// The parameters of [`VectorIndex::search`].
 #[derive(Clone, Copy, Debug)]
 pub struct IndexSearch<'a> {
     /// The rows, the query vector and the filter.
@@ -142,17 +141,11 @@ pub trait VectorIndex: Sized + Send + Sync {
     /// Build parameters.
     type Params: Default;
 
-    /// Builds the index over `rows` with up to `threads` threads (at least one).
+    /// Builds the index over the rows of `input`.
     ///
     /// # Errors
     /// [`Cancelled`] if `progress` was cancelled before the end; the unfinished index is dropped.
-    fn build(
-        rows: Rows<'_>,
-        distance: Distance,
-        params: &Self::Params,
-        threads: usize,
-        progress: &Progress,
-    ) -> Result<Self, Cancelled>;
+    fn build(input: BuildInput<'_>, params: &Self::Params) -> Result<Self, Cancelled>;
 
     /// Returns the `k` nearest accepted rows, nearest first. More `effort` gives more recall; an exact index
     /// ignores it. The rows of the query must be those that the index was built over.
@@ -163,20 +156,13 @@ pub trait VectorIndex: Sized + Send + Sync {
         effort: impl Into<Effort>,
         stats: &mut Stats,
     ) -> Vec<Neighbor> {
-        let found = self.search_distinct(query, k, effort, stats);
-        self.duplicates()
-            .expand(found, k, |row| (row as usize) < query.rows.len() && query.filter.contains(row))
+        let search = IndexSearch { query: *query, k, effort: effort.into() };
+        self.duplicates().expand(self.search_distinct(&search, stats), k, |row| query.accepts(row))
     }
 
     /// Like [`VectorIndex::search`], but returns only the first row of each group of
     /// [`VectorIndex::duplicates`], if any row of the group is accepted.
-    fn search_distinct(
-        &self,
-        query: &VectorQuery<'_>,
-        k: usize,
-        effort: impl Into<Effort>,
-        stats: &mut Stats,
-    ) -> Vec<Neighbor>;
+    fn search_distinct(&self, search: &IndexSearch<'_>, stats: &mut Stats) -> Vec<Neighbor>;
 
     /// Returns the groups of rows that the index stores as one.
     fn duplicates(&self) -> Duplicates<'_> {

@@ -34,6 +34,7 @@ use bytes::Bytes;
 
 use super::file_format::{IndexFormat, check_header, check_len};
 use super::rotation::Rotation;
+use super::{BuildInput, IndexSearch};
 use super::{
     Calibration, Cancelled, Distance, Duplicates, Effort, IndexError, MAX_ROWS, Neighbor, Progress, Rows,
     Stats, VectorIndex, VectorQuery, calibration, duplicates,
@@ -200,13 +201,8 @@ impl Lsh {
 impl VectorIndex for Lsh {
     type Params = LshBuildParams;
 
-    fn build(
-        rows: Rows<'_>,
-        _: Distance,
-        params: &LshBuildParams,
-        _: usize,
-        progress: &Progress,
-    ) -> Result<Lsh, Cancelled> {
+    fn build(input: BuildInput<'_>, params: &LshBuildParams) -> Result<Lsh, Cancelled> {
+        let BuildInput { rows, progress, .. } = input;
         let params = params.bounded();
         let duplicates = duplicates::find(rows, progress)?;
         let functions = HashFunctions::new(params, Duplicates::new(&duplicates).centre(rows));
@@ -226,27 +222,15 @@ impl VectorIndex for Lsh {
             }
         }
         let fine = hashed.iter().map(|(.., fine)| *fine).collect();
-        Ok(Lsh {
-            functions,
-            buckets,
-            starts,
-            rows: hashed.into_iter().map(|(_, row, _)| row).collect(),
-            fine,
-            duplicates,
-            calibration: Calibration::default(),
-        })
+        let rows = hashed.into_iter().map(|(_, row, _)| row).collect();
+        Ok(Lsh { functions, buckets, starts, rows, fine, duplicates, calibration: Calibration::default() })
     }
 
-    fn search_distinct(
-        &self,
-        query: &VectorQuery<'_>,
-        k: usize,
-        effort: impl Into<Effort>,
-        stats: &mut Stats,
-    ) -> Vec<Neighbor> {
+    fn search_distinct(&self, search: &IndexSearch<'_>, stats: &mut Stats) -> Vec<Neighbor> {
+        let IndexSearch { ref query, k, effort } = *search;
         let sides = self.functions.hyperplane_distances(query.vector);
         let (query_bucket, hash) = self.functions.hashes(&sides);
-        let effort = effort.into().width.max(k).min(self.rows.len());
+        let effort = effort.width.max(k).min(self.rows.len());
         let collect_count = effort.saturating_mul(COLLECTED_PER_EFFORT);
         let rerank_count = effort.saturating_mul(RERANKED_PER_EFFORT);
         let duplicates = self.duplicates();
@@ -365,9 +349,11 @@ mod tests {
     fn more_effort_increases_recall() {
         let sample = test_vectors::clustered(5, 5_000, 64, 200);
         let queries = test_vectors::clustered(5, 50, 64, 200);
-        let index =
-            Lsh::build(sample.rows(), Distance::Cosine, &LshBuildParams::default(), 1, &Progress::new())
-                .unwrap();
+        let index = Lsh::build(
+            BuildInput::new(sample.rows(), Distance::Cosine, &Progress::new()),
+            &LshBuildParams::default(),
+        )
+        .unwrap();
         let mut last = 0;
         for effort in [10, 40, 160, 5_000] {
             let mut hits = 0;

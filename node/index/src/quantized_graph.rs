@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::BuildInput;
 use super::codes::{CodeBuildParams, CodeKind};
 use super::file_format::{IndexFormat, LINE, check_header, check_len, u64_at};
 use super::{
@@ -79,41 +80,23 @@ impl QuantizedGraph {
 impl VectorIndex for QuantizedGraph {
     type Params = GraphBuildParams;
 
-    fn build(
-        rows: Rows<'_>,
-        distance: Distance,
-        params: &GraphBuildParams,
-        threads: usize,
-        progress: &Progress,
-    ) -> Result<Self, Cancelled> {
-        let duplicate_words = &duplicates::find(rows, progress)?;
-        let codes = params.quantization.kind().filter(|_| distance.supports_codes()).map(|kind| {
+    fn build(input: BuildInput<'_>, params: &GraphBuildParams) -> Result<Self, Cancelled> {
+        let duplicate_words = &duplicates::find(input.rows, input.progress)?;
+        let codes = params.quantization.kind().filter(|_| input.distance.supports_codes()).map(|kind| {
             let params = CodeBuildParams { kind, links: params.graph.links_max(), seed: params.graph.seed };
-            Codes::build(rows, Duplicates::new(duplicate_words), distance, params, threads, progress)
+            Codes::build(input, Duplicates::new(duplicate_words), params)
         });
         let codes = codes.transpose()?;
-        let builder =
-            hnsw::GraphBuilder { rows, distance, duplicate_words, params: &params.graph, threads, progress };
+        let builder = hnsw::GraphBuilder { input, duplicate_words, params: &params.graph };
         let graph = builder.build(codes.as_ref())?;
-        let codes = codes
-            .map(|codes| codes.add_link_sketches(|row| graph.links(row), threads, progress))
-            .transpose()?;
+        let codes = codes.map(|codes| codes.add_link_sketches(|row| graph.links(row), input)).transpose()?;
         Ok(Self { graph, codes, calibration: Calibration::default() })
     }
 
-    fn search_distinct(
-        &self,
-        query: &VectorQuery<'_>,
-        k: usize,
-        effort: impl Into<Effort>,
-        stats: &mut Stats,
-    ) -> Vec<Neighbor> {
-        let effort = effort.into();
-        match &self.codes {
-            Some(codes) if codes.dims() == query.rows.dims() => {
-                self.graph.search_codes(query, codes, k, effort, stats)
-            }
-            _ => self.graph.search_distinct(query, k, effort, stats),
+    fn search_distinct(&self, search: &IndexSearch<'_>, stats: &mut Stats) -> Vec<Neighbor> {
+        match self.codes().filter(|codes| codes.dims() == search.query.rows.dims()) {
+            Some(codes) => self.graph.search_codes(search, codes, stats),
+            None => self.graph.search_distinct(search, stats),
         }
     }
 
@@ -196,7 +179,9 @@ mod tests {
 
     fn build_index(params: IndexBuildParams) -> (test_vectors::Sample, AnyIndex) {
         let sample = test_vectors::clustered(5, 3_000, 96, 30);
-        let index = AnyIndex::build(sample.rows(), Distance::Cosine, &params, 1, &Progress::new()).unwrap();
+        let index =
+            AnyIndex::build(BuildInput::new(sample.rows(), Distance::Cosine, &Progress::new()), &params)
+                .unwrap();
         (sample, index)
     }
 
@@ -204,11 +189,17 @@ mod tests {
     fn graph_with_binary_codes_is_outdated() {
         let sample = test_vectors::clustered(5, 50, 8, 3);
         let progress = &Progress::new();
-        let graph =
-            QuantizedGraph::build(sample.rows(), Distance::Dot, &GraphBuildParams::default(), 1, progress);
+        let graph = QuantizedGraph::build(
+            BuildInput::new(sample.rows(), Distance::Dot, progress),
+            &GraphBuildParams::default(),
+        );
         let params = CodeBuildParams { kind: CodeKind::Binary, links: 0, seed: 1 };
-        let codes =
-            Codes::build(sample.rows(), Duplicates::default(), Distance::Dot, params, 1, progress).ok();
+        let codes = Codes::build(
+            BuildInput::new(sample.rows(), Distance::Dot, progress),
+            Duplicates::default(),
+            params,
+        )
+        .ok();
         let bytes = QuantizedGraph { codes, ..graph.unwrap() }.to_bytes();
         assert_eq!(QuantizedGraph::open(bytes.into()).unwrap_err(), IndexError::Outdated);
     }

@@ -39,11 +39,6 @@ impl Rotation {
         Rotation { signs, dims, block }
     }
 
-    /// Number of values of a vector.
-    pub fn dims(&self) -> usize {
-        self.dims
-    }
-
     /// Rotates a vector in place. A vector of another length is not changed.
     pub fn apply(&self, vector: &mut [f32]) {
         if vector.len() != self.dims || self.dims == 0 {

@@ -49,11 +49,6 @@ impl<'a> RowLists<'a> {
         self.ends.is_empty()
     }
 
-    /// The end of each list, as a row number.
-    pub fn ends(&self) -> &'a [u32] {
-        self.ends
-    }
-
     /// Returns the first row and the end of a list. The range is empty if the list does not exist.
     pub fn bounds(&self, list: u32) -> (u32, u32) {
         let list = list as usize;

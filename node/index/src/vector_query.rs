@@ -28,4 +28,10 @@ impl<'a> VectorQuery<'a> {
     pub fn with_filter(self, filter: RowFilter<'a>) -> VectorQuery<'a> {
         VectorQuery { filter, ..self }
     }
+
+    /// Whether the row exists and passes the filter.
+    #[inline]
+    pub(crate) fn accepts(&self, row: u32) -> bool {
+        (row as usize) < self.rows.len() && self.filter.contains(row)
+    }
 }

@@ -14,6 +14,7 @@ use std::ops::RangeInclusive;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use flotilla_index::BuildInput;
 use flotilla_index::codes::scan::CodeScan;
 use flotilla_index::codes::{CodeBuildParams, CodeKind};
 use flotilla_index::hnsw::HnswBuildParams;
@@ -79,5 +80,6 @@ impl LazyCodes {
 
 fn build(rows: Rows<'_>, distance: Distance) -> Option<Box<Codes>> {
     let params = CodeBuildParams { kind: CodeKind::Scalar, links: 0, seed: HnswBuildParams::SEED };
-    Codes::build(rows, Duplicates::default(), distance, params, 1, &Progress::new()).ok().map(Box::new)
+    let progress = Progress::new();
+    Codes::build(BuildInput::new(rows, distance, &progress), Duplicates::default(), params).ok().map(Box::new)
 }

@@ -1,5 +1,6 @@
 //! The conformance suite of [`Device`]. Each test runs for the processor and for the GPU.
 
+use flotilla_index::BuildInput;
 use flotilla_index::{Clusters, PackedMetric, Progress, QuantizedGraph, VectorIndex};
 
 use super::*;
@@ -193,7 +194,12 @@ fn assert_same_index<I: VectorIndex>(gpu: &Arc<Gpu>) {
     let rows = sample.block().unwrap().rows;
     let products = gpu.stats().products;
     let [expected, built] = [Progress::new(), Progress::on_device(gpu.clone())].map(|progress| {
-        I::build(rows, Distance::Euclidean, &I::Params::default(), 2, &progress).unwrap().to_bytes()
+        I::build(
+            BuildInput { rows, distance: Distance::Euclidean, threads: 2, progress: &progress },
+            &I::Params::default(),
+        )
+        .unwrap()
+        .to_bytes()
     });
     assert!(built == expected);
     assert!(gpu.stats().products > products);

@@ -21,7 +21,7 @@ use crate::distance::code_kernels::SLOTS;
 use crate::duplicates::DuplicateFinder;
 use crate::file_format::{LINE, aligned_zeros};
 use crate::hnsw::HnswBuildParams;
-use crate::{Calibration, Cancelled, Device, Distance, Progress, Rows, duplicates, parallel};
+use crate::{BuildInput, Calibration, Cancelled, Device, Distance, Progress, Rows, duplicates};
 
 /// Number of values that one task of a thread encodes.
 const TASK_VALUES: usize = 1 << 21;
@@ -43,15 +43,11 @@ fn list_count(rows: usize) -> usize {
     (rows as f64 / list_rows.max(LIST_ROWS_MIN)).ceil() as usize
 }
 
-pub(super) fn build(
-    rows: Rows<'_>,
-    distance: Distance,
-    threads: usize,
-    progress: &Progress,
-) -> Result<Clusters, Cancelled> {
+pub(super) fn build(input: BuildInput<'_>) -> Result<Clusters, Cancelled> {
+    let BuildInput { rows, distance, .. } = input;
     let seed = HnswBuildParams::SEED;
     let space = Space::fit(rows, distance, seed);
-    let tree = CentroidTree::train(rows, &space, list_count(rows.len()), seed, threads, progress)?;
+    let tree = CentroidTree::train(input, &space, list_count(rows.len()), seed)?;
     let lists = tree.means.len();
     let mut header = ClustersHeader {
         distance,
@@ -69,11 +65,11 @@ pub(super) fn build(
     let mut writer = ListWriter::new(&header);
     let has_codes = distance.supports_codes() && rows.dims() >= super::CODED_DIMS_MIN;
     let mut row_codes = has_codes.then(|| SketchWriter::new(distance, &space.centre, seed, rows.len()));
-    let encoder = RowEncoder { rows, space: &space, tree: &tree };
-    let duplicate_words = encoder.encode_all(&mut writer, row_codes.as_mut(), threads, progress)?;
+    let encoder = RowEncoder { input, space: &space, tree: &tree };
+    let duplicate_words = encoder.encode_all(&mut writer, row_codes.as_mut())?;
     header.blocks = writer.block_lists.len() as u32;
     header.has_duplicates = !duplicate_words.is_empty();
-    let body = writer.finish(&space, &tree, threads, progress)?;
+    let body = writer.finish(&space, &tree, input)?;
     let row_codes = row_codes.map(SketchWriter::finish);
     header.codes_len = row_codes.as_ref().map_or(0, |codes| codes.bytes().len() as u64);
     let mut duplicates = aligned_zeros((duplicate_words.len() * 4).next_multiple_of(LINE));
@@ -84,7 +80,7 @@ pub(super) fn build(
 /// Computes the sketches of rows.
 #[derive(Clone, Copy)]
 struct RowEncoder<'a> {
-    rows: Rows<'a>,
+    input: BuildInput<'a>,
     space: &'a Space,
     tree: &'a CentroidTree,
 }
@@ -96,10 +92,9 @@ impl RowEncoder<'_> {
         self,
         writer: &mut ListWriter,
         mut row_codes: Option<&mut SketchWriter>,
-        threads: usize,
-        progress: &Progress,
     ) -> Result<Vec<u32>, Cancelled> {
-        let RowEncoder { rows, space, .. } = self;
+        let RowEncoder { input, space, .. } = self;
+        let BuildInput { rows, threads, progress, .. } = input;
         let task_rows = (TASK_VALUES / space.width()).min(8_192);
         let starts = (0..rows.len()).step_by(task_rows);
         let tasks: Vec<Range<usize>> = starts.map(|start| start..rows.len().min(start + task_rows)).collect();
@@ -111,9 +106,9 @@ impl RowEncoder<'_> {
         for wave in tasks.chunks(threads.max(1)) {
             let start = wave[0].start;
             rows.will_read(start + wave_rows..start + 2 * wave_rows);
-            let batches = parallel::map(wave, threads, progress, |range| {
+            let batches = input.map(wave, |range| {
                 let mut points = buffers.lock().pop().unwrap_or_default();
-                let batch = self.encode(range.clone(), row_codes.as_deref(), &mut points, progress.device());
+                let batch = self.encode(range.clone(), row_codes.as_deref(), &mut points);
                 buffers.lock().push(points);
                 Ok(batch)
             })?;
@@ -141,9 +136,8 @@ impl RowEncoder<'_> {
         range: Range<usize>,
         row_codes: Option<&SketchWriter>,
         points: &mut Vec<f32>,
-        device: &dyn Device,
     ) -> EncodedBatch {
-        let RowEncoder { rows, space, tree } = self;
+        let RowEncoder { input: BuildInput { rows, progress, .. }, space, tree } = self;
         let width = space.width();
         points.resize(range.len() * width, 0.0);
         let mut bytes = BytePoints::with_capacity(range.len(), width);
@@ -157,17 +151,10 @@ impl RowEncoder<'_> {
                 row_codes.encode(rows.row(row), point, to);
             }
             let hash = duplicates::hash(rows.row(row));
-            encoded.push(EncodedRow {
-                row,
-                list: 0,
-                hash,
-                term,
-                squared_length: squared_length(point),
-                residual: 0.0,
-                centroid_sum: 0.0,
-            });
+            let squared_length = squared_length(point);
+            encoded.push(EncodedRow { row, hash, term, squared_length, ..EncodedRow::default() });
         }
-        let lists = tree.assign(device, &bytes, 0..range.len() as u32);
+        let lists = tree.assign(progress.device(), &bytes, 0..range.len() as u32);
         let mut sketches = vec![0; range.len() * sketch::len(width)];
         let outputs = encoded.iter_mut().zip(sketches.chunks_exact_mut(sketch::len(width)));
         for ((point, list), (row, sketch)) in points.chunks_exact_mut(width).zip(lists).zip(outputs) {
@@ -194,6 +181,7 @@ struct EncodedBatch {
     row_sketches: Vec<u8>,
 }
 
+#[derive(Default)]
 struct EncodedRow {
     row: u32,
     list: u32,
@@ -273,17 +261,16 @@ impl ListWriter {
         mut self,
         space: &Space,
         tree: &CentroidTree,
-        threads: usize,
-        progress: &Progress,
+        input: BuildInput<'_>,
     ) -> Result<BytesMut, Cancelled> {
         let centroids = &tree.means.values;
         let table = self.table(centroids);
         self.sort_blocks(&table);
-        self.interleave(&table, threads, progress)?;
+        self.interleave(&table, input)?;
         self.write_routing(&table, centroids);
         let BodyLayout { centre, lists, links, centroids: centroid_range, blocks, block_len, .. } =
             self.layout;
-        let list_links = tree.links(threads, progress)?;
+        let list_links = tree.links(input)?;
         let link_bytes: &[u8] = bytemuck::cast_slice(list_links.as_flattened());
         self.body[links.start..links.start + link_bytes.len()].copy_from_slice(link_bytes);
         self.body[centre].copy_from_slice(bytemuck::cast_slice(&space.centre));
@@ -330,7 +317,7 @@ impl ListWriter {
     }
 
     /// Converts the sorted blocks to the format of searches.
-    fn interleave(&mut self, table: &[List], threads: usize, progress: &Progress) -> Result<(), Cancelled> {
+    fn interleave(&mut self, table: &[List], input: BuildInput<'_>) -> Result<(), Cancelled> {
         let block_len = self.layout.block_len;
         let mut rest = &mut self.body[self.layout.blocks.clone()];
         let mut tasks = Vec::with_capacity(table.len());
@@ -338,7 +325,7 @@ impl ListWriter {
             let blocks = rest.split_off_mut(..entry.blocks.len() * block_len).unwrap_or_default();
             tasks.push((Mutex::new(blocks), list.rows as usize, entry.is_far));
         }
-        parallel::map(&tasks, threads, progress, |(blocks, rows, is_far)| {
+        input.map(&tasks, |(blocks, rows, is_far)| {
             let centroid_sums = (!is_far).then_some(&self.centroid_sums[..]);
             for (number, block) in blocks.lock().chunks_exact_mut(block_len).enumerate() {
                 interleave_block(block, (rows - number * SLOTS).min(SLOTS), self.width, centroid_sums);

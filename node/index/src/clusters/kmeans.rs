@@ -4,6 +4,7 @@
 use std::ops::Range;
 
 use super::space::squared_length;
+use crate::BuildInput;
 use crate::device::rows_per_product;
 use crate::distance::matrix::PackedMatrix;
 use crate::distance::vectorized::vectorized;
@@ -144,13 +145,12 @@ impl Centroids {
         &self,
         points: &BytePoints,
         members: &[u32],
-        threads: usize,
-        progress: &Progress,
+        input: BuildInput<'_>,
     ) -> Result<Vec<u32>, Cancelled> {
         let tasks: Vec<&[u32]> = members.chunks(TASK_POINTS).collect();
-        let nearest = crate::parallel::map(&tasks, threads, progress, |members| {
+        let nearest = input.map(&tasks, |members| {
             let mut nearest = Vec::with_capacity(members.len());
-            self.score(progress.device(), points, members, |_, scores| nearest.push(lowest(scores).0));
+            self.score(input.progress.device(), points, members, |_, scores| nearest.push(lowest(scores).0));
             Ok(nearest)
         })?;
         Ok(nearest.concat())
@@ -310,7 +310,6 @@ pub(super) struct KMeans {
     pub count: usize,
     pub iterations: usize,
     pub seed: u64,
-    pub threads: usize,
 }
 
 impl KMeans {
@@ -319,7 +318,7 @@ impl KMeans {
         mut self,
         points: &BytePoints,
         members: &[u32],
-        progress: &Progress,
+        input: BuildInput<'_>,
     ) -> Result<Means, Cancelled> {
         let count = self.count.min(members.len()).max(1);
         let mut means = Means::zeros(count, points.width);
@@ -336,7 +335,7 @@ impl KMeans {
         means.update(points, &seeds, &own_clusters);
         for iteration in 1..=self.iterations {
             let prepared = Centroids::new(&means, 0..count);
-            let mut clusters = prepared.nearest(points, members, self.threads, progress)?;
+            let mut clusters = prepared.nearest(points, members, input)?;
             if iteration < self.iterations {
                 self.split_largest(&mut clusters, count);
             }

@@ -8,6 +8,7 @@ use super::routing::{ListRouter, RoutedList};
 use super::space::QueryPoint;
 use super::tables::Tables;
 use super::{Clusters, IndexBody};
+use crate::VectorIndex as _;
 use crate::distance::code_kernels::{BoundCondition, CODE_KERNELS, SLOTS, SketchBlock};
 use crate::shortlist::Shortlist;
 use crate::{Distance, Duplicates, Effort, IndexSearch, Neighbor, RowFilter, Stats, VectorQuery};
@@ -79,20 +80,17 @@ impl Clusters {
     /// Returns the first rows of the `k` nearest groups of equal rows. May omit rows beyond `distance_max`.
     pub(crate) fn search_lists(
         &self,
-        query: &VectorQuery<'_>,
-        k: usize,
-        effort: Effort,
+        search: &IndexSearch<'_>,
         distance_max: Option<f32>,
         stats: &mut Stats,
     ) -> Vec<Neighbor> {
-        if k == 0 {
+        if search.k == 0 {
             return Vec::new();
         }
-        if self.is_exhaustive(effort.width) {
-            let search = IndexSearch { query: *query, k, effort };
-            return self.scan_all(&[search], distance_max, stats).pop().unwrap_or_default();
+        if self.is_exhaustive(search.effort.width) {
+            return self.scan_all(&[*search], distance_max, stats).pop().unwrap_or_default();
         }
-        self.search_nearest_lists(query, k, effort, distance_max, stats)
+        self.search_nearest_lists(search, distance_max, stats)
     }
 
     /// Whether a search with this effort reads all lists.
@@ -102,18 +100,15 @@ impl Clusters {
 
     fn search_nearest_lists(
         &self,
-        query: &VectorQuery<'_>,
-        k: usize,
-        effort: Effort,
+        search: &IndexSearch<'_>,
         distance_max: Option<f32>,
         stats: &mut Stats,
     ) -> Vec<Neighbor> {
         self.begin_search();
-        let prepared = PreparedQuery::new(self, query);
-        let mut scan =
-            ListScan::new(self, &prepared, &IndexSearch { query: *query, k, effort }, distance_max);
+        let prepared = PreparedQuery::new(self, &search.query);
+        let mut scan = ListScan::new(self, &prepared, search, distance_max);
         let mut router = ListRouter::new(self, &prepared.point.values, &prepared.tables);
-        let wanted = self.rows_for_effort(effort.width).max(k);
+        let wanted = self.rows_for_effort(search.effort.width).max(search.k);
         while !scan.is_done(wanted) {
             let lists = router.next_lists(scan.slots_for(wanted, self.rows_for_effort(FIRST_EFFORT)));
             if lists.is_empty() {
@@ -181,9 +176,9 @@ impl Clusters {
             return distance_max;
         }
         // Twice the rows, so that the estimates of the nearest ones are clearly within the bound.
-        let count = search.k.saturating_mul(2);
-        let found = self.search_nearest_lists(&search.query, count, BOUND_EFFORT.into(), distance_max, stats);
-        let bound = found.get(count - 1).map(|neighbor| neighbor.distance);
+        let short = IndexSearch { k: search.k.saturating_mul(2), effort: BOUND_EFFORT.into(), ..*search };
+        let found = self.search_nearest_lists(&short, distance_max, stats);
+        let bound = found.get(short.k - 1).map(|neighbor| neighbor.distance);
         bound.into_iter().chain(distance_max).reduce(f32::min)
     }
 
@@ -213,7 +208,7 @@ impl<'a> ListScan<'a> {
         let (shortlist, rerank_count) = index.shortlist(k, effort, distance_max);
         ListScan {
             body: index.body(),
-            duplicates: index.duplicate_groups(),
+            duplicates: index.duplicates(),
             query,
             row_count: query.rows.len(),
             k,

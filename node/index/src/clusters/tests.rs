@@ -5,6 +5,7 @@ use half::f16;
 use parking_lot::Mutex;
 
 use super::*;
+use crate::IndexSearch;
 use crate::any_index::IndexBuildParams;
 use crate::test_vectors::{SeededRandom, clustered};
 use crate::{AnyIndex, Bitset, PackedMetric, RowFilter, conformance};
@@ -56,8 +57,9 @@ impl Fixture {
         let words = data.len() / (ROWS + QUERIES);
         let rows = Rows::new(&data[..ROWS * words], words).unwrap();
         let progress = Progress::new();
-        let mut built = AnyIndex::build(rows, distance, &IndexBuildParams::Clusters, 1, &progress).unwrap();
-        built.calibrate(rows, distance, 1, &progress).unwrap();
+        let mut built =
+            AnyIndex::build(BuildInput::new(rows, distance, &progress), &IndexBuildParams::Clusters).unwrap();
+        built.calibrate(BuildInput::new(rows, distance, &progress)).unwrap();
         Fixture { index: AnyIndex::open(built.to_bytes().into()).unwrap(), data, distance }
     }
 
@@ -162,12 +164,10 @@ fn bound_of_other_segments_saves_reads() {
     let fixture = Fixture::new(vectors(|_, _| ()), Distance::Euclidean);
     let mut stats = [Stats::default(); 2];
     for query in fixture.queries() {
-        let nearest = fixture.index.search_within(&query, 10, 32.into(), None, &mut stats[0])[0];
+        let search = IndexSearch { query, k: 10, effort: 32.into() };
+        let nearest = fixture.index.search_within(&search, None, &mut stats[0])[0];
         let bound = Some(nearest.distance * 1.3);
-        assert_eq!(
-            fixture.index.search_within(&query, 10, 32.into(), bound, &mut stats[1])[0].row,
-            nearest.row
-        );
+        assert_eq!(fixture.index.search_within(&search, bound, &mut stats[1])[0].row, nearest.row);
     }
     assert!(stats[1].distances < stats[0].distances, "{stats:?}");
 }
@@ -176,7 +176,16 @@ fn bound_of_other_segments_saves_reads() {
 fn index_does_not_depend_on_threads() {
     let sample = clustered(5, 20_000, 16, 50);
     let [one, three] = [1, 3].map(|threads| {
-        Clusters::build(sample.rows(), Distance::Cosine, &(), threads, &Progress::new()).unwrap()
+        Clusters::build(
+            BuildInput {
+                rows: sample.rows(),
+                distance: Distance::Cosine,
+                threads,
+                progress: &Progress::new(),
+            },
+            &(),
+        )
+        .unwrap()
     });
     assert!(one.to_bytes() == three.to_bytes());
 }

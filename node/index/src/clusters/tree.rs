@@ -12,7 +12,7 @@ use super::format::LINKS;
 use super::kmeans::{BytePoints, Centroids, KMeans, Lowest, Means, lowest};
 use super::space::Space;
 use crate::rotation::next;
-use crate::{Cancelled, Device, Progress, Rows, parallel};
+use crate::{BuildInput, Cancelled, Device, Progress, Rows};
 
 const CELLS_MAX: usize = 1_024;
 const LISTS_PER_CELL_MIN: usize = 4;
@@ -44,29 +44,28 @@ pub(super) struct CentroidTree {
 impl CentroidTree {
     /// Trains about `list_count` lists on a sample of the rows.
     pub fn train(
-        rows: Rows<'_>,
+        input: BuildInput<'_>,
         space: &Space,
         list_count: usize,
         seed: u64,
-        threads: usize,
-        progress: &Progress,
-    ) -> Result<CentroidTree, Cancelled> {
-        let points = sample(rows, space, list_count * SAMPLE_PER_LIST, seed, threads, progress)?;
+    ) -> Result<Self, Cancelled> {
+        let points = sample(input, space, list_count * SAMPLE_PER_LIST, seed)?;
         let width = points.width();
         let all: Vec<u32> = (0..points.len() as u32).collect();
         let cell_count = (list_count / LISTS_PER_CELL_MIN).clamp(1, CELLS_MAX);
         let step = (all.len() / (cell_count * SAMPLE_PER_CELL)).max(1);
         let some: Vec<u32> = all.iter().copied().step_by(step).collect();
-        let kmeans = KMeans { count: cell_count, iterations: CELL_ITERATIONS, seed, threads };
-        let cell_means = kmeans.run(&points, &some, progress)?;
+        let kmeans = KMeans { count: cell_count, iterations: CELL_ITERATIONS, seed };
+        let cell_means = kmeans.run(&points, &some, input)?;
         let cells = Centroids::new(&cell_means, 0..cell_means.len());
         let mut members = vec![Vec::new(); cells.len()];
-        for (point, cell) in all.iter().zip(cells.nearest(&points, &all, threads, progress)?) {
+        for (point, cell) in all.iter().zip(cells.nearest(&points, &all, input)?) {
             members[cell as usize].push(*point);
         }
-        let groups = parallel::map(&members, threads, progress, |members| {
+        let groups = input.map(&members, |members| {
             let count = (members.len() * list_count + all.len() / 2) / all.len().max(1);
-            KMeans { count, iterations: LIST_ITERATIONS, seed, threads: 1 }.run(&points, members, progress)
+            let kmeans = KMeans { count, iterations: LIST_ITERATIONS, seed };
+            kmeans.run(&points, members, BuildInput { threads: 1, ..input })
         })?;
         let mut means = Means::zeros(0, width);
         let mut ranges = Vec::with_capacity(groups.len());
@@ -83,8 +82,8 @@ impl CentroidTree {
         tree.prepare_lists(&ranges);
         // One more iteration lets points move to the lists of neighbouring cells.
         let tasks: Vec<&[u32]> = all.chunks(TASK_POINTS).collect();
-        let lists = parallel::map(&tasks, threads, progress, |part| {
-            Ok(tree.assign(progress.device(), &points, part[0]..part[0] + part.len() as u32))
+        let lists = input.map(&tasks, |part| {
+            Ok(tree.assign(input.progress.device(), &points, part[0]..part[0] + part.len() as u32))
         })?;
         tree.means.update(&points, &all, &lists.concat());
         tree.prepare_lists(&ranges);
@@ -100,7 +99,7 @@ impl CentroidTree {
 
     /// Returns the nearest other lists of each list, by their stretched centroids; `u32::MAX` if there are
     /// too few.
-    pub fn links(&self, threads: usize, progress: &Progress) -> Result<Vec<[u32; LINKS]>, Cancelled> {
+    pub fn links(&self, input: BuildInput<'_>) -> Result<Vec<[u32; LINKS]>, Cancelled> {
         let count = self.means.len();
         let points = self.means.stretched(0..count);
         let all: Vec<u32> = (0..count as u32).collect();
@@ -110,10 +109,10 @@ impl CentroidTree {
             .map(|start| (start, Centroids::new(&self.means, start..count.min(start + LINK_PART_LISTS))))
             .collect();
         let tasks: Vec<&[u32]> = all.chunks(LINK_PART_LISTS).collect();
-        let links = parallel::map(&tasks, threads, progress, |lists| {
+        let links = input.map(&tasks, |lists| {
             let mut nearest = vec![Lowest::new(LINKS + 1); lists.len()];
             for (start, centroids) in &parts {
-                centroids.score(progress.device(), &points, lists, |list, scores| {
+                centroids.score(input.progress.device(), &points, lists, |list, scores| {
                     nearest[(list - lists[0]) as usize].add(*start as u32, scores)
                 });
             }
@@ -153,13 +152,12 @@ impl CentroidTree {
 /// Returns the points of about `count` rows from all parts of `rows`. Equal rows occur once, so that copies
 /// attract no centroids.
 fn sample(
-    rows: Rows<'_>,
+    input: BuildInput<'_>,
     space: &Space,
     count: usize,
     mut seed: u64,
-    threads: usize,
-    progress: &Progress,
 ) -> Result<BytePoints, Cancelled> {
+    let BuildInput { rows, threads, .. } = input;
     let run_count = count.min(rows.len()).div_ceil(RUN_ROWS);
     let runs: Vec<Range<usize>> = (0..run_count)
         .map(|run| {
@@ -174,7 +172,7 @@ fn sample(
     for wave in runs.chunks(TASK_RUNS * threads.max(1)) {
         wave.iter().for_each(|run| rows.will_read(run.clone()));
         let tasks: Vec<&[Range<usize>]> = wave.chunks(TASK_RUNS).collect();
-        let parts = parallel::map(&tasks, threads, progress, |runs| {
+        let parts = input.map(&tasks, |runs| {
             let mut part = BytePoints::with_capacity(runs.len() * RUN_ROWS, space.width());
             let mut point = vec![0.0; space.width()];
             let mut hashes = Vec::new();

@@ -19,7 +19,7 @@ mod train;
 use super::super::distance::product_kernels::{
     CENTROIDS_MAX, CentroidBlock, LANES, PRODUCT_KERNELS, SUBVECTOR_DIMS,
 };
-use super::super::{Cancelled, Duplicates, Progress};
+use super::super::{BuildInput, Cancelled, Duplicates};
 use super::parallel::{RowParts, in_parallel};
 use super::{CentredVector, FACTORS};
 
@@ -65,28 +65,26 @@ pub(super) struct Codebooks {
 }
 
 impl Codebooks {
-    /// Trains the codebooks on a sample of the distinct rows with `dims` values. `centred_row` returns a
+    /// Trains the codebooks on a sample of the distinct rows. `centred_row` returns a
     /// centred and rotated row.
     ///
     /// # Errors
     /// [`Cancelled`] if `progress` was cancelled before the end.
     pub(super) fn train(
-        dims: usize,
-        rows: usize,
+        input: BuildInput<'_>,
         duplicates: Duplicates<'_>,
         centred_row: impl Fn(u32) -> CentredVector + Sync,
         seed: u64,
-        threads: usize,
-        progress: &Progress,
     ) -> Result<Codebooks, Cancelled> {
-        let groups = subvectors(dims);
+        let rows = input.rows.len();
+        let groups = subvectors(input.rows.dims());
         let blocks = centroid_blocks(rows);
         let distinct: Vec<u32> = (0..rows as u32).filter(|row| duplicates.is_first(*row)).collect();
         let sampled_rows = train::sample_rows(distinct.len(), seed);
         let mut sample = vec![[0.0f32; SUBVECTOR_DIMS]; sampled_rows.len() * groups];
         let parts =
             RowParts::new(bytemuck::cast_slice_mut(&mut sample), groups * size_of::<[f32; SUBVECTOR_DIMS]>());
-        in_parallel(sampled_rows.len(), threads, parts, RowParts::default(), progress, |i, to, _, _| {
+        in_parallel(input, sampled_rows.len(), parts, RowParts::default(), &|i, to, _, _| {
             let centred = centred_row(distinct[sampled_rows[i as usize] as usize]);
             let to: &mut [[f32; SUBVECTOR_DIMS]] = bytemuck::cast_slice_mut(to);
             to.iter_mut().zip(split(&centred.direction())).for_each(|(to, group)| *to = group);
@@ -97,17 +95,12 @@ impl Codebooks {
             RowParts::new(bytemuck::cast_slice_mut(&mut centroids), blocks * size_of::<CentroidBlock>());
         let half_parts =
             RowParts::new(bytemuck::cast_slice_mut(&mut halves), blocks * size_of::<[f32; LANES]>());
-        in_parallel(groups, threads, parts, half_parts, progress, |group, codebook, halves, _| {
+        in_parallel(input, groups, parts, half_parts, &|group, codebook, halves, _| {
             let points = sample.iter().skip(group as usize).step_by(groups).copied().collect::<Vec<_>>();
             let codebook = bytemuck::cast_slice_mut(codebook);
             let halves = bytemuck::cast_slice_mut(halves);
-            train::train_codebook(
-                &points,
-                rows.min(CENTROIDS_MAX),
-                seed ^ u64::from(group),
-                codebook,
-                halves,
-            );
+            let seed = seed ^ u64::from(group);
+            train::train_codebook(&points, rows.min(CENTROIDS_MAX), seed, codebook, halves);
         })?;
         Ok(Codebooks { centroids, halves, blocks })
     }

@@ -1,8 +1,8 @@
 //! Fills the sections of the codes row by row, on several threads.
 
-use std::ops::Range;
+use parking_lot::Mutex;
 
-use crate::{Cancelled, Progress};
+use crate::{BuildInput, Cancelled};
 
 /// Bytes with a part of the same size for each row.
 #[derive(Default)]
@@ -25,44 +25,27 @@ impl<'a> RowParts<'a> {
     }
 }
 
-/// Calls `work` for each of `len` rows with its parts of two sections, and a buffer. Uses up to `threads`
-/// threads, each for a contiguous range of rows.
+/// Receives a row, its parts of two sections, and a buffer.
+type RowWork<'a> = dyn Fn(u32, &mut [u8], &mut [u8], &mut Vec<f32>) + Sync + 'a;
+
+/// Calls `work` for each of `len` rows. Each task is a contiguous range of rows.
 pub(super) fn in_parallel(
+    input: BuildInput<'_>,
     len: usize,
-    threads: usize,
     mut first: RowParts<'_>,
     mut second: RowParts<'_>,
-    progress: &Progress,
-    work: impl Fn(u32, &mut [u8], &mut [u8], &mut Vec<f32>) + Sync,
+    work: &RowWork<'_>,
 ) -> Result<(), Cancelled> {
-    let chunk_len = len.div_ceil(threads.max(1)).max(1);
-    let process_chunk =
-        |rows: Range<usize>, mut first: RowParts<'_>, mut second: RowParts<'_>| -> Result<(), Cancelled> {
-            let mut buffer = Vec::new();
-            for row in rows {
-                work(row as u32, first.take(1).bytes, second.take(1).bytes, &mut buffer);
-                progress.advance(0)?;
-            }
-            Ok(())
-        };
-    std::thread::scope(|scope| {
-        let mut handles = Vec::new();
-        let mut start = 0;
-        while start < len {
-            let rows = start..(start + chunk_len).min(len);
-            let first_part = first.take(rows.len());
-            let second_part = second.take(rows.len());
-            start = rows.end;
-            if start < len {
-                let process_chunk = &process_chunk;
-                handles.push(scope.spawn(move || process_chunk(rows, first_part, second_part)));
-            } else {
-                process_chunk(rows, first_part, second_part)?;
-            }
-        }
-        let results = handles
-            .into_iter()
-            .map(|handle| handle.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
-        results.fold(Ok(()), Result::and)
-    })
+    let task_len = len.div_ceil(input.threads.max(1)).max(1);
+    let ranges = (0..len).step_by(task_len).map(|start| start..len.min(start + task_len));
+    let tasks = ranges.map(|rows| Mutex::new((first.take(rows.len()), second.take(rows.len()), rows)));
+    let results = input.map(&tasks.collect::<Vec<_>>(), |task| {
+        let (mut first, mut second, mut rows) = std::mem::take(&mut *task.lock());
+        let mut buffer = Vec::new();
+        rows.try_for_each(|row| {
+            work(row as u32, first.take(1).bytes, second.take(1).bytes, &mut buffer);
+            input.progress.advance(0)
+        })
+    });
+    results.map(drop)
 }

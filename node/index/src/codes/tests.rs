@@ -13,7 +13,12 @@ fn build_codes(sample: &Sample, distance: Distance, threads: usize) -> Codes {
 
 fn build_with_seed(sample: &Sample, distance: Distance, seed: u64, threads: usize) -> Codes {
     let params = CodeBuildParams { kind: CodeKind::Product, links: 32, seed };
-    Codes::build(sample.rows(), Duplicates::default(), distance, params, threads, &Progress::new()).unwrap()
+    Codes::build(
+        BuildInput { rows: sample.rows(), distance, threads, progress: &Progress::new() },
+        Duplicates::default(),
+        params,
+    )
+    .unwrap()
 }
 
 #[test]

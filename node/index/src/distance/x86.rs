@@ -14,117 +14,53 @@ use super::{COSINE, DOT, KernelSet, L1, L2, SumKernel};
 
 static AVX512: KernelSet = KernelSet {
     name: "avx512",
-    // SAFETY (all): `families` returns this family only if AVX-512F, AVX-512BW and POPCNT were detected.
-    floats: [
-        SumKernel::new(
-            |a, b| unsafe { floats_avx512::one::<DOT, 16>(a, b) },
-            |q, r| unsafe { floats_avx512::four::<DOT, 16>(q, r) },
-        ),
-        SumKernel::new(
-            |a, b| unsafe { floats_avx512::one::<COSINE, 16>(a, b) },
-            |q, r| unsafe { floats_avx512::four::<COSINE, 16>(q, r) },
-        ),
-        SumKernel::new(
-            |a, b| unsafe { floats_avx512::one::<L2, 16>(a, b) },
-            |q, r| unsafe { floats_avx512::four::<L2, 16>(q, r) },
-        ),
-        SumKernel::new(
-            |a, b| unsafe { floats_avx512::one::<L1, 16>(a, b) },
-            |q, r| unsafe { floats_avx512::four::<L1, 16>(q, r) },
-        ),
-    ],
-    halves: [
-        SumKernel::new(
-            |a, b| unsafe { floats_avx512::one::<DOT, 8>(a, b) },
-            |q, r| unsafe { floats_avx512::four::<DOT, 8>(q, r) },
-        ),
-        SumKernel::new(
-            |a, b| unsafe { floats_avx512::one::<COSINE, 8>(a, b) },
-            |q, r| unsafe { floats_avx512::four::<COSINE, 8>(q, r) },
-        ),
-        SumKernel::new(
-            |a, b| unsafe { floats_avx512::one::<L2, 8>(a, b) },
-            |q, r| unsafe { floats_avx512::four::<L2, 8>(q, r) },
-        ),
-        SumKernel::new(
-            |a, b| unsafe { floats_avx512::one::<L1, 8>(a, b) },
-            |q, r| unsafe { floats_avx512::four::<L1, 8>(q, r) },
-        ),
-    ],
-    bytes: [
-        SumKernel::new(
-            |a, b| unsafe { bytes::one32::<DOT>(a, b) },
-            |q, r| unsafe { bytes::four32::<DOT>(q, r) },
-        ),
-        SumKernel::new(
-            |a, b| unsafe { bytes::one32::<COSINE>(a, b) },
-            |q, r| unsafe { bytes::four32::<COSINE>(q, r) },
-        ),
-        SumKernel::new(
-            |a, b| unsafe { bytes::one32::<L2>(a, b) },
-            |q, r| unsafe { bytes::four32::<L2>(q, r) },
-        ),
-        SumKernel::new(
-            |a, b| unsafe { bytes::one32::<L1>(a, b) },
-            |q, r| unsafe { bytes::four32::<L1>(q, r) },
-        ),
-    ],
-    bits: SumKernel::new(|a, b| unsafe { bits::one(a, b) }, |q, r| unsafe { bits::four(q, r) }),
+    floats: [avx512::<DOT, 16>(), avx512::<COSINE, 16>(), avx512::<L2, 16>(), avx512::<L1, 16>()],
+    halves: [avx512::<DOT, 8>(), avx512::<COSINE, 8>(), avx512::<L2, 8>(), avx512::<L1, 8>()],
+    bytes: [avx512_bytes::<DOT>(), avx512_bytes::<COSINE>(), avx512_bytes::<L2>(), avx512_bytes::<L1>()],
+    bits: BITS,
 };
 
 static AVX2: KernelSet = KernelSet {
     name: "avx2",
-    // SAFETY (all): `families` returns this family only if AVX2, FMA, F16C and POPCNT were detected.
-    floats: [
-        SumKernel::new(
-            |a, b| unsafe { floats_avx2::one::<DOT, 8>(a, b) },
-            |q, r| unsafe { floats_avx2::four::<DOT, 8>(q, r) },
-        ),
-        SumKernel::single(|a, b| unsafe { floats_avx2::one::<COSINE, 8>(a, b) }),
-        SumKernel::new(
-            |a, b| unsafe { floats_avx2::one::<L2, 8>(a, b) },
-            |q, r| unsafe { floats_avx2::four::<L2, 8>(q, r) },
-        ),
-        SumKernel::new(
-            |a, b| unsafe { floats_avx2::one::<L1, 8>(a, b) },
-            |q, r| unsafe { floats_avx2::four::<L1, 8>(q, r) },
-        ),
-    ],
-    halves: [
-        SumKernel::new(
-            |a, b| unsafe { floats_avx2::one::<DOT, 4>(a, b) },
-            |q, r| unsafe { floats_avx2::four::<DOT, 4>(q, r) },
-        ),
-        SumKernel::single(|a, b| unsafe { floats_avx2::one::<COSINE, 4>(a, b) }),
-        SumKernel::new(
-            |a, b| unsafe { floats_avx2::one::<L2, 4>(a, b) },
-            |q, r| unsafe { floats_avx2::four::<L2, 4>(q, r) },
-        ),
-        SumKernel::new(
-            |a, b| unsafe { floats_avx2::one::<L1, 4>(a, b) },
-            |q, r| unsafe { floats_avx2::four::<L1, 4>(q, r) },
-        ),
-    ],
-    bytes: [
-        SumKernel::new(
-            |a, b| unsafe { bytes::one16::<DOT>(a, b) },
-            |q, r| unsafe { bytes::four16::<DOT>(q, r) },
-        ),
-        SumKernel::new(
-            |a, b| unsafe { bytes::one16::<COSINE>(a, b) },
-            |q, r| unsafe { bytes::four16::<COSINE>(q, r) },
-        ),
-        SumKernel::new(
-            |a, b| unsafe { bytes::one16::<L2>(a, b) },
-            |q, r| unsafe { bytes::four16::<L2>(q, r) },
-        ),
-        SumKernel::new(
-            |a, b| unsafe { bytes::one16::<L1>(a, b) },
-            |q, r| unsafe { bytes::four16::<L1>(q, r) },
-        ),
-    ],
-    bits: SumKernel::new(|a, b| unsafe { bits::one(a, b) }, |q, r| unsafe { bits::four(q, r) }),
+    floats: [avx2::<DOT, 8>(), avx2_cosine::<8>(), avx2::<L2, 8>(), avx2::<L1, 8>()],
+    halves: [avx2::<DOT, 4>(), avx2_cosine::<4>(), avx2::<L2, 4>(), avx2::<L1, 4>()],
+    bytes: [avx2_bytes::<DOT>(), avx2_bytes::<COSINE>(), avx2_bytes::<L2>(), avx2_bytes::<L1>()],
+    bits: BITS,
 };
+
+// SAFETY: `families` returns a family only if POPCNT was detected.
+const BITS: SumKernel = SumKernel::new(|a, b| unsafe { bits::one(a, b) }, |q, r| unsafe { bits::four(q, r) });
+
+const fn avx512<const OP: u8, const WORDS: usize>() -> SumKernel {
+    // SAFETY: `families` returns `AVX512` only if AVX-512F was detected.
+    SumKernel::new(
+        |a, b| unsafe { floats_avx512::one::<OP, WORDS>(a, b) },
+        |q, r| unsafe { floats_avx512::four::<OP, WORDS>(q, r) },
+    )
+}
+
+const fn avx512_bytes<const OP: u8>() -> SumKernel {
+    // SAFETY: `families` returns `AVX512` only if AVX-512F and AVX-512BW were detected.
+    SumKernel::new(|a, b| unsafe { bytes::one32::<OP>(a, b) }, |q, r| unsafe { bytes::four32::<OP>(q, r) })
+}
+
+const fn avx2<const OP: u8, const WORDS: usize>() -> SumKernel {
+    // SAFETY: `families` returns `AVX2` only if AVX2, FMA and F16C were detected.
+    SumKernel::new(
+        |a, b| unsafe { floats_avx2::one::<OP, WORDS>(a, b) },
+        |q, r| unsafe { floats_avx2::four::<OP, WORDS>(q, r) },
+    )
+}
+
+const fn avx2_cosine<const WORDS: usize>() -> SumKernel {
+    // SAFETY: `families` returns `AVX2` only if AVX2, FMA and F16C were detected.
+    SumKernel::single(|a, b| unsafe { floats_avx2::one::<COSINE, WORDS>(a, b) })
+}
+
+const fn avx2_bytes<const OP: u8>() -> SumKernel {
+    // SAFETY: `families` returns `AVX2` only if AVX2 was detected.
+    SumKernel::new(|a, b| unsafe { bytes::one16::<OP>(a, b) }, |q, r| unsafe { bytes::four16::<OP>(q, r) })
+}
 
 /// Returns the families that this processor supports, best first.
 pub(super) fn families() -> impl Iterator<Item = &'static KernelSet> {

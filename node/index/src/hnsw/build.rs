@@ -22,7 +22,7 @@ use super::links::LinkSelector;
 use super::metric::{RowMetric, VectorMetric};
 use super::params::HnswBuildParams;
 use super::repair::{self, BottomLayer};
-use super::workers::Workers;
+use crate::BuildInput;
 use crate::codes::{CodeBuildParams, CodeKind};
 use crate::{Cancelled, Codes, Distance, Duplicates, Progress, Rows, duplicates};
 
@@ -37,31 +37,12 @@ const SLOTS_PER_FAR_LINK: usize = 8;
 /// recall was 0.958 with 1 and 0.961 with 3, and the build took 38 % longer.
 const FIRST_SHADOWS_MAX: usize = 2;
 
-/// Builds a graph over `rows` with up to `threads` threads (at least one). In addition to the graph, it needs
-/// about `48 m + 100` bytes per row, and two bytes per value if the distance supports codes.
-///
-/// # Errors
-/// [`Cancelled`] if `progress` was cancelled before the end.
-pub fn build(
-    rows: Rows<'_>,
-    distance: Distance,
-    params: &HnswBuildParams,
-    threads: usize,
-    progress: &Progress,
-) -> Result<Graph, Cancelled> {
-    let duplicate_words = duplicates::find(rows, progress)?;
-    GraphBuilder { rows, distance, duplicate_words: &duplicate_words, params, threads, progress }.build(None)
-}
-
 /// The input of a build.
 pub(crate) struct GraphBuilder<'a> {
-    pub rows: Rows<'a>,
-    pub distance: Distance,
+    pub input: BuildInput<'a>,
     /// The words of the [`Duplicates`] of the rows.
     pub duplicate_words: &'a [u32],
     pub params: &'a HnswBuildParams,
-    pub threads: usize,
-    pub progress: &'a Progress,
 }
 
 /// The links of a vertex, as members of its layer.
@@ -82,17 +63,15 @@ struct LinkCandidates {
 impl GraphBuilder<'_> {
     /// Builds the graph. It creates scalar codes for the build, unless `codes` contains them.
     pub(crate) fn build(&self, codes: Option<&Codes>) -> Result<Graph, Cancelled> {
-        let vectors = VectorMetric::for_links(self.rows, self.distance);
+        let vectors = VectorMetric::for_links(self.input.rows, self.input.distance);
         match codes {
             Some(codes) if codes.kind() == CodeKind::Scalar => {
                 self.build_by(&CodeMetric::new(codes, vectors))
             }
-            _ if self.distance.supports_codes() => {
+            _ if self.input.distance.supports_codes() => {
                 let duplicates = Duplicates::new(self.duplicate_words);
                 let params = CodeBuildParams { kind: CodeKind::Scalar, links: 0, seed: self.params.seed };
-                let codes =
-                    Codes::build(self.rows, duplicates, self.distance, params, self.threads, self.progress)?;
-                self.build_by(&CodeMetric::new(&codes, vectors))
+                self.build_by(&CodeMetric::new(&Codes::build(self.input, duplicates, params)?, vectors))
             }
             _ => self.build_by(&vectors),
         }
@@ -103,9 +82,9 @@ impl GraphBuilder<'_> {
         let duplicates = Duplicates::new(self.duplicate_words);
         let euclidean = metric.euclidean();
         let compares_directions =
-            matches!(self.distance, Distance::Cosine | Distance::Dot) && euclidean.is_none();
+            matches!(self.input.distance, Distance::Cosine | Distance::Dot) && euclidean.is_none();
         let layer_rows = self.layer_rows(duplicates, compares_directions);
-        self.progress.advance((self.rows.len() - layer_rows[0].len()) as u64)?;
+        self.input.progress.advance((self.input.rows.len() - layer_rows[0].len()) as u64)?;
         let mut layers = Vec::new();
         let mut links = Vec::new();
         let mut rows_above: &[u32] = &[];
@@ -113,13 +92,8 @@ impl GraphBuilder<'_> {
             let below: Vec<u32> =
                 rows_above.iter().map(|row| rows.partition_point(|other| other < row) as u32).collect();
             let is_bottom = number == 0;
-            let own_links = self.link_layer(
-                metric,
-                euclidean.as_ref(),
-                rows,
-                is_bottom,
-                &LayerAbove { below: &below, links: &links },
-            )?;
+            let above = LayerAbove { below: &below, links: &links };
+            let own_links = self.link_layer(metric, euclidean.as_ref(), rows, is_bottom, &above)?;
             if !rows_above.is_empty() {
                 // The vertices of layer 0 are numbered by their rows.
                 let below = if is_bottom { rows_above.to_vec() } else { below };
@@ -129,14 +103,10 @@ impl GraphBuilder<'_> {
             links = own_links;
             rows_above = rows;
         }
-        let mut bottom = BottomLayer::new(
-            self.rows.len(),
-            2 * m,
-            &layer_rows[0],
-            links.into_iter().map(|vertex| (vertex.essential, vertex.links)),
-        );
+        let links = links.into_iter().map(|vertex| (vertex.essential, vertex.links));
+        let mut bottom = BottomLayer::new(self.input.rows.len(), 2 * m, &layer_rows[0], links);
         if let Some(entry) = layer_rows.last().and_then(|rows| rows.first()) {
-            repair::make_reachable(&mut bottom, *entry, metric, duplicates, self.progress)?;
+            repair::make_reachable(&mut bottom, *entry, metric, duplicates, self.input.progress)?;
         }
         layers.push(LayerParts { rows: Vec::new(), below: Vec::new(), links: bottom.slots });
         layers.reverse();
@@ -154,8 +124,7 @@ impl GraphBuilder<'_> {
     ) -> Result<Vec<VertexLinks>, Cancelled> {
         let slots = if is_bottom { self.params.links_max() } else { self.params.links() };
         let reserved = slots / SLOTS_PER_RESERVED_LINK;
-        let workers = Workers { threads: self.threads, progress: self.progress };
-        let linker = LayerLinker { metric, rows, params: self.params, slots, is_bottom, workers };
+        let linker = LayerLinker { metric, rows, params: self.params, slots, is_bottom, input: self.input };
         let euclidean_links = match euclidean {
             Some(metric) => {
                 LayerLinker { metric, slots: reserved, is_bottom: false, ..linker }.link(|_, _| {})?
@@ -174,7 +143,7 @@ impl GraphBuilder<'_> {
     /// of rows with equal norms.
     fn layer_rows(&self, duplicates: Duplicates<'_>, compares_directions: bool) -> Vec<Vec<u32>> {
         let mut layers = vec![Vec::new()];
-        for row in (0..self.rows.len() as u32).filter(|row| duplicates.is_first(*row)) {
+        for row in (0..self.input.rows.len() as u32).filter(|row| duplicates.is_first(*row)) {
             let top = top_layer(self.params.seed, row, self.params.links() as u64);
             layers.resize_with(layers.len().max(top + 1), Vec::new);
             layers[..=top].iter_mut().for_each(|rows| rows.push(row));
@@ -182,7 +151,7 @@ impl GraphBuilder<'_> {
         // By the Euclidean distance, a zero vector is nearer to a unit vector than most others are, so it
         // would shadow their links. It gets its only link in the repair. A graph with one layer keeps it,
         // because the entry is then row 0.
-        let has_direction = |row: &u32| self.rows.row(*row).iter().any(|value| *value != 0.0);
+        let has_direction = |row: &u32| self.input.rows.row(*row).iter().any(|value| *value != 0.0);
         if compares_directions && layers.get(1).is_some_and(|rows| rows.iter().any(has_direction)) {
             layers.iter_mut().for_each(|rows| rows.retain(has_direction));
             layers.retain(|rows| !rows.is_empty());
@@ -232,7 +201,7 @@ struct LayerLinker<'a, M> {
     slots: usize,
     /// Whether free slots are filled, and the members count as progress.
     is_bottom: bool,
-    workers: Workers<'a>,
+    input: BuildInput<'a>,
 }
 
 impl<M: RowMetric> LayerLinker<'_, M> {
@@ -241,7 +210,7 @@ impl<M: RowMetric> LayerLinker<'_, M> {
     fn link(&self, add_reserved: impl Fn(u32, &mut Vec<u32>) + Sync) -> Result<Vec<VertexLinks>, Cancelled> {
         let candidates = self.candidates()?;
         let members: Vec<u32> = (0..self.rows.len() as u32).collect();
-        self.workers.map_chunks(&members, |members| {
+        self.input.map_chunks(&members, |members| {
             let mut selector = LinkSelector::new(self.metric, self.rows);
             let mut sorted = Vec::new();
             let mut reserved = Vec::new();
@@ -261,20 +230,14 @@ impl<M: RowMetric> LayerLinker<'_, M> {
 
     /// Returns the candidates of each member.
     fn candidates(&self) -> Result<Vec<LinkCandidates>, Cancelled> {
-        let workers = self.workers;
         let leader_metric = &self.metric.for_cells();
-        let options = CellOptions {
-            leader_metric,
-            comparisons: self.params.comparisons(),
-            seed: self.params.seed,
-            workers,
-        };
+        let options = CellOptions { leader_metric, params: self.params, input: self.input };
         let cells = Cells::new(self.metric, self.rows, &options)?;
         let members = cells.members(self.rows);
-        let selections = workers.map_chunks(&members, |members| {
+        let selections = self.input.map_chunks(&members, |members| {
             let queries: Vec<CellQuery> = members.iter().map(|(_, query)| *query).collect();
             let neighbourhoods =
-                cells.neighbourhoods(&queries, self.params.candidates(), workers.progress)?;
+                cells.neighbourhoods(&queries, self.params.candidates(), self.input.progress)?;
             let mut selector = LinkSelector::new(self.metric, self.rows);
             let selections =
                 members.iter().zip(neighbourhoods).map(|((member, _), Neighbourhood { near, mut far })| {
@@ -289,7 +252,7 @@ impl<M: RowMetric> LayerLinker<'_, M> {
                     }
                 });
             let selections = selections.collect();
-            workers.progress.advance(if self.is_bottom { members.len() as u64 } else { 0 })?;
+            self.input.progress.advance(if self.is_bottom { members.len() as u64 } else { 0 })?;
             Ok(selections)
         })?;
         drop(cells);

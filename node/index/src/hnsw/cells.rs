@@ -11,7 +11,8 @@
 
 use super::layer::NONE;
 use super::metric::RowMetric;
-use super::workers::Workers;
+use super::params::HnswBuildParams;
+use crate::BuildInput;
 use crate::distance::vectorized::vectorized;
 use crate::neighbor::{from_ordered, to_ordered};
 use crate::rotation::next;
@@ -83,35 +84,34 @@ pub(super) struct Cells<'a, M: RowMetric> {
 pub(super) struct CellOptions<'a, M> {
     /// The metric that finds near leaders.
     pub(super) leader_metric: &'a M,
-    /// Number of members that a row is compared with.
-    pub(super) comparisons: usize,
-    pub(super) seed: u64,
-    pub(super) workers: Workers<'a>,
+    pub(super) params: &'a HnswBuildParams,
+    pub(super) input: BuildInput<'a>,
 }
 
 impl<'a, M: RowMetric> Cells<'a, M> {
     /// Divides the rows into cells.
     pub(super) fn new(metric: &'a M, rows: &[u32], options: &CellOptions<'a, M>) -> Result<Self, Cancelled> {
-        let CellOptions { leader_metric, comparisons, seed, workers } = *options;
+        let CellOptions { leader_metric, params, input } = *options;
+        let comparisons = params.comparisons();
         let mut leaders = None;
         let members: Vec<Vec<u32>> = if rows.len() <= CELL_ROWS_MAX {
             let all: Vec<u32> = (0..rows.len() as u32).collect();
             all.chunks(CELL_ROWS).map(<[u32]>::to_vec).collect()
         } else {
-            let mut state = seed;
+            let mut state = params.seed;
             let sample: Vec<u32> =
                 rows.chunks(CELL_ROWS).map(|rows| rows[next(&mut state) as usize % rows.len()]).collect();
             let leaders = leaders.insert(Box::new(Cells::new(leader_metric, &sample, options)?));
-            let choices = workers.map_chunks(rows, |rows| {
+            let choices = input.map_chunks(rows, |rows| {
                 let queries: Vec<CellQuery> =
                     rows.iter().map(|row| CellQuery { row: *row, home: NONE }).collect();
-                let nearest = leaders.nearest(&queries, CHOICES, workers.progress)?;
+                let nearest = leaders.nearest(&queries, CHOICES, input.progress)?;
                 Ok(nearest.iter().map(|nearest| first_choices(nearest)).collect())
             })?;
             assign(&choices, sample.len())
         };
         let leaders = leaders.filter(|_| rows.len() > comparisons);
-        let cells = workers.map_chunks(&members, |chunk| {
+        let cells = input.map_chunks(&members, |chunk| {
             let cells = chunk.iter().map(|members| Cell {
                 block: metric.block(members.iter().map(|member| rows[*member as usize]).collect()),
                 members: members.clone(),

@@ -97,12 +97,7 @@ impl RowMetric for VectorMetric<'_> {
     }
 
     fn for_cells(&self) -> Self {
-        let distance = match self.distance {
-            Distance::Dot => Distance::UnnormalizedCosine,
-            Distance::Half(PackedMetric::Dot) => Distance::Half(PackedMetric::Angle),
-            Distance::Byte(PackedMetric::Dot) => Distance::Byte(PackedMetric::Angle),
-            other => other,
-        };
+        let distance = self.distance.by_direction();
         VectorMetric { rows: self.rows, distance, kernel: distance.kernel() }
     }
 

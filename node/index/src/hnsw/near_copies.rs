@@ -52,12 +52,7 @@ fn has_tight_cluster(query: &VectorQuery<'_>, found: &[(u32, u32)]) -> bool {
         return false;
     }
     // The dot product has no zero point, so angles replace it.
-    let distance = match query.distance {
-        Distance::Dot => Distance::UnnormalizedCosine,
-        Distance::Half(PackedMetric::Dot) => Distance::Half(PackedMetric::Angle),
-        Distance::Byte(PackedMetric::Dot) => Distance::Byte(PackedMetric::Angle),
-        distance => distance,
-    };
+    let distance = query.distance.by_direction();
     let second_half = &found[found.len() / 2..];
     let groups = second_half.windows(1 + CLUSTER_RATIOS_MAX.len());
     let groups =
@@ -112,7 +107,8 @@ mod tests {
         for quantization in [Quantization::None, Quantization::Scalar] {
             let params = GraphBuildParams { quantization, ..GraphBuildParams::default() };
             let index =
-                QuantizedGraph::build(rows, Distance::Euclidean, &params, 1, &Progress::new()).unwrap();
+                QuantizedGraph::build(BuildInput::new(rows, Distance::Euclidean, &Progress::new()), &params)
+                    .unwrap();
             let mut hits = 0;
             for row in (0..400).filter(|row| !accepted.contains(*row)) {
                 let query = VectorQuery::new(rows, Distance::Euclidean, rows.row(row))
@@ -137,7 +133,8 @@ mod tests {
         let distance = Distance::Euclidean;
         for quantization in [Quantization::None, Quantization::Scalar, Quantization::Product] {
             let params = GraphBuildParams { quantization, ..GraphBuildParams::default() };
-            let index = QuantizedGraph::build(rows, distance, &params, 1, &Progress::new()).unwrap();
+            let index =
+                QuantizedGraph::build(BuildInput::new(rows, distance, &Progress::new()), &params).unwrap();
             let finds_copy = |row: &u32| {
                 let query = VectorQuery::new(rows, distance, rows.row(*row));
                 is_copy[index.search(&query, 1, 12, &mut Stats::default())[0].row as usize]

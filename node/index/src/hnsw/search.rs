@@ -24,13 +24,8 @@ impl Graph {
     /// accepted vectors and no nearer vertex remains. It returns fewer than `k` rows only if the filter
     /// accepts fewer vectors, or if `rows` is not the block that the graph was built over: the search skips
     /// missing rows.
-    pub fn search_vectors(
-        &self,
-        query: &VectorQuery<'_>,
-        k: usize,
-        ef: usize,
-        stats: &mut Stats,
-    ) -> Vec<Neighbor> {
+    pub(super) fn search_vectors(&self, search: &IndexSearch<'_>, stats: &mut Stats) -> Vec<Neighbor> {
+        let IndexSearch { ref query, k, effort: Effort { width: ef, .. } } = *search;
         let VectorQuery { rows, distance, vector, filter } = *query;
         let mut probe = Probe::new(rows, distance, vector);
         let found = self.search_candidates(&mut probe, rows.len(), self.beam_size(k, ef), filter, stats);
@@ -45,34 +40,31 @@ impl Graph {
     /// Like [`Graph::search_vectors`], but uses quantized codes, and then re-ranks the best candidates with
     /// the full vectors. If the codes are too coarse near this query, it repeats the search with the full
     /// vectors.
-    pub fn search_codes(
+    pub(crate) fn search_codes(
         &self,
-        query: &VectorQuery<'_>,
+        search: &IndexSearch<'_>,
         codes: &Codes,
-        k: usize,
-        effort: Effort,
         stats: &mut Stats,
     ) -> Vec<Neighbor> {
-        let VectorQuery { rows, vector, filter, .. } = *query;
+        let VectorQuery { rows, vector, filter, .. } = search.query;
         let len = rows.len().min(codes.len());
-        let size = self.beam_size(k, effort.width);
-        let search = IndexSearch { query: *query, k, effort };
+        let size = self.beam_size(search.k, search.effort.width);
         match codes.kind() {
             CodeKind::Scalar => {
                 let scalar_query = codes.scalar_query(vector);
                 let mut probe = ScalarProbe::new(codes, &scalar_query, size.width);
                 let found = self.search_candidates(&mut probe, len, size, filter, stats);
                 stats.distances += probe.distances;
-                self.rerank(&search, codes, &probe, &found, stats)
+                self.rerank(search, codes, &probe, &found, stats)
             }
             // Sketches alone are too coarse to navigate a graph.
-            CodeKind::Binary => self.search_vectors(query, k, effort.width, stats),
+            CodeKind::Binary => self.search_vectors(search, stats),
             CodeKind::Product => {
                 let tables = codes.product_query(vector);
                 let mut probe = ProductProbe::new(&tables);
                 let found = self.search_candidates(&mut probe, len, size, filter, stats);
                 stats.distances += probe.distances;
-                self.rerank(&search, codes, &probe, &found, stats)
+                self.rerank(search, codes, &probe, &found, stats)
             }
         }
     }
@@ -101,7 +93,7 @@ impl Graph {
         let may_fall_back = rerank_count.is_none();
         let has_scalar_codes = codes.kind() == CodeKind::Scalar;
         if may_fall_back && has_scalar_codes && coarse_codes::errors_hide_order(probe, found, k) {
-            return self.search_vectors(query, k, effort.width, stats);
+            return self.search_vectors(search, stats);
         }
         let is_checked = may_fall_back && !has_scalar_codes && coarse_codes::can_check_ranks(found, k);
         let scan = CodeScan { k: if is_checked { k.max(coarse_codes::CHECKED_ROWS_MIN) } else { k }, ..scan };
@@ -111,7 +103,7 @@ impl Graph {
         }
         let mut nearest = scan.rerank(shortlist, stats);
         if is_checked && coarse_codes::ranks_are_random(found, &nearest) {
-            return self.search_vectors(query, k, effort.width, stats);
+            return self.search_vectors(search, stats);
         }
         nearest.truncate(k);
         nearest
@@ -242,16 +234,10 @@ fn search_filtered<M: QueryDistance>(
         }
         let beam = if worst == u64::MAX { f32::INFINITY } else { from_ordered((worst >> 32) as u32) };
         let Scratch { expanding, visited, fresh, .. } = scratch;
-        probe.expand(
-            layer,
-            expanding,
-            Bounds { result: results.bound(), beam },
-            visited,
-            fresh,
-            |row, distance| {
-                add(row, distance, &mut candidates, &mut accepted, &mut results);
-            },
-        );
+        let bounds = Bounds { result: results.bound(), beam };
+        probe.expand(layer, expanding, bounds, visited, fresh, |row, distance| {
+            add(row, distance, &mut candidates, &mut accepted, &mut results);
+        });
     }
     let mut sorted = accepted.into_sorted_vec();
     let found = sorted.iter().map(|key| (*key as u32, (key >> 32) as u32)).collect();

@@ -53,7 +53,9 @@ fn assert_recall(quantization: Quantization, distance: Distance, change: Change)
     // With this effort, the build divides the rows into cells.
     let graph = hnsw::HnswBuildParams { m: 8, ef_construction: 32, seed: 1 };
     let params = GraphBuildParams { graph, quantization };
-    let index = AnyIndex::Graph(QuantizedGraph::build(rows, distance, &params, 1, &Progress::new()).unwrap());
+    let index = AnyIndex::Graph(
+        QuantizedGraph::build(BuildInput::new(rows, distance, &Progress::new()), &params).unwrap(),
+    );
     let packed = index.pack(&Bitset::full(ROWS)).unwrap();
     let mut hits = [0; 3];
     let stats = &mut Stats::default();
@@ -121,7 +123,8 @@ fn short_query_for_dot_product_reads_as_few_vectors_as_long_one() {
     let rows = Rows::new(rows, DIMS).unwrap();
     let params = CodeBuildParams { kind: CodeKind::Scalar, links: 0, seed: 1 };
     let duplicates = Duplicates::default();
-    let codes = &Codes::build(rows, duplicates, Distance::Dot, params, 1, &Progress::new()).unwrap();
+    let codes =
+        &Codes::build(BuildInput::new(rows, Distance::Dot, &Progress::new()), duplicates, params).unwrap();
     for factor in [1e-6, 1.0, 1e6] {
         let mut vector = queries[..DIMS].to_vec();
         scale(&mut vector, factor);

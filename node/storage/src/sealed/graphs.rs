@@ -1,6 +1,7 @@
 //! Builds the graphs of sealed segments.
 
 use flotilla_env::fs;
+use flotilla_index::BuildInput;
 use flotilla_index::{AnyIndex, Progress, VectorIndex as _};
 use flotilla_model::schema::VectorForm;
 
@@ -37,9 +38,9 @@ impl SealedSegment {
         let (Some(column), Some(params)) = (self.column(ordinal), shape.index_params(scale)) else {
             return Err(Fault::damaged(dir.join(HEADER), 0, format!("vector {ordinal} cannot have a graph")));
         };
-        let mut graph = AnyIndex::build(column.rows, column.distance, &params, threads, progress)
-            .map_err(|_| Fault::Cancelled)?;
-        graph.calibrate(column.rows, column.distance, threads, progress).map_err(|_| Fault::Cancelled)?;
+        let input = BuildInput { rows: column.rows, distance: column.distance, threads, progress };
+        let mut graph = AnyIndex::build(input, &params).map_err(|_| Fault::Cancelled)?;
+        graph.calibrate(input).map_err(|_| Fault::Cancelled)?;
         let name = graph_name(ordinal);
         let staged = format!("{}.new", graph_name(ordinal));
         let result = FileWriter::create(dir, &staged).and_then(|mut file| {

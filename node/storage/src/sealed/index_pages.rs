@@ -28,7 +28,7 @@ pub(super) struct IndexPages {
 
 impl IndexPages {
     pub fn new(file: SegmentFile) -> IndexPages {
-        let requested = (0..map.len().div_ceil(64 * PAGE_BYTES)).map(|_| AtomicU64::new(0)).collect();
+        let requested = (0..file.len().div_ceil(64 * PAGE_BYTES)).map(|_| AtomicU64::new(0)).collect();
         IndexPages { file, requested, cleared_at: Mutex::new(clock::now()) }
     }
 

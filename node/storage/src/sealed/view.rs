@@ -136,7 +136,8 @@ impl SealedView {
             Method::Exact => return None,
             Method::Graph { ef: width } => graph.search(&query, limit, Effort { width, rerank_count }, stats),
             Method::Clusters { ef: width, distance_max } => {
-                graph.search_within(&query, limit, Effort { width, rerank_count }, distance_max, stats)
+                let search = IndexSearch { query, k: limit, effort: Effort { width, rerank_count } };
+                graph.search_within(&search, distance_max, stats)
             }
             Method::Codes => {
                 // Row numbers equal slot numbers if there is no map.
@@ -207,8 +208,8 @@ impl SealedView {
         let mut gains: FxHashMap<u32, (f32, u32)> = FxHashMap::default();
         for index in (0..query.len() as u32).take_while(|_| !cancellation::is_requested()) {
             let vector = query.row(index);
-            let vector_query = VectorQuery::new(column.rows, column.distance, vector).with_filter(row_filter);
-            let neighbors = graph.search_distinct(&vector_query, ef, ef, stats);
+            let query = VectorQuery::new(column.rows, column.distance, vector).with_filter(row_filter);
+            let neighbors = graph.search_distinct(&IndexSearch { query, k: ef, effort: ef.into() }, stats);
             let Some(furthest) = neighbors.last().map(|neighbor| neighbor.distance) else { continue };
             for neighbor in neighbors {
                 let rows = graph.duplicates().rows(neighbor.row).filter(|row| row_filter.contains(*row));

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
+use flotilla_index::BuildInput;
 use flotilla_index::{Graph, Rows, VectorIndex};
 use flotilla_model::schema::{Distance, Hnsw, IndexKind, VectorSpec};
 
@@ -130,11 +131,13 @@ fn manual_import() {
     let params = flotilla_index::hnsw::HnswBuildParams::default();
     let began = Instant::now();
     Graph::build(
-        Rows::new(&data, DIMS).unwrap(),
-        flotilla_index::Distance::Cosine,
+        BuildInput {
+            rows: Rows::new(&data, DIMS).unwrap(),
+            distance: flotilla_index::Distance::Cosine,
+            threads: options.index_threads,
+            progress: &Progress::new(),
+        },
         &params,
-        options.index_threads,
-        &Progress::new(),
     )
     .unwrap();
     println!("one graph over all: {:.1} s", began.elapsed().as_secs_f32());
