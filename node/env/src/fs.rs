@@ -355,6 +355,35 @@ pub fn remove_dir_all(path: &Path) -> io::Result<()> {
     real::remove_dir_all(path).map_err(|error| with_path(path, error))
 }
 
+/// Like [`remove_dir_all`], but succeeds if the folder does not exist.
+pub fn remove_dir_if_exists(path: &Path) -> io::Result<()> {
+    if exists(path)? { remove_dir_all(path) } else { Ok(()) }
+}
+
+/// The content of a folder at all levels, as relative paths with `/` between their parts.
+#[derive(Debug)]
+pub struct FolderTree {
+    /// In ascending order.
+    pub files: Vec<String>,
+    /// Each folder precedes its subfolders. The first one is the empty path of the root.
+    pub folders: Vec<String>,
+}
+
+/// Lists everything below `root`.
+pub fn read_tree(root: &Path) -> io::Result<FolderTree> {
+    let mut tree = FolderTree { files: Vec::new(), folders: Vec::new() };
+    let mut pending = vec![String::new()];
+    while let Some(folder) = pending.pop() {
+        for name in read_dir(&root.join(&folder))? {
+            let path = if folder.is_empty() { name } else { format!("{folder}/{name}") };
+            if is_dir(&root.join(&path))? { pending.push(path) } else { tree.files.push(path) }
+        }
+        tree.folders.push(folder);
+    }
+    tree.files.sort();
+    Ok(tree)
+}
+
 /// Whether the error reports a full disk or an exhausted quota.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)

@@ -140,7 +140,7 @@ fn count_rows(
     }
     let mut partials = Vec::with_capacity(collectors.len());
     for collector in collectors {
-        partials.extend(collector.into_partials(&readers)?);
+        partials.extend(collector.into_partials(&readers, 1)?);
     }
     Ok(PartialResult { records, aggregations: partials })
 }

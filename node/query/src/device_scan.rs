@@ -97,14 +97,11 @@ impl DeviceScan<'_> {
         if !is_faster(device, segment, rounds[0].round.search, &inputs) {
             return Ok(rounds);
         }
-        let requests = rounds.iter().zip(&matches).map(|(running, rows)| NearestQuery {
-            vector: running.round.search.column_name(),
-            query: &running.query,
-            limit: running.round.limit.saturating_add(TIES_CHECKED),
-            method: Method::Exact,
-            rerank_count: None,
-            rows: rows.as_ref(),
-            sums_squares: false,
+        let requests = rounds.iter().zip(&matches).map(|(running, rows)| {
+            let RunningRound { round, query, .. } = &**running;
+            let limit = round.limit.saturating_add(TIES_CHECKED);
+            let request = NearestQuery::new(round.search.column_name(), query, limit, Method::Exact);
+            NearestQuery { rows: rows.as_ref(), ..request }
         });
         let mut results = segment.scan_on(device, &requests.collect::<Vec<_>>()).into_iter();
         let mut unanswered = Vec::new();

@@ -100,15 +100,7 @@ pub(super) fn graph_request<'a>(
     let SegmentPlan::Graph { ef } = is_plain.then(|| choose(&input))? else { return None };
     let vector = round.search.column_name();
     let rerank_count = rerank_count(round).filter(|_| input.has_codes);
-    Some(NearestQuery {
-        vector,
-        query,
-        limit: round.limit,
-        method: Method::Graph { ef },
-        rerank_count,
-        rows: None,
-        sums_squares: false,
-    })
+    Some(NearestQuery { rerank_count, ..NearestQuery::new(vector, query, round.limit, Method::Graph { ef }) })
 }
 
 /// Returns the input of the plan for a segment in which the filter accepts every live row.
@@ -291,16 +283,8 @@ impl SegmentSearch<'_> {
 
     /// Returns how many of the [`PROBE_ROWS`] nearest rows, searched without the filter, pass it.
     fn probe(&mut self) -> Result<usize, Fault> {
-        let method = Method::Graph { ef: PROBE_ROWS };
-        let nearest = NearestQuery {
-            vector: self.vector,
-            query: self.query,
-            limit: PROBE_ROWS,
-            method,
-            rerank_count: None,
-            rows: None,
-            sums_squares: false,
-        };
+        let nearest =
+            NearestQuery::new(self.vector, self.query, PROBE_ROWS, Method::Graph { ef: PROBE_ROWS });
         let found = self.segment.nearest(&nearest, &mut self.stats)?;
         Ok(found.iter().filter(|neighbor| self.rows.is_none_or(|rows| rows.contains(neighbor.row))).count())
     }

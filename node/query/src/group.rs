@@ -34,7 +34,7 @@ const ROWS_PER_ROUND: (usize, usize) = (64, 10_000);
 const OPEN_ROUNDS_MAX: u64 = 2;
 /// Factor by which the number of rows grows from round to round.
 const GROWTH: usize = 4;
-const ROUNDS_MAX: u64 = 64;
+pub(super) const ROUNDS_MAX: u64 = 64;
 
 /// Parameters of a grouped search. The maximum number of groups is the limit of the search.
 #[derive(Clone, Debug, PartialEq)]
@@ -67,21 +67,7 @@ enum Stage {
     Done,
 }
 
-/// Returns the nearest groups of the view.
-///
-/// # Errors
-/// See [`search`](super::search).
-pub(super) fn search_groups(
-    segments: &[&dyn SegmentView],
-    spec: &CollectionSpec,
-    search: &PartitionSearch,
-    grouping: &Grouping,
-    cancelled: &dyn Fn() -> bool,
-) -> Result<SearchResult, Fault> {
-    search_groups_within(ROUNDS_MAX, segments, spec, search, grouping, cancelled)
-}
-
-/// Like [`search_groups`], with at most `rounds_max` rounds.
+/// Returns the nearest groups of the view, after at most `rounds_max` rounds.
 pub(super) fn search_groups_within(
     rounds_max: u64,
     segments: &[&dyn SegmentView],

@@ -14,6 +14,7 @@ use flotilla_model::ids::LogIndex;
 use flotilla_model::key_set::KeySet;
 use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Payload, Vector};
+use flotilla_storage::RowsByKey;
 use flotilla_storage::payload_reader::FieldCallback;
 use flotilla_storage::{
     Fault, FieldColumn, FilterMatches, NearestQuery, PrefetchPart, SegmentView, SparseIndex, SparseStats,
@@ -243,10 +244,7 @@ impl SegmentView for MaskedSegment<'_> {
         self.segment.add_sparse_stats(vector, rows.or(Some(&self.shown)), stats)
     }
 
-    fn by_key<'a>(
-        &'a self,
-        after: Option<&Key>,
-    ) -> Box<dyn Iterator<Item = Result<(Key, u32), Fault>> + Send + 'a> {
+    fn by_key(&self, after: Option<&Key>) -> RowsByKey<'_> {
         let keys = self.segment.by_key(after);
         Box::new(keys.filter(|item| item.as_ref().map_or(true, |(_, row)| self.shown.contains(*row))))
     }

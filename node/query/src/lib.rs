@@ -288,7 +288,7 @@ pub fn search(
         return self::search(segments, spec, &weighted, cancelled);
     }
     if let Some(grouping) = &search.grouping {
-        return group::search_groups(segments, spec, search, grouping, cancelled);
+        return group::search_groups_within(group::ROUNDS_MAX, segments, spec, search, grouping, cancelled);
     }
     let filter = search.filter.as_ref().map(|filter| RoundFilter::new(filter, segments.len()));
     let (hits, plan) = run_round(segments, spec, SearchRound::new(search, filter.as_ref()), cancelled)?;

@@ -10,6 +10,7 @@ use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::record::{Key, Payload, Vector};
 use flotilla_model::schema::Distance;
+use flotilla_storage::RowsByKey;
 use flotilla_storage::row::encode_payload;
 use flotilla_storage::{
     Fault, FilterMatches, Method, NearestQuery, SegmentView, SparseStats, StoredRow, TextField, WordIndexPart,
@@ -139,10 +140,7 @@ impl SegmentView for NaiveSegment {
         self.is_indexed
     }
 
-    fn by_key<'a>(
-        &'a self,
-        after: Option<&Key>,
-    ) -> Box<dyn Iterator<Item = Result<(Key, u32), Fault>> + Send + 'a> {
+    fn by_key(&self, after: Option<&Key>) -> RowsByKey<'_> {
         let is_next = |key: &Key| after.is_none_or(|after| key > after);
         let rows = self.live_rows().filter(|(_, row)| is_next(&row.key));
         let sorted: BTreeMap<Key, u32> = rows.map(|(number, row)| (row.key.clone(), number)).collect();

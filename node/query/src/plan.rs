@@ -88,14 +88,8 @@ impl SegmentPlan {
     /// Returns the effort of a search in a vector index.
     pub(super) fn ef(self) -> Option<usize> {
         match self {
-            SegmentPlan::Graph { ef } | SegmentPlan::FilteredGraph { ef } | SegmentPlan::Clusters { ef } => {
-                Some(ef)
-            }
-            SegmentPlan::Exact
-            | SegmentPlan::Gpu
-            | SegmentPlan::Codes
-            | SegmentPlan::Postings
-            | SegmentPlan::Texts => None,
+            Self::Graph { ef } | Self::FilteredGraph { ef } | Self::Clusters { ef } => Some(ef),
+            Self::Exact | Self::Gpu | Self::Codes | Self::Postings | Self::Texts => None,
         }
     }
 

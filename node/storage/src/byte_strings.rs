@@ -31,14 +31,8 @@ impl ByteStrings {
     /// Returns one of the byte strings; empty after the last one.
     pub fn get(&self, position: u32) -> &[u8] {
         let position = position as usize;
-        let start = match position.checked_sub(1) {
-            Some(before) => self.ends.get(before).copied(),
-            None => Some(0),
-        };
-        match (start, self.ends.get(position)) {
-            (Some(start), Some(end)) => self.bytes.get(start..*end).unwrap_or_default(),
-            _ => &[],
-        }
+        let Some(end) = self.ends.get(position) else { return &[] };
+        &self.bytes[self.ends[..position].last().map_or(0, |start| *start)..*end]
     }
 
     pub fn len(&self) -> usize {

@@ -120,19 +120,18 @@ impl<'a> VectorColumn<'a> {
         self.ends.map_or(self.rows.len(), <[u32]>::len)
     }
 
+    /// Returns the list of each slot; `None` if each slot is one row.
+    pub fn lists(&self) -> Option<RowLists<'a>> {
+        self.ends.map(|ends| RowLists::from_checked(self.rows, ends))
+    }
+
     pub fn words(&self, slot: u32) -> &'a [f32] {
-        match self.ends {
-            Some(ends) => RowLists::from_checked(self.rows, ends).words(slot),
-            None => self.rows.row(slot),
-        }
+        self.lists().map_or_else(|| self.rows.row(slot), |lists| lists.words(slot))
     }
 
     /// Returns the position of a slot's words among those of all slots.
     pub fn word_range(&self, slot: u32) -> Range<usize> {
-        let (start, end) = match self.ends {
-            Some(ends) => RowLists::from_checked(self.rows, ends).bounds(slot),
-            None => (slot, slot + 1),
-        };
+        let (start, end) = self.lists().map_or((slot, slot + 1), |lists| lists.bounds(slot));
         start as usize * self.rows.dims()..end as usize * self.rows.dims()
     }
 
@@ -176,39 +175,22 @@ impl<'a> VectorColumn<'a> {
         stats: &mut Stats,
     ) {
         let mut nearest = TopK::new(top.k());
-        if let Some(ends) = self.ends {
-            self.scan_lists(
-                RowLists::from_checked(self.rows, ends),
-                request,
-                visibility,
-                &mut nearest,
-                stats,
-            );
-            nearest.into_sorted().into_iter().for_each(|neighbor| {
-                top.push(self.in_segment(neighbor, visibility.base));
-            });
-            return;
+        if let Some(lists) = self.lists() {
+            self.scan_lists(lists, request, visibility, &mut nearest, stats);
+        } else {
+            let RowVisibility { deleted_at, at, rows, base } = *visibility;
+            let slots = self.slot_rows.map(|map| visibility.slots(map));
+            let (filter, base_row, output) = match (&slots, rows) {
+                (Some(slots), _) => (RowFilter::Bits(slots), 0, &mut nearest),
+                // These are already rows of the segment, so they need no conversion.
+                (None, Some(rows)) => (RowFilter::Bits(rows), base, &mut *top),
+                (None, None) => (RowFilter::Live { deleted_at, at }, 0, &mut nearest),
+            };
+            let query = VectorQuery::new(self.rows, self.distance, request.query).with_filter(filter);
+            let scanned = query.scan_until(base_row, output, cancellation::is_requested);
+            stats.visited += scanned;
+            stats.distances += scanned;
         }
-        let query = VectorQuery::new(self.rows, self.distance, request.query);
-        let scanned = match (self.slot_rows, visibility.rows) {
-            (Some(map), _) => query.with_filter(RowFilter::Bits(&visibility.slots(map))).scan_until(
-                0,
-                &mut nearest,
-                cancellation::is_requested,
-            ),
-            // These are already rows of the segment, so they need no conversion.
-            (None, Some(rows)) => query.with_filter(RowFilter::Bits(rows)).scan_until(
-                visibility.base,
-                top,
-                cancellation::is_requested,
-            ),
-            (None, None) => {
-                let live = RowFilter::Live { deleted_at: visibility.deleted_at, at: visibility.at };
-                query.with_filter(live).scan_until(0, &mut nearest, cancellation::is_requested)
-            }
-        };
-        stats.visited += scanned;
-        stats.distances += scanned;
         for neighbor in nearest.into_sorted() {
             top.push(self.in_segment(neighbor, visibility.base));
         }
@@ -232,18 +214,14 @@ impl<'a> VectorColumn<'a> {
         top: &mut TopK,
         stats: &mut Stats,
     ) {
-        let accepted = (0..self.len() as u32).filter(|slot| visibility.accepts(self.row_of(*slot)));
+        let accepted = self.accepted_slots(visibility);
         let NearestQuery { query, rerank_count, .. } = *request;
         let vector_query = VectorQuery::new(self.rows, self.distance, query);
         let found =
             self.has_codes().then(|| self.codes.scan(&vector_query, accepted, top.k(), rerank_count, stats));
-        match found.flatten() {
-            Some(found) => {
-                for neighbor in found {
-                    top.push(self.in_segment(neighbor, visibility.base));
-                }
-            }
-            None => self.scan(request, visibility, top, stats),
+        let Some(found) = found.flatten() else { return self.scan(request, visibility, top, stats) };
+        for neighbor in found {
+            top.push(self.in_segment(neighbor, visibility.base));
         }
     }
 
@@ -261,20 +239,11 @@ impl<'a> VectorColumn<'a> {
         sums_squares: bool,
         stats: &mut Stats,
     ) -> f32 {
-        if sums_squares {
-            // The Euclidean kernels return squares.
-            return lists
-                .late_interaction(slot, self.distance, query, |square| -square, stats)
-                .max(0.0)
-                .sqrt();
-        }
-        lists.late_interaction(
-            slot,
-            self.distance,
-            query,
-            |distance| self.shape.spec.distance.score(distance),
-            stats,
-        )
+        // The Euclidean kernels return squares.
+        let metric = self.shape.spec.distance;
+        let similarity = |distance: f32| if sums_squares { -distance } else { metric.score(distance) };
+        let sum = lists.late_interaction(slot, self.distance, query, similarity, stats);
+        if sums_squares { sum.max(0.0).sqrt() } else { sum }
     }
 
     fn scan_lists(

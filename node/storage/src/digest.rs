@@ -104,14 +104,7 @@ pub struct DeepDigestScan {
 impl DeepDigestScan {
     /// Starts at the first row of the view.
     pub fn new(view: View) -> DeepDigestScan {
-        DeepDigestScan {
-            view,
-            segment: 0,
-            row: 0,
-            rows_read: 0,
-            rolling: Digest::default(),
-            digest: Digest::default(),
-        }
+        DeepDigestScan { view, segment: 0, row: 0, rows_read: 0, rolling: Digest(0), digest: Digest(0) }
     }
 
     /// Reads about `bytes` more bytes. Returns the digest after the last row, else `None`.

@@ -16,16 +16,15 @@ use crate::cancellation;
 
 /// Indexes that evaluate a condition on one field without reading each row.
 pub(super) trait FilterIndex {
-    type Error;
     fn rows(&self) -> usize;
     /// Evaluates the condition as far as the indexes can.
-    fn evaluate(&self, leaf: &FieldCondition) -> Result<PartialMatch, Self::Error>;
+    fn evaluate(&self, leaf: &FieldCondition) -> Result<PartialMatch, Fault>;
     /// Estimates the number of rows in which the condition may hold, which is the cost of finding all of
     /// them.
-    fn cost(&self, leaf: &FieldCondition) -> Result<u64, Self::Error>;
+    fn cost(&self, leaf: &FieldCondition) -> Result<u64, Fault>;
     /// Same as [`FilterIndex::evaluate`], but looks up only these rows, which is faster if they are few.
     /// Returns `None` if the indexes cannot look up single rows.
-    fn evaluate_among(&self, _: &FieldCondition, _: &Bitset) -> Result<Option<PartialMatch>, Self::Error> {
+    fn evaluate_among(&self, _: &FieldCondition, _: &Bitset) -> Result<Option<PartialMatch>, Fault> {
         Ok(None)
     }
     /// Returns the rows in which the selector selects all values of the leaf's field, if an index contains
@@ -127,10 +126,10 @@ pub(super) fn is_few(count: u64, rows: usize) -> bool {
 }
 
 /// Sorts the parts of a conjunction by cost, the cheapest first.
-fn cheapest_first<'a, 'b, I: FilterIndex>(
+fn cheapest_first<'a, 'b>(
     parts: &'b [FilterNode<'a>],
-    indexes: &I,
-) -> Result<Vec<&'b FilterNode<'a>>, I::Error> {
+    indexes: &dyn FilterIndex,
+) -> Result<Vec<&'b FilterNode<'a>>, Fault> {
     let mut costs = Vec::with_capacity(parts.len());
     for part in parts {
         let cost = match part {
@@ -203,10 +202,8 @@ impl SharedLookups<'_> {
 impl<'a> FilterNode<'a> {
     /// Looks up the keys and vectors of `filter`.
     pub(super) fn of(filter: &'a CompiledFilter, lookup: RowLookup<'_>) -> Result<FilterNode<'a>, Fault> {
-        FilterNode::convert(
-            filter,
-            &mut SharedLookups { lookup, rows_by_vector: BTreeMap::new(), key_hashes: None },
-        )
+        let mut shared = SharedLookups { lookup, rows_by_vector: BTreeMap::new(), key_hashes: None };
+        FilterNode::convert(filter, &mut shared)
     }
 
     fn convert(filter: &'a CompiledFilter, shared: &mut SharedLookups<'_>) -> Result<FilterNode<'a>, Fault> {
@@ -244,7 +241,7 @@ impl<'a> FilterNode<'a> {
     }
 
     /// Evaluates the filter with the indexes. Stores at most one pair of sets per nesting level at a time.
-    pub(super) fn known<I: FilterIndex>(&self, indexes: &I) -> Result<PartialMatch, I::Error> {
+    pub(super) fn known(&self, indexes: &dyn FilterIndex) -> Result<PartialMatch, Fault> {
         if cancellation::is_requested() {
             // Always a correct result. The caller reports the cancellation at the first undecided row.
             return Ok(PartialMatch::undecided(indexes.rows()));

@@ -21,12 +21,14 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 pub(super) use chunk::Chunk;
+use flotilla_index::row_lists::pairs;
 use flotilla_index::{Bitset, Neighbor, RowFilter, Stats, TopK};
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Payload, Vector};
 
+use super::RowsByKey;
 use super::column::{RowVisibility, VectorColumn, stored_vectors, unless_cancelled};
 use super::evaluate::{FilterNode, RowLookup};
 use super::payload_filter::PayloadFilter;
@@ -215,11 +217,11 @@ fn invalid_row(row: u32) -> Fault {
 
 impl GrowingView {
     /// Returns the values of a vector in each chunk.
-    fn columns(&self, vector: &str) -> impl Iterator<Item = VectorColumn<'_>> {
+    fn columns(&self, vector: &str) -> impl Iterator<Item = (&Chunk, VectorColumn<'_>)> {
         let ordinal = ordinal(&self.shapes, vector);
         self.chunks.list.iter().filter_map(move |chunk| {
             let ordinal = ordinal?;
-            chunk.column(ordinal, &self.shapes[ordinal])
+            Some((&**chunk, chunk.column(ordinal, &self.shapes[ordinal])?))
         })
     }
 
@@ -370,16 +372,11 @@ impl SegmentView for GrowingView {
 
     fn nearest(&self, request: &NearestQuery<'_>, stats: &mut Stats) -> Result<Vec<Neighbor>, Fault> {
         let mut top = TopK::new(request.limit);
-        if let Some(ordinal) = ordinal(&self.shapes, request.vector) {
-            for chunk in &self.chunks.list {
-                let Some(column) = chunk.column(ordinal, &self.shapes[ordinal]) else { continue };
-                let visibility = self.visibility(chunk, request.rows.map(|rows| &**rows));
-                match request.method {
-                    Method::Codes => column.scan_codes(request, &visibility, &mut top, stats),
-                    Method::Exact | Method::Graph { .. } | Method::Clusters { .. } => {
-                        column.scan(request, &visibility, &mut top, stats);
-                    }
-                }
+        for (chunk, column) in self.columns(request.vector) {
+            let visibility = self.visibility(chunk, request.rows.map(|rows| &**rows));
+            match request.method {
+                Method::Codes => column.scan_codes(request, &visibility, &mut top, stats),
+                _ => column.scan(request, &visibility, &mut top, stats),
             }
         }
         unless_cancelled(top.into_sorted())
@@ -391,12 +388,9 @@ impl SegmentView for GrowingView {
         rows: Option<&FilterMatches>,
         stats: &mut SparseStats,
     ) -> Result<(), Fault> {
-        let Some(ordinal) = ordinal(&self.shapes, vector) else { return Ok(()) };
-        for chunk in &self.chunks.list {
-            let Some(column) = chunk.column(ordinal, &self.shapes[ordinal]) else { continue };
+        for (chunk, column) in self.columns(vector) {
             for slot in column.accepted_slots(&self.visibility(chunk, rows.map(|rows| &**rows))) {
-                stats
-                    .add_record(flotilla_index::row_lists::pairs(column.words(slot)).map(|(index, _)| index));
+                stats.add_record(pairs(column.words(slot)).map(|(index, _)| index));
             }
         }
         Ok(())
@@ -411,17 +405,14 @@ impl SegmentView for GrowingView {
     }
 
     fn has_codes(&self, vector: &str) -> bool {
-        self.columns(vector).any(|column| column.has_codes())
+        self.columns(vector).any(|(_, column)| column.has_codes())
     }
 
     fn creates_codes(&self, vector: &str) -> bool {
-        self.columns(vector).any(|column| column.creates_codes())
+        self.columns(vector).any(|(_, column)| column.creates_codes())
     }
 
-    fn by_key<'a>(
-        &'a self,
-        after: Option<&Key>,
-    ) -> Box<dyn Iterator<Item = Result<(Key, u32), Fault>> + Send + 'a> {
+    fn by_key(&self, after: Option<&Key>) -> RowsByKey<'_> {
         let after = after.map(Key::to_bytes);
         let cursors = self.chunks.list.iter().map(|chunk| (&**chunk, chunk.after(after.as_deref())));
         Box::new(KeyOrderIter { view: self, cursors: cursors.collect() })

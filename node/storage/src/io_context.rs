@@ -17,5 +17,5 @@ impl<T> IoContext<T> for std::io::Result<T> {
 
 /// Removes a folder with its contents, if it exists.
 pub(crate) fn remove_folder(dir: &Path) -> Result<(), Fault> {
-    if fs::exists(dir).at_path(dir)? { fs::remove_dir_all(dir).at_path(dir) } else { Ok(()) }
+    fs::remove_dir_if_exists(dir).at_path(dir)
 }

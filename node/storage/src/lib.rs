@@ -131,6 +131,12 @@ pub struct NearestQuery<'a> {
     pub sums_squares: bool,
 }
 
+impl<'a> NearestQuery<'a> {
+    /// Creates a query of all live rows, with the default re-ranking.
+    pub fn new(vector: &'a str, query: &'a [f32], limit: usize, method: Method) -> NearestQuery<'a> {
+        NearestQuery { vector, query, limit, method, rerank_count: None, rows: None, sums_squares: false }
+    }
+}
 /// The rows with a value in a keyword field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TermCounts {
@@ -154,6 +160,9 @@ fn nearest_each(
     });
     results.collect()
 }
+
+/// Rows with their keys, in key order.
+pub type RowsByKey<'a> = Box<dyn Iterator<Item = Result<(Key, u32), Fault>> + Send + 'a>;
 
 /// One segment as a view sees it: rows `0..rows()`, some of them live. Growing, frozen and sealed segments
 /// implement it with the same semantics.
@@ -299,8 +308,5 @@ pub trait SegmentView: Send + Sync {
         sum_of(&(0..self.rows()).filter(|row| !self.is_live(*row)).collect::<Vec<u32>>())
     }
     /// Iterates over the live rows with a key greater than `after`, in key order.
-    fn by_key<'a>(
-        &'a self,
-        after: Option<&Key>,
-    ) -> Box<dyn Iterator<Item = Result<(Key, u32), Fault>> + Send + 'a>;
+    fn by_key(&self, after: Option<&Key>) -> RowsByKey<'_>;
 }

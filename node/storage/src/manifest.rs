@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::Fault;
 use super::sealed::{GraphEntry, SealedSegment};
 use super::stamped_file::FileFormat;
+use crate::io_context::IoContext;
 
 pub(super) const MANIFEST: &str = "MANIFEST";
 
@@ -72,7 +73,7 @@ impl Manifest {
     /// Replaces the file in `dir`.
     pub fn write(&self, dir: &Path) -> Result<(), Fault> {
         let path = dir.join(MANIFEST);
-        flotilla_env::fs::write_atomic(&path, &self.encode()?).map_err(|error| Fault::io(&path, &error))
+        flotilla_env::fs::write_atomic(&path, &self.encode()?).at_path(&path)
     }
 
     /// Returns the content of the file.
@@ -138,7 +139,7 @@ impl SegmentEntry {
     /// Returns the entry of a segment without these rows.
     pub fn with_deleted(segment: &SealedSegment, deleted: &RoaringBitmap) -> Result<SegmentEntry, Fault> {
         let mut tombstones = Vec::with_capacity(deleted.serialized_size());
-        deleted.serialize_into(&mut tombstones).map_err(|error| Fault::io(segment.dir(), &error))?;
+        deleted.serialize_into(&mut tombstones).at_path(segment.dir())?;
         Ok(SegmentEntry {
             number: segment.number(),
             rows: segment.rows(),
@@ -169,7 +170,7 @@ fn damaged(dir: &Path, reason: String) -> Fault {
 /// Returns the state of the state machine in the manifest of a store that is not open. Empty if `dir` has no
 /// manifest.
 pub fn read_machine_state(dir: &Path) -> Result<Vec<u8>, Fault> {
-    if !flotilla_env::fs::exists(&dir.join(MANIFEST)).map_err(|error| Fault::io(dir, &error))? {
+    if !flotilla_env::fs::exists(&dir.join(MANIFEST)).at_path(dir)? {
         return Ok(Vec::new());
     }
     Ok(Manifest::read(dir)?.machine)

@@ -50,10 +50,10 @@ use flotilla_model::filter::{CompiledFilter, FieldCondition, Predicate};
 use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Payload};
 use flotilla_model::schema::FieldType;
-use tantivy::directory::error::OpenReadError;
+use tantivy::directory::error::{OpenReadError, OpenWriteError};
 use tantivy::{Index, SegmentReader, TantivyError};
 
-use self::block_checksums::{BlockChecksums, BlockDamage};
+use self::block_checksums::BlockChecksums;
 use self::columns::Columns;
 pub use self::columns::{ColumnBuffers, ColumnValue, FieldColumn, TermPrefixes};
 use self::directory::TantivyFolder;
@@ -88,7 +88,7 @@ pub struct PayloadIndex {
     rows: u32,
     leaves: FieldIndexes,
     columns: Columns,
-    payloads: PayloadFile,
+    pub(super) file: PayloadFile,
     words: Vec<(TextField, Arc<WordIndex>)>,
     interim_words: InterimWords,
     has_outdated_words: bool,
@@ -113,7 +113,7 @@ impl PayloadIndex {
     ) -> Result<PayloadIndex, Fault> {
         let (reader, layout, folder) = open_segment(dir, fields, rows, verify_mode)?;
         let columns = Columns::new(&reader, &layout);
-        let payloads = PayloadFile::open(dir, &folder, rows)?;
+        let file = PayloadFile::open(dir, &folder, rows)?;
         let words = layout.word_files().map(|(field, name)| Ok((field, open_words(dir, &folder, &name)?)));
         let words = words.collect::<Result<Vec<_>, Fault>>()?;
         if let Some((field, _)) = words.iter().find(|(_, index)| index.rows() != rows) {
@@ -125,29 +125,21 @@ impl PayloadIndex {
         let has_outdated_words = words.is_empty() && fields.values().any(FieldType::is_text);
         let interim_words = InterimWords::default();
         let leaves = FieldIndexes::open(&reader, layout, rows).map_err(|error| fault(dir, error))?;
-        Ok(PayloadIndex {
-            dir: dir.to_owned(),
-            rows,
-            leaves,
-            columns,
-            payloads,
-            words,
-            interim_words,
-            has_outdated_words,
-        })
+        let dir = dir.to_owned();
+        Ok(PayloadIndex { dir, rows, leaves, columns, file, words, interim_words, has_outdated_words })
     }
 
     /// Reads and decodes the payload of a row.
     pub fn payload(&self, row: u32) -> Result<Payload, Fault> {
         let mut bytes = Vec::new();
-        self.payloads_containing(row)?.read(row, &mut bytes)?;
+        self.file.read(row, &mut bytes)?;
         decode_payload(&bytes).map_err(|_| self.payload_fault(row))
     }
 
     /// Returns the size of the payloads of these rows and of all rows, after compression, in bytes.
     pub fn compressed_bytes(&self, rows: &[u32]) -> Result<(usize, usize), Fault> {
-        let selected: Result<usize, Fault> = rows.iter().map(|row| self.payloads.row_bytes(*row)).sum();
-        Ok((selected?, self.payloads.total_bytes()))
+        let selected: Result<usize, Fault> = rows.iter().map(|row| self.file.row_bytes(*row)).sum();
+        Ok((selected?, self.file.total_bytes()))
     }
 
     /// Returns the error for a row with a payload that does not decode.
@@ -158,31 +150,8 @@ impl PayloadIndex {
     /// Returns the payload of a row in its stored form, as passed to [`write`].
     pub fn payload_bytes(&self, row: u32) -> Result<Bytes, Fault> {
         let mut bytes = Vec::new();
-        self.payloads_containing(row)?.read(row, &mut bytes)?;
+        self.file.read(row, &mut bytes)?;
         Ok(bytes.into())
-    }
-
-    /// Passes the wanted fields of a row's payload to `each`.
-    pub fn fields(
-        &self,
-        row: u32,
-        wanted: Option<&Projection>,
-        each: &mut FieldCallback<'_>,
-    ) -> Result<(), Fault> {
-        self.payloads_containing(row)?.fields(row, wanted, each)
-    }
-
-    fn payloads_containing(&self, row: u32) -> Result<&PayloadFile, Fault> {
-        if row >= self.rows {
-            let reason = format!("row {row} does not exist, there are {} rows", self.rows);
-            return Err(damaged(&self.dir, reason));
-        }
-        Ok(&self.payloads)
-    }
-
-    /// Prefetches the offset of the row's payload, or the payload itself if `is_offset_cached`.
-    pub fn prefetch(&self, row: u32, is_offset_cached: bool) {
-        self.payloads.prefetch(row, is_offset_cached);
     }
 
     /// Returns the values of a declared field by row; `None` if the segment has no column for it and callers
@@ -302,7 +271,8 @@ impl PayloadIndex {
         let stored_filter = PayloadFilter::of(filter);
         partial.resolve_undecided(|row| {
             let mut payload = Payload::new();
-            self.fields(row, Some(stored_filter.fields()), &mut payload_filter::decode_into(&mut payload))?;
+            let wanted = Some(stored_filter.fields());
+            self.file.fields(row, wanted, &mut payload_filter::decode_into(&mut payload))?;
             Ok(node.matches(row, &payload))
         })
     }
@@ -316,8 +286,6 @@ impl PayloadIndex {
 }
 
 impl FilterIndex for PayloadIndex {
-    type Error = Fault;
-
     fn rows(&self) -> usize {
         self.rows as usize
     }
@@ -383,33 +351,22 @@ fn damaged(file: &Path, reason: String) -> Fault {
 fn fault(dir: &Path, error: TantivyError) -> Fault {
     match error {
         TantivyError::IoError(error) => io_fault(dir, &error),
-        TantivyError::OpenReadError(OpenReadError::IoError { io_error, filepath }) => {
+        TantivyError::OpenReadError(OpenReadError::IoError { io_error, filepath })
+        | TantivyError::OpenWriteError(OpenWriteError::IoError { io_error, filepath }) => {
             io_fault(&dir.join(filepath), &io_error)
         }
         TantivyError::OpenReadError(OpenReadError::FileDoesNotExist(path)) => {
             damaged(&dir.join(path), "the file is missing".into())
         }
-        TantivyError::OpenWriteError(tantivy::directory::error::OpenWriteError::IoError {
-            io_error,
-            filepath,
-        }) => io_fault(&dir.join(filepath), &io_error),
         other => damaged(dir, other.to_string()),
     }
 }
 
 fn io_fault(file: &Path, error: &std::io::Error) -> Fault {
-    use std::io::ErrorKind;
-    if let Some(block) = error.get_ref().and_then(|inner| inner.downcast_ref::<BlockDamage>()) {
-        return block.into();
-    }
-    match error.kind() {
-        ErrorKind::InvalidData | ErrorKind::UnexpectedEof | ErrorKind::NotFound => {
-            damaged(file, error.to_string())
-        }
-        kind => Fault::Io {
-            file: file.to_owned(),
-            reason: error.to_string(),
-            is_full: matches!(kind, ErrorKind::StorageFull | ErrorKind::QuotaExceeded),
-        },
+    // The fault of a damaged block passes through tantivy inside an I/O error.
+    match error.get_ref().and_then(|inner| inner.downcast_ref::<Fault>()) {
+        Some(fault) => fault.clone(),
+        None if error.kind() == std::io::ErrorKind::InvalidData => damaged(file, error.to_string()),
+        None => Fault::io(file, error),
     }
 }

@@ -13,22 +13,17 @@ use flotilla_env::fs;
 use tokio::sync::watch;
 
 use super::Fault;
+use crate::io_context::IoContext;
 
 /// Name of the file that contains the reason for the quarantine.
 pub const QUARANTINE_FILE: &str = "QUARANTINED";
 
 /// The quarantine state of a replica. By default it has no folder and ends with the process.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Quarantine {
     folder: Option<PathBuf>,
     reason: OnceLock<String>,
     entered: watch::Sender<bool>,
-}
-
-impl Default for Quarantine {
-    fn default() -> Quarantine {
-        Quarantine { folder: None, reason: OnceLock::new(), entered: watch::channel(false).0 }
-    }
 }
 
 impl Quarantine {
@@ -38,8 +33,8 @@ impl Quarantine {
     /// Damage, with the reason, if the replica is quarantined.
     pub fn of(folder: &Path) -> Result<Quarantine, Fault> {
         let path = folder.join(QUARANTINE_FILE);
-        if fs::exists(&path).map_err(|error| Fault::io(&path, &error))? {
-            let reason = fs::read(&path).map_err(|error| Fault::io(&path, &error))?;
+        if fs::exists(&path).at_path(&path)? {
+            let reason = fs::read(&path).at_path(&path)?;
             return Err(Fault::damaged(path, 0, String::from_utf8_lossy(&reason)));
         }
         Ok(Quarantine { folder: Some(folder.to_owned()), ..Quarantine::default() })

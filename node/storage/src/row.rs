@@ -25,8 +25,7 @@ use super::vectors;
 const _: () = assert!(cfg!(target_endian = "little"), "segments contain little-endian numbers");
 
 /// A record as stored in segments and log entries.
-#[derive(Clone, Debug, PartialEq, Deserialize)]
-#[serde(from = "EncodedRow")]
+#[derive(Clone, Debug, PartialEq)]
 pub struct StoredRow {
     /// The key, encoded by [`Key::to_bytes`].
     pub key: Vec<u8>,
@@ -43,22 +42,20 @@ const VERSION_PREFIX: u8 = 0xff;
 
 /// The layout of a row in logs and backups. A row without a version has the layout of version 0.1.0.
 #[derive(Deserialize)]
-struct EncodedRow {
-    #[serde(deserialize_with = "read_bytes")]
-    key: Vec<u8>,
+struct EncodedRow<'a> {
+    key: &'a [u8],
     vectors: Vec<StoredVector>,
-    #[serde(deserialize_with = "read_bytes")]
-    payload: Vec<u8>,
+    payload: &'a [u8],
 }
 
-impl From<EncodedRow> for StoredRow {
-    fn from(EncodedRow { key, vectors, payload }: EncodedRow) -> StoredRow {
-        let prefixed = key.strip_prefix(&[VERSION_PREFIX]).and_then(<[u8]>::split_first_chunk);
-        let (version, key) = match prefixed {
-            Some((version, key)) if *version != [0; 8] => (u64::from_le_bytes(*version), key.to_vec()),
+impl<'de> Deserialize<'de> for StoredRow {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<StoredRow, D::Error> {
+        let EncodedRow { key, vectors, payload } = EncodedRow::deserialize(deserializer)?;
+        let (version, key) = match key.strip_prefix(&[VERSION_PREFIX]).and_then(<[u8]>::split_first_chunk) {
+            Some((version, key)) if *version != [0; 8] => (u64::from_le_bytes(*version), key),
             _ => (0, key),
         };
-        StoredRow { key, vectors, payload: payload.into(), version }
+        Ok(StoredRow { key: key.to_vec(), vectors, payload: Bytes::copy_from_slice(payload), version })
     }
 }
 
@@ -239,29 +236,6 @@ pub fn decode_payload(bytes: &[u8]) -> Result<Payload, postcard::Error> {
     if rest.is_empty() && !is_truncated { Ok(payload) } else { Err(postcard::Error::SerdeDeCustom) }
 }
 
-/// Reads a byte string at once; serde's default reads single bytes.
-struct ByteStringVisitor;
-
-impl serde::de::Visitor<'_> for ByteStringVisitor {
-    type Value = Vec<u8>;
-
-    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("bytes")
-    }
-
-    fn visit_bytes<E: serde::de::Error>(self, bytes: &[u8]) -> Result<Vec<u8>, E> {
-        Ok(bytes.to_vec())
-    }
-
-    fn visit_byte_buf<E: serde::de::Error>(self, bytes: Vec<u8>) -> Result<Vec<u8>, E> {
-        Ok(bytes)
-    }
-}
-
-fn read_bytes<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
-    deserializer.deserialize_bytes(ByteStringVisitor)
-}
-
 /// Writes a byte string at once.
 struct ByteString<'a>(&'a [u8]);
 
@@ -273,32 +247,18 @@ impl Serialize for ByteString<'_> {
 
 mod as_floats {
     use serde::de::Error;
-    use serde::{Deserializer, Serializer};
+    use serde::{Deserialize as _, Deserializer, Serializer};
 
     pub fn serialize<S: Serializer>(values: &[f32], serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(bytemuck::cast_slice(values))
     }
 
-    struct Floats;
-
-    impl serde::de::Visitor<'_> for Floats {
-        type Value = Vec<f32>;
-
-        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-            f.write_str("the bytes of 32-bit floats")
-        }
-
-        fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<Vec<f32>, E> {
-            let (words, rest) = bytes.as_chunks::<4>();
-            if !rest.is_empty() {
-                return Err(E::invalid_length(bytes.len(), &self));
-            }
-            Ok(words.iter().map(|word| f32::from_le_bytes(*word)).collect())
-        }
-    }
-
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<f32>, D::Error> {
-        deserializer.deserialize_bytes(Floats)
+        let bytes = <&[u8]>::deserialize(deserializer)?;
+        let (words, []) = bytes.as_chunks::<4>() else {
+            return Err(Error::invalid_length(bytes.len(), &"the bytes of 32-bit floats"));
+        };
+        Ok(words.iter().map(|word| f32::from_le_bytes(*word)).collect())
     }
 }
 

@@ -88,6 +88,7 @@ use super::lazy_codes::LazyCodes;
 use super::payload_index::{PayloadIndex, VerifyMode};
 use super::shape::{IndexScale, Shapes};
 use super::{Fault, PrefetchPart};
+use crate::io_context::IoContext;
 
 const PAYLOAD_DIR: &str = "payload";
 /// Size of the tables at the start of a cluster index of one million rows.
@@ -186,14 +187,7 @@ impl SealedSegment {
             content_digest: OnceLock::new(),
             needs_rewrite: AtomicBool::new(false),
         });
-        let shapes = &files.header.shapes.clone();
-        let filters = FilterCache::new(files.header.rows, shapes.len());
-        let dead = Arc::default();
-        let codes = shapes.iter().map(|_| LazyCodes::default()).collect();
-        let checked = Mutex::default();
-        let mut sealed =
-            SealedSegment { files, graphs: Vec::new(), deleted_at, dead, filters, codes, checked };
-        sealed.graphs = (0..shapes.len()).map(|_| None).collect();
+        let mut sealed = SealedSegment::new(files, deleted_at, Arc::default());
         for entry in graphs {
             sealed.add_graph(entry);
         }
@@ -227,12 +221,13 @@ impl SealedSegment {
 
     /// Returns the same segment without graphs.
     pub fn without_graphs(&self) -> SealedSegment {
-        let deleted_at = Arc::clone(&self.deleted_at);
-        let dead = Arc::clone(&self.dead);
-        let graphs = self.graphs.iter().map(|_| None).collect();
-        let files = Arc::clone(&self.files);
-        let filters = FilterCache::new(files.header.rows, self.graphs.len());
-        let codes = self.graphs.iter().map(|_| LazyCodes::default()).collect();
+        SealedSegment::new(self.files.clone(), self.deleted_at.clone(), self.dead.clone())
+    }
+
+    fn new(files: Arc<Files>, deleted_at: Arc<[AtomicU64]>, dead: Arc<DeadRows>) -> SealedSegment {
+        let graphs = files.columns.iter().map(|_| None).collect();
+        let codes = files.columns.iter().map(|_| LazyCodes::default()).collect();
+        let filters = FilterCache::new(files.header.rows, files.columns.len());
         SealedSegment { files, graphs, deleted_at, dead, filters, codes, checked: Mutex::default() }
     }
 
@@ -400,9 +395,9 @@ impl SealedSegment {
             PrefetchPart::Key => keys.prefetch(row, true),
             PrefetchPart::PartOffsets => {
                 versions.prefetch(row);
-                payloads.prefetch(row, false);
+                payloads.file.prefetch(row, false);
             }
-            PrefetchPart::Parts => payloads.prefetch(row, true),
+            PrefetchPart::Parts => payloads.file.prefetch(row, true),
         }
     }
 
@@ -458,14 +453,14 @@ impl SealedSegment {
     /// Creates hard links to all files in the folder `target`.
     pub fn link_into(&self, target: &Path) -> Result<(), Fault> {
         let dir = &self.files.dir;
-        fs::create_dir_all(&payload_dir(target)).map_err(|error| Fault::io(target, &error))?;
+        fs::create_dir_all(&payload_dir(target)).at_path(target)?;
         let graphs = self.graphs.iter().flatten().map(|(entry, _)| &entry.file.name);
         let names = self.files.header.files.iter().map(|entry| &entry.name).chain(graphs);
         for name in names.map(String::as_str).chain([HEADER]) {
-            fs::hard_link(&dir.join(name), &target.join(name)).map_err(|error| Fault::io(target, &error))?;
+            fs::hard_link(&dir.join(name), &target.join(name)).at_path(target)?;
         }
         for folder in [&payload_dir(target), target] {
-            fs::sync_dir(folder).map_err(|error| Fault::io(folder, &error))?;
+            fs::sync_dir(folder).at_path(folder)?;
         }
         Ok(())
     }

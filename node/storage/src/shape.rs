@@ -7,7 +7,8 @@
 
 use std::sync::Arc;
 
-use flotilla_index::{Clusters, Distance, Quantization, any_index, hnsw, lsh, quantized_graph};
+use flotilla_index::any_index::IndexBuildParams;
+use flotilla_index::{Clusters, Distance, Quantization, hnsw, lsh, quantized_graph};
 use flotilla_model::schema;
 use flotilla_model::schema::{Hnsw, IndexKind, VectorSlot, VectorSpec};
 use serde::{Deserialize, Serialize};
@@ -93,8 +94,7 @@ impl VectorShape {
 
     /// Whether rows without a graph may be searched by codes. Like a graph search, this may miss rows.
     pub fn has_lazy_codes(&self) -> bool {
-        let is_list = vectors::is_list(&self.spec);
-        let is_supported = cfg!(target_endian = "little") && self.spec.has_codes() && !is_list;
+        let is_supported = self.spec.has_codes() && !vectors::is_list(&self.spec);
         is_supported && self.spec.dims >= QUANTIZED_DIMS_MIN && self.has_index()
     }
 
@@ -104,17 +104,11 @@ impl VectorShape {
         let dims = u64::from(self.spec.dims);
         match self.index_params(scale) {
             None => 0,
-            Some(any_index::IndexBuildParams::Lsh(_)) => 32,
-            Some(any_index::IndexBuildParams::Clusters) => {
-                Clusters::bytes_per_row(self.distance(), self.words())
-            }
-            Some(any_index::IndexBuildParams::Graph(params)) => {
+            Some(IndexBuildParams::Lsh(_)) => 32,
+            Some(IndexBuildParams::Clusters) => Clusters::bytes_per_row(self.distance(), self.words()),
+            Some(IndexBuildParams::Graph(params)) => {
                 let links = 2 * u64::from(params.graph.m);
-                let codes = match params.quantization {
-                    Quantization::None => 0,
-                    Quantization::Scalar => dims + (links + 1) * (dims / 8 + 16),
-                    Quantization::Product => dims / 8,
-                };
+                let codes = self.code_bytes(params);
                 // The build compares rows by their bytes.
                 let working_codes = if self.spec.has_codes() { 2 * dims } else { 0 };
                 32 * links + (2 * codes).max(codes + working_codes)
@@ -124,20 +118,23 @@ impl VectorShape {
 
     /// Bytes per row that searches of a graph need in memory, if clusters can replace the graph; otherwise 0.
     pub fn graph_bytes(&self) -> u64 {
-        let Some(any_index::IndexBuildParams::Graph(params)) = self.index_params(IndexScale::Small) else {
+        let Some(IndexBuildParams::Graph(params)) = self.index_params(IndexScale::Small) else {
             return 0;
         };
         if !self.has_clusters(IndexScale::Large) {
             return 0;
         }
-        let links = 2 * u64::from(params.graph.m);
+        4 * self.words() as u64 + 8 * u64::from(params.graph.m) + self.code_bytes(params)
+    }
+
+    /// Size of the codes of a graph, in bytes per row.
+    fn code_bytes(&self, params: quantized_graph::GraphBuildParams) -> u64 {
         let dims = u64::from(self.spec.dims);
-        let codes = if params.quantization == Quantization::Scalar {
-            dims + (links + 1) * (dims / 8 + 16)
-        } else {
-            0
-        };
-        4 * self.words() as u64 + 4 * links + codes
+        match params.quantization {
+            Quantization::None => 0,
+            Quantization::Scalar => dims + (2 * u64::from(params.graph.m) + 1) * (dims / 8 + 16),
+            Quantization::Product => dims / 8,
+        }
     }
 
     /// Whether segments of sufficient size get an index for the vector.
@@ -160,19 +157,15 @@ impl VectorShape {
     }
 
     /// Returns the parameters of a new index; `None` if the vector is scanned.
-    pub fn index_params(&self, scale: IndexScale) -> Option<any_index::IndexBuildParams> {
+    pub fn index_params(&self, scale: IndexScale) -> Option<IndexBuildParams> {
         if self.has_clusters(scale) {
-            return Some(any_index::IndexBuildParams::Clusters);
+            return Some(IndexBuildParams::Clusters);
         }
         if self.is_dropped {
             return None;
         }
         if let IndexKind::Lsh(schema::Lsh { coarse, fine }) = self.spec.index {
-            return Some(any_index::IndexBuildParams::Lsh(lsh::LshBuildParams {
-                coarse,
-                fine,
-                ..lsh::LshBuildParams::default()
-            }));
+            return Some(IndexBuildParams::Lsh(lsh::LshBuildParams { coarse, fine, ..Default::default() }));
         }
         let Hnsw { m, ef_construction, .. } = self.spec.index.hnsw()?;
         let graph = hnsw::HnswBuildParams {
@@ -187,7 +180,7 @@ impl VectorShape {
             // `binary` has clusters.
             Some(schema::Quantization::Binary) | None => Quantization::None,
         };
-        Some(any_index::IndexBuildParams::Graph(quantized_graph::GraphBuildParams { graph, quantization }))
+        Some(IndexBuildParams::Graph(quantized_graph::GraphBuildParams { graph, quantization }))
     }
 }
 

@@ -6,6 +6,7 @@ use std::path::Path;
 use flotilla_env::fs;
 
 use super::Fault;
+use crate::io_context::IoContext;
 
 /// Header size in bytes: magic (8), format version (4), body length (4), CRC-32 of everything else (4).
 pub(super) const HEADER_BYTES: usize = 20;
@@ -25,7 +26,7 @@ pub(super) struct FileFormat {
 impl FileFormat {
     /// Replaces the file at `path` durably.
     pub fn write(&self, path: &Path, body: &[u8]) -> Result<(), Fault> {
-        fs::write_atomic(path, &self.encode(path, body)?).map_err(|error| Fault::io(path, &error))
+        fs::write_atomic(path, &self.encode(path, body)?).at_path(path)
     }
 
     /// Returns the content of a file with this body. `path` is its name in errors.
@@ -44,14 +45,14 @@ impl FileFormat {
 
     /// Returns the body of the file at `path`. Accepts the versions from `version_min` on.
     pub fn read_since(&self, path: &Path, version_min: u32) -> Result<Vec<u8>, Fault> {
-        let file = fs::open(path).map_err(|error| Fault::io(path, &error))?;
-        let len = file.len().map_err(|error| Fault::io(path, &error))?;
+        let file = fs::open(path).at_path(path)?;
+        let len = file.len().at_path(path)?;
         if len < HEADER_BYTES as u64 || len > BODY_MAX + HEADER_BYTES as u64 {
             let reason = format!("its length of {len} bytes is not between {HEADER_BYTES} bytes and 1 GiB");
             return Err(Fault::damaged(path, 0, reason));
         }
         drop(file);
-        let mut bytes = fs::read(path).map_err(|error| Fault::io(path, &error))?;
+        let mut bytes = fs::read(path).at_path(path)?;
         if bytes.get(..8) != Some(&self.magic) {
             return Err(Fault::damaged(path, 0, "the magic number is wrong"));
         }

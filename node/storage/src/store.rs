@@ -508,15 +508,9 @@ impl State {
             segment: Arc::new(rows.chunks().bind(at, rows.live(), Arc::clone(&self.shapes))),
         });
         let presence = Arc::clone(&self.presence);
-        let parts = sealed.chain(in_memory).collect();
-        ViewState {
-            serial: next_serial(),
-            at,
-            digest: self.digest,
-            segments: parts,
-            presence,
-            shapes: Arc::clone(&self.shapes),
-        }
+        let segments = sealed.chain(in_memory).collect();
+        let shapes = Arc::clone(&self.shapes);
+        ViewState { serial: next_serial(), at, digest: self.digest, segments, presence, shapes }
     }
 
     fn take_number(&mut self) -> u64 {

@@ -61,7 +61,7 @@ pub struct VectorCacheStats {
 type VectorKey = (u64, u32);
 
 /// The cache of full vectors; see the module.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct VectorCache {
     entries: Option<Cache<VectorKey, Arc<[f32]>>>,
     files: AtomicU64,
@@ -80,14 +80,7 @@ impl VectorCache {
         };
         let builder =
             Cache::builder().max_capacity(options.bytes_max).weigher(weight).eviction_policy(policy);
-        VectorCache {
-            entries: (options.bytes_max > 0).then(|| builder.build()),
-            files: AtomicU64::new(0),
-            on_disk: AtomicU64::new(0),
-            is_enabled: AtomicBool::new(false),
-            hits: AtomicU64::new(0),
-            misses: AtomicU64::new(0),
-        }
+        VectorCache { entries: (options.bytes_max > 0).then(|| builder.build()), ..VectorCache::default() }
     }
 
     /// Returns the cache of this process. The first call creates it with `options`.

@@ -53,14 +53,7 @@ impl ViewState {
             parts.insert(position.unwrap_or(parts.len()).min(parts.len()), part);
         }
         let presence = Arc::clone(&self.presence);
-        ViewState {
-            serial: next_serial(),
-            at: self.at,
-            digest: self.digest,
-            shapes: Arc::clone(&self.shapes),
-            segments: parts,
-            presence,
-        }
+        ViewState { serial: next_serial(), segments: parts, presence, shapes: self.shapes.clone(), ..*self }
     }
 }
 

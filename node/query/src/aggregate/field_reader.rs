@@ -102,35 +102,26 @@ impl FieldReader<'_> {
             return Ok(());
         }
         self.starts.clear();
-        match self.column.take() {
-            Some(column) if column.is_complete() => {
-                self.read(&column, rows, scratch);
-                self.column = Some(column);
-            }
-            Some(column) => {
-                self.read(&column, rows, scratch);
-                let starts = std::mem::take(&mut self.starts);
-                let cells = std::mem::take(&mut self.cells);
-                for (position, row) in rows.iter().enumerate() {
-                    self.starts.push(self.cells.len() as u32);
-                    if column.is_unindexed(*row) {
-                        self.decode(segment, *row, position, payloads)?;
-                    } else {
-                        let range = starts[position] as usize..starts[position + 1] as usize;
-                        self.cells.extend_from_slice(&cells[range]);
-                    }
-                }
-                self.starts.push(self.cells.len() as u32);
-                self.column = Some(column);
-            }
-            None => {
-                for (position, row) in rows.iter().enumerate() {
-                    self.starts.push(self.cells.len() as u32);
-                    self.decode(segment, *row, position, payloads)?;
-                }
-                self.starts.push(self.cells.len() as u32);
-            }
+        let column = self.column.take();
+        if let Some(column) = &column {
+            self.read(column, rows, scratch);
         }
+        if !column.as_ref().is_some_and(FieldColumn::is_complete) {
+            // The payloads replace the cells of the rows that the column lacks.
+            let starts = std::mem::take(&mut self.starts);
+            let cells = std::mem::take(&mut self.cells);
+            for (position, row) in rows.iter().enumerate() {
+                self.starts.push(self.cells.len() as u32);
+                if column.as_ref().is_none_or(|column| column.is_unindexed(*row)) {
+                    self.decode(segment, *row, position, payloads)?;
+                } else {
+                    let range = starts[position] as usize..starts[position + 1] as usize;
+                    self.cells.extend_from_slice(&cells[range]);
+                }
+            }
+            self.starts.push(self.cells.len() as u32);
+        }
+        self.column = column;
         let is_single = self.starts.iter().enumerate().all(|(position, start)| *start as usize == position);
         self.is_single = is_single && self.starts.len() == self.cells.len() + 1;
         Ok(())
@@ -254,25 +245,18 @@ impl FieldReader<'_> {
 
     /// Returns the texts with these numbers, in the same order. The numbers must be ascending and unique.
     pub(super) fn texts(&self, numbers: &[u64]) -> Result<Vec<String>, Fault> {
-        let split = numbers.partition_point(|number| *number < self.terms);
         let mut texts = Vec::with_capacity(numbers.len());
-        if let Some(column) = &self.column {
-            column.texts(&numbers[..split], |text| texts.push(text.to_owned()))?;
-        }
-        texts.extend(
-            numbers[split..].iter().filter_map(|number| self.payload_text(*number)).map(str::to_owned),
-        );
+        self.for_each_text(numbers, |text| texts.push(text.to_owned()))?;
         Ok(texts)
     }
 
-    /// Calls `callback` with the hash of each text, for counting distinct values.
-    pub(super) fn hashes(&self, numbers: &[u64], mut callback: impl FnMut(u64)) -> Result<(), Fault> {
+    /// Like [`FieldReader::texts`], without copies.
+    pub(super) fn for_each_text(&self, numbers: &[u64], mut each: impl FnMut(&str)) -> Result<(), Fault> {
         let split = numbers.partition_point(|number| *number < self.terms);
-        let mut hash = |text: &str| Datum::Text(text).hash().into_iter().for_each(&mut callback);
         if let Some(column) = &self.column {
-            column.texts(&numbers[..split], &mut hash)?;
+            column.texts(&numbers[..split], &mut each)?;
         }
-        numbers[split..].iter().filter_map(|number| self.payload_text(*number)).for_each(hash);
+        numbers[split..].iter().filter_map(|number| self.payload_text(*number)).for_each(each);
         Ok(())
     }
 }

@@ -2,7 +2,7 @@
 //! segments.
 
 use flotilla_model::aggregate::{
-    DistinctCounter, DistinctMode, Group, GroupName, Groups, PartialAggregation,
+    Datum, DistinctCounter, DistinctMode, Group, GroupName, Groups, PartialAggregation,
 };
 use flotilla_model::limits::GROUP_BYTES_MAX;
 use flotilla_storage::Fault;
@@ -14,13 +14,6 @@ use super::field_reader::{FieldReader, FieldReaders};
 impl Collector<'_> {
     /// Returns the results, one for each parent group.
     pub(super) fn into_partials(
-        self,
-        readers: &FieldReaders<'_>,
-    ) -> Result<Vec<PartialAggregation>, AggregateError> {
-        self.partials(readers, 1)
-    }
-
-    fn partials(
         self,
         readers: &FieldReaders<'_>,
         parent_count: usize,
@@ -45,7 +38,7 @@ impl Collector<'_> {
                 let mut nested_results: Vec<Vec<PartialAggregation>> =
                     (0..group_count).map(|_| Vec::new()).collect();
                 for nested in self.nested {
-                    let partials = nested.partials(readers, group_count)?;
+                    let partials = nested.into_partials(readers, group_count)?;
                     nested_results
                         .iter_mut()
                         .zip(partials)
@@ -73,7 +66,9 @@ fn hash(
         return Ok(());
     };
     let numbers: Vec<u64> = terms.iter().map(|(_, number)| *number).collect();
-    reader.hashes(&numbers, |hash| counter.add(hash, mode))
+    reader.for_each_text(&numbers, |text| {
+        Datum::Text(text).hash().into_iter().for_each(|hash| counter.add(hash, mode))
+    })
 }
 
 /// Returns the names of the groups; `None` if a text is too long for a name.

@@ -25,6 +25,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 pub use self::lost_base::PendingDigest;
 use super::{ChangePage, ContentDigest, KeptKeys, PAGE_BYTES};
+use crate::io_context::IoContext;
 use crate::manifest::{MANIFEST, Manifest, SegmentEntry};
 use crate::sealed::{FileEntry, HEADER, SealedSegment, SegmentHeader};
 use crate::{Fault, SegmentView, View};
@@ -372,9 +373,7 @@ fn read_files(
         (piece, data) = data.split_at_mut(count);
         if count > 0 {
             let path = file.path(dir);
-            fs::open(&path)
-                .and_then(|file| file.read_exact_at(piece, offset))
-                .map_err(|error| Fault::io(&path, &error))?;
+            fs::open(&path).and_then(|file| file.read_exact_at(piece, offset)).at_path(&path)?;
             each(index, piece);
         }
         offset = offset.saturating_sub(file.len);

@@ -40,11 +40,11 @@ pub struct StagedFolder {
 impl StagedFolder {
     /// Creates the folder, or continues with its content.
     pub fn open(dir: &Path, spec: Arc<CollectionSpec>, options: Options) -> Result<StagedFolder, Fault> {
-        fs::create_dir_all(dir).map_err(|error| Fault::io(dir, &error))?;
+        fs::create_dir_all(dir).at_path(dir)?;
         // Graphs are built after the restore, while the collection already answers reads.
         let options = Options { seal_bytes: SEAL_BYTES, graph_rows_min: usize::MAX, ..options };
         let mut folder = StagedFolder { dir: dir.to_owned(), spec, options, opened: None, kept: Vec::new() };
-        if fs::exists(&dir.join(STAGED)).map_err(|error| Fault::io(dir, &error))? {
+        if fs::exists(&dir.join(STAGED)).at_path(dir)? {
             folder.open_store()?;
         }
         Ok(folder)
@@ -57,32 +57,9 @@ impl StagedFolder {
 
     /// Returns the files with their present lengths.
     pub fn files(&self) -> Result<Vec<BlobFile>, Fault> {
-        let mut files = Vec::new();
-        self.visit("", &mut |path, is_folder| {
-            if !is_folder {
-                files.push(BlobFile { path: path.to_owned(), bytes: fs::open(&self.dir.join(path))?.len()? });
-            }
-            Ok(())
-        })
-        .map_err(|error| Fault::io(&self.dir, &error))?;
-        Ok(files)
-    }
-
-    /// Passes each path below `folder` to `each`, and whether it is a folder.
-    fn visit(
-        &self,
-        folder: &str,
-        each: &mut dyn FnMut(&str, bool) -> std::io::Result<()>,
-    ) -> std::io::Result<()> {
-        for name in fs::read_dir(&self.dir.join(folder))? {
-            let path = format!("{folder}{name}");
-            let is_folder = fs::is_dir(&self.dir.join(&path))?;
-            if is_folder {
-                self.visit(&format!("{path}/"), each)?;
-            }
-            each(&path, is_folder)?;
-        }
-        Ok(())
+        let paths = fs::read_tree(&self.dir).at_path(&self.dir)?.files.into_iter();
+        let files = paths.map(|path| Ok(BlobFile { bytes: fs::open(&self.dir.join(&path))?.len()?, path }));
+        files.collect::<std::io::Result<_>>().at_path(&self.dir)
     }
 
     /// Writes a piece of a file. Does nothing after the first phase, because the piece then is a repetition.
@@ -109,11 +86,11 @@ impl StagedFolder {
     /// Ends the first phase: makes the files durable, verifies them and opens the store.
     fn store(&mut self) -> Result<&mut (Store, u64), Fault> {
         if self.opened.is_none() {
-            self.visit("", &mut |path, is_folder| {
-                let path = self.dir.join(path);
-                if is_folder { fs::sync_dir(&path) } else { fs::open_write(&path)?.sync_all() }
-            })
-            .at_path(&self.dir)?;
+            let fs::FolderTree { files, folders } = fs::read_tree(&self.dir).at_path(&self.dir)?;
+            for file in files {
+                fs::open_write(&self.dir.join(file)).and_then(|file| file.sync_all()).at_path(&self.dir)?;
+            }
+            folders.iter().try_for_each(|folder| fs::sync_dir(&self.dir.join(folder))).at_path(&self.dir)?;
             if fs::exists(&self.dir.join(MANIFEST)).at_path(&self.dir)? {
                 // Opening a store ignores damaged graphs, but a restore must not hide damage.
                 for entry in Manifest::read(&self.dir)?.segments {

@@ -61,17 +61,14 @@ impl Chunk {
             keys.push(&row.key);
             payloads.push(&row.payload);
             for vector in &row.vectors {
-                if let Some(column) = columns.get_mut(usize::from(vector.ordinal)) {
-                    column.data.extend_from_slice(&vector.values);
-                    let shape = shapes.get(usize::from(vector.ordinal));
-                    if let Some(shape) = shape.filter(|shape| vectors::is_list(&shape.spec)) {
-                        column
-                            .ends
-                            .push(u32::try_from(column.data.len() / shape.words()).unwrap_or(u32::MAX));
-                    }
-                    column.map.push(position);
-                    column.norms.push(vector.norm);
+                let column = &mut columns[usize::from(vector.ordinal)];
+                let shape = &shapes[usize::from(vector.ordinal)];
+                column.data.extend_from_slice(&vector.values);
+                if vectors::is_list(&shape.spec) {
+                    column.ends.push(u32::try_from(column.data.len() / shape.words()).unwrap_or(u32::MAX));
                 }
+                column.map.push(position);
+                column.norms.push(vector.norm);
             }
         }
         let mut sorted: Vec<u32> = (0..).take(rows.len()).collect();
@@ -114,17 +111,8 @@ impl Chunk {
         let lazy_indexes = LazyIndexes::join(&left.lazy_indexes, &right.lazy_indexes, shift);
         let write_indexes = [&left.write_indexes[..], &right.write_indexes].concat();
         let versions = [&left.versions[..], &right.versions].concat();
-        Chunk {
-            base: left.base,
-            keys,
-            sorted,
-            write_indexes,
-            versions,
-            deleted_at,
-            columns,
-            payloads,
-            lazy_indexes,
-        }
+        let base = left.base;
+        Chunk { base, keys, sorted, write_indexes, versions, deleted_at, columns, payloads, lazy_indexes }
     }
 
     pub fn rows(&self) -> usize {

@@ -379,8 +379,6 @@ impl LazyIndexes {
 }
 
 impl FilterIndex for Chunk {
-    type Error = Fault;
-
     fn rows(&self) -> usize {
         Chunk::rows(self)
     }

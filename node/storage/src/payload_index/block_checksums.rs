@@ -28,24 +28,6 @@ const WORD_FILES_PREFIX: &str = "words.";
 const HEADER: usize = MAGIC.len() + 4 + 4;
 const BLOCK: usize = 64 << 10;
 
-/// A block with a wrong checksum.
-#[derive(Debug, thiserror::Error)]
-#[error("{}: damaged at byte {offset}: the checksum of its block is wrong", .file.display())]
-pub(super) struct BlockDamage {
-    file: PathBuf,
-    offset: u64,
-}
-
-impl From<&BlockDamage> for Fault {
-    fn from(block: &BlockDamage) -> Fault {
-        Fault::Damaged {
-            file: block.file.clone(),
-            offset: block.offset,
-            reason: "the checksum of its block is wrong".into(),
-        }
-    }
-}
-
 /// The checksums of all files in a folder.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct BlockChecksums {
@@ -130,7 +112,7 @@ impl BlockChecksums {
 }
 
 fn block_damage(path: &Path, offset: u64) -> std::io::Error {
-    std::io::Error::other(BlockDamage { file: path.to_owned(), offset })
+    std::io::Error::other(Fault::damaged(path, offset, "the checksum of its block is wrong"))
 }
 
 /// Verifies each block of a file when it is first read.
@@ -171,10 +153,7 @@ impl BlockVerifier {
                 Some(word) if self.checksums.get(block) == Some(&crc32fast::hash(bytes)) => {
                     word.fetch_or(1 << (block % 64), Ordering::Relaxed);
                 }
-                _ => {
-                    let damage = BlockDamage { file: self.path.clone(), offset: (block * BLOCK) as u64 };
-                    return Err(std::io::Error::other(damage));
-                }
+                _ => return Err(block_damage(&self.path, (block * BLOCK) as u64)),
             }
         }
         Ok(())

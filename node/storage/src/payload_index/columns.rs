@@ -19,6 +19,7 @@ use tantivy::fastfield::{Column, FastFieldReaders};
 
 use super::super::Fault;
 use super::fields::IndexLayout;
+use super::numbers::Primitive;
 use super::{damaged, io_fault};
 
 /// A value of a declared field. Text is represented by the ordinal of its term.
@@ -46,12 +47,12 @@ pub type TermPrefixes = Arc<[(String, u64)]>;
 /// The columns of one segment, opened on demand.
 pub(super) struct Columns {
     readers: FastFieldReaders,
-    /// Path, name in the index, and type of each field.
-    fields: Vec<(String, String, FieldType)>,
-    /// For each field, the prefixes of its terms by their length in characters. They never change, so they
-    /// are cached.
-    prefixes: Vec<Arc<Mutex<BTreeMap<usize, TermPrefixes>>>>,
+    /// For the path of each field: its name in the index, its type and its cache.
+    fields: BTreeMap<String, (String, FieldType, PrefixCache)>,
 }
+
+/// The prefixes of a field's terms by their length in characters. They never change.
+type PrefixCache = Arc<Mutex<BTreeMap<usize, TermPrefixes>>>;
 
 /// Maximum number of cached prefix lists per field, and maximum length of a cached list.
 const PREFIX_LISTS_MAX: (usize, usize) = (4, 1_024);
@@ -63,7 +64,7 @@ pub struct FieldColumn {
     values: TypedColumn,
     unindexed_rows: Bitset,
     is_complete: bool,
-    prefixes: Arc<Mutex<BTreeMap<usize, TermPrefixes>>>,
+    prefixes: PrefixCache,
 }
 
 /// The values by type; `None` if no row has a value that fits.
@@ -97,12 +98,10 @@ struct ValueLocations {
 
 impl Columns {
     pub(super) fn new(reader: &SegmentReader, layout: &IndexLayout) -> Columns {
-        let fields = layout.declared.iter().filter(|(_, declared)| has_column(&declared.kind));
-        let fields: Vec<_> = fields
-            .map(|(path, declared)| (path.clone(), declared.name.clone(), declared.kind.clone()))
-            .collect();
-        let prefixes = fields.iter().map(|_| Arc::default()).collect();
-        Columns { readers: reader.fast_fields().clone(), fields, prefixes }
+        let fields = layout.declared.iter().map(|(path, declared)| {
+            (path.clone(), (declared.name.clone(), declared.kind.clone(), PrefixCache::default()))
+        });
+        Columns { readers: reader.fast_fields().clone(), fields: fields.collect() }
     }
 
     /// Returns the column of a declared field; `None` if there is none.
@@ -112,42 +111,18 @@ impl Columns {
         dir: &Path,
         unindexed_rows: &dyn Fn() -> tantivy::Result<Bitset>,
     ) -> tantivy::Result<Option<FieldColumn>> {
-        let found = self.fields.binary_search_by(|(path, ..)| path.as_str().cmp(field)).ok();
-        let found = found.and_then(|index| self.fields.get(index).zip(self.prefixes.get(index)));
-        let Some(((_, name, kind), prefixes)) = found else { return Ok(None) };
+        let Some((name, kind, prefixes)) = self.fields.get(field).cloned() else { return Ok(None) };
         let values = match kind {
-            FieldType::Integer => TypedColumn::Integer(self.readers.column_opt(name)?),
-            FieldType::Datetime => TypedColumn::Time(self.readers.column_opt(name)?),
-            FieldType::Float => TypedColumn::Float(self.readers.column_opt(name)?),
-            FieldType::Bool => TypedColumn::Bool(self.readers.column_opt(name)?),
-            FieldType::Keyword | FieldType::Uuid => TypedColumn::Terms(self.readers.str(name)?),
-            FieldType::Text(_) | FieldType::Geo => {
-                return Ok(None);
-            }
+            FieldType::Integer => TypedColumn::Integer(self.readers.column_opt(&name)?),
+            FieldType::Datetime => TypedColumn::Time(self.readers.column_opt(&name)?),
+            FieldType::Float => TypedColumn::Float(self.readers.column_opt(&name)?),
+            FieldType::Bool => TypedColumn::Bool(self.readers.column_opt(&name)?),
+            FieldType::Keyword | FieldType::Uuid => TypedColumn::Terms(self.readers.str(&name)?),
+            FieldType::Text(_) | FieldType::Geo => return Ok(None),
         };
         let unindexed_rows = unindexed_rows()?;
         let is_complete = unindexed_rows.words().iter().all(|word| *word == 0);
-        let prefixes = prefixes.clone();
-        Ok(Some(FieldColumn {
-            kind: kind.clone(),
-            dir: dir.to_owned(),
-            values,
-            unindexed_rows,
-            is_complete,
-            prefixes,
-        }))
-    }
-}
-
-fn has_column(kind: &FieldType) -> bool {
-    match kind {
-        FieldType::Text(_) | FieldType::Geo => false,
-        FieldType::Keyword
-        | FieldType::Integer
-        | FieldType::Float
-        | FieldType::Bool
-        | FieldType::Datetime
-        | FieldType::Uuid => true,
+        Ok(Some(FieldColumn { kind, dir: dir.to_owned(), values, unindexed_rows, is_complete, prefixes }))
     }
 }
 
@@ -174,45 +149,17 @@ impl FieldColumn {
     pub fn read(&self, rows: &[u32], buffers: &mut ColumnBuffers, mut each: impl FnMut(u32, ColumnValue)) {
         let ColumnBuffers { locations, integers, floats, bools, ordinals } = buffers;
         match &self.values {
-            TypedColumn::Integer(column) => {
-                read_values(column.as_ref(), rows, locations, integers);
-                locations
-                    .positions
-                    .iter()
-                    .zip(integers)
-                    .for_each(|(position, value)| each(*position, ColumnValue::Integer(*value)));
-            }
-            TypedColumn::Time(column) => {
-                read_values(column.as_ref(), rows, locations, integers);
-                locations
-                    .positions
-                    .iter()
-                    .zip(integers)
-                    .for_each(|(position, value)| each(*position, ColumnValue::Time(*value)));
-            }
-            TypedColumn::Float(column) => {
-                read_values(column.as_ref(), rows, locations, floats);
-                locations
-                    .positions
-                    .iter()
-                    .zip(floats)
-                    .for_each(|(position, value)| each(*position, ColumnValue::Float(*value)));
-            }
-            TypedColumn::Bool(column) => {
-                read_values(column.as_ref(), rows, locations, bools);
-                locations
-                    .positions
-                    .iter()
-                    .zip(bools)
-                    .for_each(|(position, value)| each(*position, ColumnValue::Bool(*value)));
-            }
+            TypedColumn::Integer(column) => read_values(column.as_ref(), rows, locations, integers)
+                .for_each(|(position, value)| each(position, ColumnValue::Integer(value))),
+            TypedColumn::Time(column) => read_values(column.as_ref(), rows, locations, integers)
+                .for_each(|(position, value)| each(position, ColumnValue::Time(value))),
+            TypedColumn::Float(column) => read_values(column.as_ref(), rows, locations, floats)
+                .for_each(|(position, value)| each(position, ColumnValue::Float(value))),
+            TypedColumn::Bool(column) => read_values(column.as_ref(), rows, locations, bools)
+                .for_each(|(position, value)| each(position, ColumnValue::Bool(value))),
             TypedColumn::Terms(column) => {
-                read_values(column.as_ref().map(|column| column.ords()), rows, locations, ordinals);
-                locations
-                    .positions
-                    .iter()
-                    .zip(ordinals)
-                    .for_each(|(position, value)| each(*position, ColumnValue::Term(*value)));
+                read_values(column.as_ref().map(|column| column.ords()), rows, locations, ordinals)
+                    .for_each(|(position, value)| each(position, ColumnValue::Term(value)))
             }
         }
     }
@@ -333,11 +280,7 @@ impl FieldColumn {
             // The smallest byte string above all terms with this prefix: text never contains the byte 0xff. A
             // prefix shorter than `chars` is a whole term, and the next term follows directly.
             let mut upper = prefix.clone().into_bytes();
-            if prefix.chars().count() < chars {
-                upper.push(0);
-            } else {
-                upper.push(0xff);
-            }
+            upper.push(if prefix.chars().count() < chars { 0 } else { 0xff });
             prefixes.push((prefix, ordinal));
             let bounds = (Bound::Included(upper), Bound::Unbounded);
             let (next, _) = column.dictionary().term_bounds_to_ord(bounds.0, bounds.1).map_err(io)?;
@@ -352,10 +295,7 @@ impl FieldColumn {
 }
 
 /// Reads the value of each of these rows, if every row of the column has exactly one.
-fn read_single_values<T>(column: &Column<T>, rows: &[u32], values: &mut Vec<T>) -> bool
-where
-    T: PartialOrd + Copy + Default + std::fmt::Debug + Send + Sync + 'static,
-{
+fn read_single_values<T: Primitive>(column: &Column<T>, rows: &[u32], values: &mut Vec<T>) -> bool {
     let is_full = column.get_cardinality() == Cardinality::Full;
     if is_full {
         values.resize(rows.len(), T::default());
@@ -365,23 +305,22 @@ where
 }
 
 /// Reads the values of these rows, and the position of each value's row.
-fn read_values<T>(
+fn read_values<T: Primitive>(
     column: Option<&Column<T>>,
     rows: &[u32],
     locations: &mut ValueLocations,
     values: &mut Vec<T>,
-) where
-    T: PartialOrd + Copy + Default + std::fmt::Debug + Send + Sync + 'static,
-{
+) -> impl Iterator<Item = (u32, T)> {
     let ValueLocations { value_rows, positions, value_ids } = locations;
     value_rows.clear();
     positions.clear();
     value_ids.clear();
     values.clear();
-    let Some(column) = column else { return };
-    column.row_ids_for_docs(rows, value_rows, value_ids);
-    values.resize(value_ids.len(), T::default());
-    column.values.get_vals(value_ids, values);
+    if let Some(column) = column {
+        column.row_ids_for_docs(rows, value_rows, value_ids);
+        values.resize(value_ids.len(), T::default());
+        column.values.get_vals(value_ids, values);
+    }
     let mut position = 0;
     for row in value_rows.iter() {
         while rows.get(position).is_some_and(|requested| requested < row) {
@@ -389,4 +328,5 @@ fn read_values<T>(
         }
         positions.push(position as u32);
     }
+    positions.iter().copied().zip(values.iter().copied())
 }

@@ -43,11 +43,7 @@ impl TantivyFolder {
 
     /// Opens a sealed folder.
     pub(super) fn sealed(dir: &Path, checksums: BlockChecksums, verify_mode: VerifyMode) -> TantivyFolder {
-        TantivyFolder {
-            dir: dir.to_owned(),
-            checksums: Some((Arc::new(checksums), verify_mode)),
-            disk_full: Arc::default(),
-        }
+        TantivyFolder { checksums: Some((Arc::new(checksums), verify_mode)), ..TantivyFolder::building(dir) }
     }
 
     /// Converts an error during the build to a [`Fault`].
@@ -60,19 +56,13 @@ impl TantivyFolder {
 
     pub(super) fn map(&self, path: &Path) -> Result<VerifiedFile, OpenReadError> {
         let full_path = self.dir.join(path);
-        let bytes = VerifiedFile::unverified(&full_path).map_err(|error| open_error(error, path))?.bytes;
-        let guard = match &self.checksums {
-            None => None,
-            Some((checksums, verify_mode)) => {
-                let guard =
-                    checksums.guard(&full_path, bytes.len()).map_err(|error| open_error(error, path))?;
-                if *verify_mode == VerifyMode::OnOpen {
-                    guard.verify(&bytes, &(0..bytes.len())).map_err(|error| open_error(error, path))?;
-                }
-                Some(guard)
-            }
-        };
-        Ok(VerifiedFile { bytes, guard })
+        let file = VerifiedFile::unverified(&full_path).map_err(|error| open_error(error, path))?;
+        let Some((checksums, verify_mode)) = &self.checksums else { return Ok(file) };
+        let guard = checksums.guard(&full_path, file.len()).map_err(|error| open_error(error, path))?;
+        if *verify_mode == VerifyMode::OnOpen {
+            guard.verify(&file.bytes, &(0..file.len())).map_err(|error| open_error(error, path))?;
+        }
+        Ok(VerifiedFile { guard: Some(guard), ..file })
     }
 
     fn refuse_if_sealed(&self) -> io::Result<()> {
@@ -209,10 +199,7 @@ impl Directory for TantivyFolder {
 
     fn atomic_read(&self, path: &Path) -> Result<Vec<u8>, OpenReadError> {
         let mapped = self.map(path)?;
-        let bytes = mapped.read_bytes(0..mapped.len());
-        bytes
-            .map(|bytes| bytes.as_slice().to_vec())
-            .map_err(|error| OpenReadError::wrap_io_error(error, path.to_owned()))
+        mapped.read(0..mapped.len()).map(<[u8]>::to_vec).map_err(|error| open_error(error, path))
     }
 
     /// Not atomic, because a folder is not read before it is sealed.

@@ -9,15 +9,15 @@ use flotilla_model::schema::FieldType;
 use tantivy::fastfield::Column;
 use tantivy::index::InvertedIndexReader;
 use tantivy::schema::Field;
-use tantivy::{SegmentReader, TantivyError, Term};
+use tantivy::{SegmentReader, Term};
 
 use super::fields::{DeclaredField, IndexLayout};
-use super::numbers::{AcceptedValues, scan};
+use super::numbers::{AcceptedValues, Primitive, scan};
 use super::points::Points;
 use super::postings::{TERM_COST, add_term};
 use super::terms::KeywordTerms;
 use crate::TermCounts;
-use crate::evaluate::{FilterIndex, PartialMatch};
+use crate::evaluate::PartialMatch;
 
 /// The readers of a segment's declared fields.
 pub(super) struct FieldIndexes {
@@ -196,10 +196,6 @@ impl FieldIndexes {
         add_term(&ordinals.terms, &term, &mut found)?;
         Ok(found)
     }
-}
-
-impl FilterIndex for FieldIndexes {
-    type Error = TantivyError;
 
     fn rows(&self) -> usize {
         self.rows as usize
@@ -207,7 +203,7 @@ impl FilterIndex for FieldIndexes {
 
     /// Leaves these rows undecided: all, if the field is not indexed; those with the field, if the index
     /// cannot evaluate the test; otherwise only unindexed rows and possible matches.
-    fn evaluate(&self, leaf: &FieldCondition) -> tantivy::Result<PartialMatch> {
+    pub(super) fn evaluate(&self, leaf: &FieldCondition) -> tantivy::Result<PartialMatch> {
         let Some((declared, values)) = self.fields.get(&leaf.field) else {
             return Ok(PartialMatch::undecided(self.rows()));
         };
@@ -230,7 +226,7 @@ impl FilterIndex for FieldIndexes {
         Ok(PartialMatch::with_undecided(Bitset::new(self.rows()), with_field))
     }
 
-    fn cost(&self, leaf: &FieldCondition) -> tantivy::Result<u64> {
+    pub(super) fn cost(&self, leaf: &FieldCondition) -> tantivy::Result<u64> {
         let rows = u64::from(self.rows);
         let Some((declared, structure)) = self.fields.get(&leaf.field) else { return Ok(u64::MAX) };
         if leaf.kind.as_ref() != Some(&declared.kind) {
@@ -250,7 +246,11 @@ impl FilterIndex for FieldIndexes {
         })
     }
 
-    fn evaluate_among(&self, leaf: &FieldCondition, rows: &Bitset) -> tantivy::Result<Option<PartialMatch>> {
+    pub(super) fn evaluate_among(
+        &self,
+        leaf: &FieldCondition,
+        rows: &Bitset,
+    ) -> tantivy::Result<Option<PartialMatch>> {
         let Some((declared, values)) = self.fields.get(&leaf.field) else { return Ok(None) };
         if leaf.kind.as_ref() != Some(&declared.kind) || leaf.test == Predicate::Exists {
             return Ok(None);
@@ -274,15 +274,12 @@ impl FilterIndex for FieldIndexes {
     }
 }
 
-fn add_column<T>(
+fn add_column<T: Primitive>(
     column: &Option<Column<T>>,
     wanted: Option<AcceptedValues<T>>,
     rows: u32,
     found: &mut Bitset,
-) -> bool
-where
-    T: PartialOrd + Copy + std::fmt::Debug + Send + Sync + 'static,
-{
+) -> bool {
     if let (Some(column), Some(wanted)) = (column, &wanted) {
         scan(column, wanted, rows, found);
     }
@@ -290,14 +287,11 @@ where
 }
 
 /// Returns those of `rows` with a value that passes; `None` if a column cannot evaluate the test.
-fn column_among<T>(
+fn column_among<T: Primitive>(
     column: &Option<Column<T>>,
     wanted: Option<AcceptedValues<T>>,
     rows: &Bitset,
-) -> Option<Bitset>
-where
-    T: PartialOrd + Copy + std::fmt::Debug + Send + Sync + 'static,
-{
+) -> Option<Bitset> {
     let wanted = wanted?;
     let Some(column) = column else { return Some(Bitset::new(rows.len())) };
     let passing = rows.iter().filter(|row| column.values_for_doc(*row).any(|value| wanted.accepts(value)));

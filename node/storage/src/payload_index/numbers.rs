@@ -24,6 +24,11 @@ const SCANS_MAX: usize = 3;
 
 const TWO_63: f64 = 9_223_372_036_854_775_808.0;
 
+/// The type of the values in a column.
+pub(super) trait Primitive: PartialOrd + Copy + Default + Debug + Send + Sync + 'static {}
+
+impl<T: PartialOrd + Copy + Default + Debug + Send + Sync + 'static> Primitive for T {}
+
 /// The numbers that a test accepts.
 pub(super) enum AcceptedValues<T> {
     /// These values, ascending.
@@ -48,11 +53,7 @@ impl AcceptedValues<i64> {
             Predicate::Range { from, to } => {
                 let low = convert_bound(from, fits, i64::MIN, integer_from);
                 let high = convert_bound(to, fits, i64::MAX, integer_to);
-                Some(
-                    low.zip(high).map_or(AcceptedValues::Values(vec![]), |(low, high)| {
-                        AcceptedValues::Range(low..=high)
-                    }),
-                )
+                Some(AcceptedValues::between(low, high))
             }
             Predicate::OtherGroup(groups) => {
                 let values = groups.iter().filter_map(|key| match (key, kind) {
@@ -62,13 +63,7 @@ impl AcceptedValues<i64> {
                 });
                 Some(AcceptedValues::Except(values.collect()))
             }
-            Predicate::Prefix(_)
-            | Predicate::Glob(_)
-            | Predicate::Match { .. }
-            | Predicate::Phrase(_)
-            | Predicate::Exists
-            | Predicate::NoneOf(_)
-            | Predicate::Within(_) => None,
+            _ => None,
         }
     }
 }
@@ -86,20 +81,9 @@ impl AcceptedValues<f64> {
             Predicate::Range { from, to } => {
                 let low = convert_bound(from, is_number, f64::NEG_INFINITY, float_from);
                 let high = convert_bound(to, is_number, f64::INFINITY, float_to);
-                Some(
-                    low.zip(high).map_or(AcceptedValues::Values(vec![]), |(low, high)| {
-                        AcceptedValues::Range(low..=high)
-                    }),
-                )
+                Some(AcceptedValues::between(low, high))
             }
-            Predicate::Prefix(_)
-            | Predicate::Glob(_)
-            | Predicate::Match { .. }
-            | Predicate::Phrase(_)
-            | Predicate::Exists
-            | Predicate::OtherGroup(_)
-            | Predicate::NoneOf(_)
-            | Predicate::Within(_) => None,
+            _ => None,
         }
     }
 }
@@ -123,13 +107,7 @@ impl AcceptedValues<bool> {
                     .filter(|value| test.matches(&Value::Bool(*value), Some(&FieldType::Bool)));
                 Some(AcceptedValues::Values(accepted.collect()))
             }
-            Predicate::Prefix(_)
-            | Predicate::Glob(_)
-            | Predicate::Match { .. }
-            | Predicate::Phrase(_)
-            | Predicate::Exists
-            | Predicate::NoneOf(_)
-            | Predicate::Within(_) => None,
+            _ => None,
         }
     }
 }
@@ -222,6 +200,11 @@ fn float_to(scalar: &Scalar, inclusive: bool) -> Option<f64> {
 }
 
 impl<T: PartialOrd + Copy> AcceptedValues<T> {
+    /// Accepts nothing if no value satisfies one of the bounds.
+    fn between(low: Option<T>, high: Option<T>) -> AcceptedValues<T> {
+        low.zip(high).map_or(AcceptedValues::Values(vec![]), |(low, high)| AcceptedValues::Range(low..=high))
+    }
+
     pub(super) fn accepts(&self, value: T) -> bool {
         match self {
             AcceptedValues::Range(range) => range.contains(&value),
@@ -232,10 +215,12 @@ impl<T: PartialOrd + Copy> AcceptedValues<T> {
 }
 
 /// Adds the rows of `column` that contain an accepted value to `found`.
-pub(super) fn scan<T>(column: &Column<T>, wanted: &AcceptedValues<T>, rows: u32, found: &mut Bitset)
-where
-    T: PartialOrd + Copy + Debug + Send + Sync + 'static,
-{
+pub(super) fn scan<T: Primitive>(
+    column: &Column<T>,
+    wanted: &AcceptedValues<T>,
+    rows: u32,
+    found: &mut Bitset,
+) {
     match wanted {
         AcceptedValues::Range(range) => scan_range(column, range, rows, found),
         AcceptedValues::Values(values) if values.len() <= SCANS_MAX => {
@@ -243,11 +228,11 @@ where
                 scan_range(column, &(*value..=*value), rows, found);
             }
         }
-        AcceptedValues::Values(values) => {
-            add_rows(column, rows, found, |value| contains_sorted(values, value));
-        }
-        AcceptedValues::Except(values) => {
-            add_rows(column, rows, found, |value| !contains_sorted(values, value));
+        AcceptedValues::Values(_) | AcceptedValues::Except(_) => {
+            for row in (0..rows).filter(|row| column.values_for_doc(*row).any(|value| wanted.accepts(value)))
+            {
+                found.insert(row);
+            }
         }
     }
 }
@@ -258,22 +243,7 @@ fn contains_sorted<T: PartialOrd + Copy>(values: &[T], value: T) -> bool {
     values.get(index).is_some_and(|other| *other == value)
 }
 
-/// Adds rows with one pass over the column.
-fn add_rows<T>(column: &Column<T>, rows: u32, found: &mut Bitset, is_wanted: impl Fn(T) -> bool)
-where
-    T: PartialOrd + Copy + Debug + Send + Sync + 'static,
-{
-    for row in 0..rows {
-        if column.values_for_doc(row).any(&is_wanted) {
-            found.insert(row);
-        }
-    }
-}
-
-fn scan_range<T>(column: &Column<T>, range: &RangeInclusive<T>, rows: u32, found: &mut Bitset)
-where
-    T: PartialOrd + Copy + Debug + Send + Sync + 'static,
-{
+fn scan_range<T: Primitive>(column: &Column<T>, range: &RangeInclusive<T>, rows: u32, found: &mut Bitset) {
     let min = column.min_value();
     let max = column.max_value();
     if range.is_empty() || *range.end() < min || *range.start() > max {

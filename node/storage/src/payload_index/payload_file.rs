@@ -111,7 +111,7 @@ impl PayloadShape {
 }
 
 #[derive(Debug)]
-pub(super) struct PayloadFile {
+pub(crate) struct PayloadFile {
     path: PathBuf,
     file: VerifiedFile,
     payloads: usize,
@@ -126,7 +126,7 @@ pub(super) struct PayloadFile {
 impl PayloadFile {
     /// Opens the file of a sealed folder, and reads the starts of its groups, its shapes and its symbol
     /// tables.
-    pub fn open(dir: &Path, folder: &TantivyFolder, rows: u32) -> Result<PayloadFile, Fault> {
+    pub(super) fn open(dir: &Path, folder: &TantivyFolder, rows: u32) -> Result<PayloadFile, Fault> {
         let file = PayloadFile::map(dir, folder)?;
         if file.rows != rows as usize {
             return Err(damaged(
@@ -220,22 +220,12 @@ impl PayloadFile {
     /// Returns the packed payload of a row, uncompressed.
     fn packed(&self, row: u32) -> Result<Cow<'_, [u8]>, Fault> {
         let packed = self.verified(row)?;
-        match packed.split_first() {
-            Some((&FSST, codes)) => self
-                .tables
-                .decompress(row as usize, codes)
-                .map(Cow::Owned)
-                .ok_or_else(|| self.invalid_payload(row)),
-            Some((&kind @ (LZ4 | ZSTD), mut rest)) => {
-                let len =
-                    payload_reader::read_varint(&mut rest).ok().and_then(|len| usize::try_from(len).ok());
-                let len = len
-                    .filter(|len| *len <= UNCOMPRESSED_BYTES_MAX)
-                    .ok_or_else(|| self.invalid_payload(row))?;
-                decompress(kind, rest, len).map(Cow::Owned).ok_or_else(|| self.invalid_payload(row))
-            }
-            _ => Ok(Cow::Borrowed(packed)),
-        }
+        let decompressed = match packed.split_first() {
+            Some((&FSST, codes)) => self.tables.decompress(row as usize, codes),
+            Some((&kind @ (LZ4 | ZSTD), rest)) => decompress(kind, rest),
+            _ => return Ok(Cow::Borrowed(packed)),
+        };
+        decompressed.map(Cow::Owned).ok_or_else(|| self.invalid_payload(row))
     }
 
     /// Prefetches the offset of the row's payload, or the payload itself if `is_offset_cached`.
@@ -333,7 +323,10 @@ fn shapes_of(mut input: &[u8]) -> Result<Vec<PayloadShape>, InvalidPayload> {
     Ok(shapes)
 }
 
-fn decompress(kind: u8, input: &[u8], len: usize) -> Option<Vec<u8>> {
+/// `input` starts with the uncompressed length.
+fn decompress(kind: u8, mut input: &[u8]) -> Option<Vec<u8>> {
+    let len = payload_reader::read_varint(&mut input).ok()?;
+    let len = usize::try_from(len).ok().filter(|len| *len <= UNCOMPRESSED_BYTES_MAX)?;
     let mut out = vec![0; len];
     let read = match kind {
         LZ4 => lz4_flex::block::decompress_into(input, &mut out).ok(),

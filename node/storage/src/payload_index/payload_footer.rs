@@ -37,11 +37,7 @@ impl PayloadFooter {
     }
 
     pub fn to_bytes(self) -> [u8; FOOTER_BYTES] {
-        let mut bytes = [0; FOOTER_BYTES];
-        for (part, word) in bytes.chunks_exact_mut(8).zip([self.payloads, self.rows, self.shapes]) {
-            part.copy_from_slice(&word.to_le_bytes());
-        }
-        bytes
+        bytemuck::cast([self.payloads, self.rows, self.shapes].map(u64::to_le))
     }
 
     pub fn of(bytes: &[u8]) -> Option<PayloadFooter> {

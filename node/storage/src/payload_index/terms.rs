@@ -51,12 +51,9 @@ impl KeywordTerms {
         Ok(match test {
             Predicate::In(wanted) if wanted.len() <= VALUES_MAX => {
                 let mut found = 0;
-                for scalar in wanted {
-                    if let Scalar::Text(text) = scalar {
-                        let term = Term::from_field_text(self.field, text);
-                        found +=
-                            u64::from(self.postings.get_term_info(&term)?.map_or(0, |info| info.doc_freq));
-                    }
+                for text in texts(wanted) {
+                    let term = Term::from_field_text(self.field, text);
+                    found += u64::from(self.postings.get_term_info(&term)?.map_or(0, |info| info.doc_freq));
                 }
                 found
             }
@@ -73,8 +70,7 @@ impl KeywordTerms {
         }
         let mut rows = Vec::new();
         let mut postings = Postings::new(&self.postings);
-        for scalar in wanted {
-            let Scalar::Text(text) = scalar else { continue };
+        for text in texts(wanted) {
             let term = Term::from_field_text(self.field, text);
             let Some(info) = self.postings.get_term_info(&term)? else { continue };
             if rows.len() + info.doc_freq as usize > max {
@@ -96,10 +92,8 @@ impl KeywordTerms {
         match test {
             Predicate::In(wanted) if wanted.len() <= VALUES_MAX => {
                 let mut found = Vec::with_capacity(wanted.len());
-                for scalar in wanted {
-                    if let Scalar::Text(text) = scalar {
-                        found.extend(column.dictionary().term_ord(text)?);
-                    }
+                for text in texts(wanted) {
+                    found.extend(column.dictionary().term_ord(text)?);
                 }
                 Ok(Some(rows_with(column, rows, |ordinal| found.contains(&ordinal))))
             }
@@ -120,21 +114,18 @@ impl KeywordTerms {
             scan(column.ords(), &AcceptedValues::Range(range.start..=range.end - 1), rows, found);
             return Ok(true);
         }
+        let mut postings = Postings::new(&self.postings);
         match test {
             Predicate::In(wanted) => {
-                for scalar in wanted {
-                    if let Scalar::Text(text) = scalar {
-                        add_term(&self.postings, &Term::from_field_text(self.field, text), found)?;
-                    }
+                for text in texts(wanted) {
+                    add_term(&self.postings, &Term::from_field_text(self.field, text), found)?;
                 }
             }
             Predicate::Prefix(prefix) => {
                 let mut stream = self.postings.terms().range().ge(prefix).into_stream()?;
-                let mut postings = Postings::new(&self.postings);
-                while let Some((term, info)) = stream.next() {
-                    if !term.starts_with(prefix.as_bytes()) {
-                        break;
-                    }
+                while let Some((term, info)) = stream.next()
+                    && term.starts_with(prefix.as_bytes())
+                {
                     postings.add(info, found)?;
                 }
             }
@@ -143,11 +134,9 @@ impl KeywordTerms {
                 let prefix =
                     if let Predicate::Glob(glob) = test { glob.literal_prefix() } else { String::new() };
                 let mut stream = self.postings.terms().range().ge(&prefix).into_stream()?;
-                let mut postings = Postings::new(&self.postings);
-                while let Some((term, info)) = stream.next() {
-                    if !term.starts_with(prefix.as_bytes()) {
-                        break;
-                    }
+                while let Some((term, info)) = stream.next()
+                    && term.starts_with(prefix.as_bytes())
+                {
                     if cancellation::is_requested() {
                         return Ok(false);
                     }
@@ -171,14 +160,12 @@ impl KeywordTerms {
                     };
                 }
                 let mut stream = range.into_stream()?;
-                let mut postings = Postings::new(&self.postings);
                 while let Some((_, info)) = stream.next() {
                     postings.add(info, found)?;
                 }
             }
             Predicate::OtherGroup(groups) => {
                 let mut stream = self.postings.terms().stream()?;
-                let mut postings = Postings::new(&self.postings);
                 let groups: BTreeSet<&[u8]> = groups
                     .iter()
                     .filter_map(|key| match key {
@@ -198,6 +185,10 @@ impl KeywordTerms {
     }
 }
 
+fn texts(values: &[Scalar]) -> impl Iterator<Item = &str> {
+    values.iter().filter_map(|value| if let Scalar::Text(text) = value { Some(&**text) } else { None })
+}
+
 /// Returns the rows among `rows` with a term whose ordinal passes.
 fn rows_with(column: &StrColumn, rows: &Bitset, passes: impl Fn(u64) -> bool) -> Bitset {
     let ordinals = column.ords();
@@ -206,20 +197,18 @@ fn rows_with(column: &StrColumn, rows: &Bitset, passes: impl Fn(u64) -> bool) ->
 
 /// Returns the ordinals of the terms that pass a prefix or a range; `None` if a bound is not text.
 fn term_range(column: &StrColumn, test: &Predicate) -> tantivy::Result<Option<Range<u64>>> {
-    let end: Vec<u8>;
-    let (lower, upper) = match test {
+    match test {
         Predicate::Prefix(prefix) => {
-            end = prefix_end(prefix);
-            let upper = if end.is_empty() { Bound::Unbounded } else { Bound::Excluded(end.as_slice()) };
-            (Bound::Included(prefix.as_bytes()), upper)
+            // No text contains the byte 0xff, so this is above all terms with the prefix.
+            let end = [prefix.as_bytes(), &[0xff]].concat();
+            ordinals(column, Bound::Included(prefix.as_bytes()), Bound::Excluded(&end)).map(Some)
         }
         Predicate::Range { from, to } => {
             let (Some(from), Some(to)) = (text_bound(from), text_bound(to)) else { return Ok(None) };
-            return ordinals(column, from, to).map(Some);
+            ordinals(column, from, to).map(Some)
         }
-        _ => return Ok(None),
-    };
-    ordinals(column, lower, upper).map(Some)
+        _ => Ok(None),
+    }
 }
 
 /// Returns `None` if the bound is not a text.
@@ -264,16 +253,4 @@ fn first_from(column: &StrColumn, key: &[u8]) -> tantivy::Result<u64> {
 fn first_after(column: &StrColumn, key: &[u8]) -> tantivy::Result<u64> {
     let exists = column.dictionary().term_ord(key)?.is_some();
     Ok(first_from(column, key)? + u64::from(exists))
-}
-
-/// Returns the smallest byte string above all strings with this prefix; empty if there is none.
-fn prefix_end(prefix: &str) -> Vec<u8> {
-    let mut end = prefix.as_bytes().to_vec();
-    while let Some(last) = end.pop() {
-        if last < u8::MAX {
-            end.push(last + 1);
-            break;
-        }
-    }
-    end
 }

@@ -18,6 +18,7 @@ use super::header::{ColumnHeader, ends_name, inverted_name, norms_name, part_nam
 use super::parts::{MappedPart, VectorParts};
 use crate::column::{VectorColumn, slot_checksum};
 use crate::growing::ChunkList;
+use crate::io_context::IoContext;
 use crate::shape::VectorShape;
 use crate::{Fault, vectors};
 
@@ -124,7 +125,7 @@ impl<'a> ColumnWriter<'a> {
         self.end_part()?;
         let entry = FileEntry { name: self.next_part_name(), ..part.entry };
         let path = entry.path(self.options.dir);
-        fs::hard_link(&part.path, &path).map_err(|error| Fault::io(&path, &error))?;
+        fs::hard_link(&part.path, &path).at_path(&path)?;
         self.parts.push(entry);
         Ok(())
     }
@@ -206,7 +207,7 @@ struct PartReader<'a> {
 
 impl<'a> PartReader<'a> {
     fn open(part: &'a MappedPart) -> Result<PartReader<'a>, Fault> {
-        let file = fs::open(&part.path).map_err(|error| Fault::io(&part.path, &error))?;
+        let file = fs::open(&part.path).at_path(&part.path)?;
         Ok(PartReader { part, file, crc: crc32fast::Hasher::new(), block: Vec::new(), first: 0 })
     }
 
@@ -237,7 +238,7 @@ impl<'a> PartReader<'a> {
         let words = usize::try_from(remaining).unwrap_or(usize::MAX).min(BLOCK_BYTES / 4);
         self.block.resize(buffered + words, 0.0);
         let bytes: &mut [u8] = bytemuck::cast_slice_mut(&mut self.block[buffered..]);
-        self.file.read_exact_at(bytes, offset).map_err(|error| Fault::io(&self.part.path, &error))?;
+        self.file.read_exact_at(bytes, offset).at_path(&self.part.path)?;
         self.crc.update(bytes);
         Ok(words)
     }

@@ -8,6 +8,7 @@ use flotilla_env::fs::{self, File};
 use serde::{Deserialize, Serialize};
 
 use crate::Fault;
+use crate::io_context::IoContext;
 
 const BUFFER: usize = 1 << 20;
 
@@ -34,7 +35,7 @@ pub(super) struct FileWriter {
 impl FileWriter {
     pub fn create(dir: &Path, name: &str) -> Result<FileWriter, Fault> {
         let path = dir.join(name);
-        let file = fs::create(&path).map_err(|error| Fault::io(&path, &error))?;
+        let file = fs::create(&path).at_path(&path)?;
         let buffer = Vec::with_capacity(BUFFER);
         Ok(FileWriter { file, name: name.to_owned(), buffer, crc: crc32fast::Hasher::new(), len: 0 })
     }
@@ -65,7 +66,7 @@ impl FileWriter {
     }
 
     fn write_through(&mut self, bytes: &[u8]) -> Result<(), Fault> {
-        self.file.write_at(bytes, self.len).map_err(|error| Fault::io(self.file.path(), &error))?;
+        self.file.write_at(bytes, self.len).at_path(self.file.path())?;
         self.crc.update(bytes);
         self.len += bytes.len() as u64;
         Ok(())
@@ -74,7 +75,7 @@ impl FileWriter {
     /// Syncs the file. Its name is durable only after the folder is synced.
     pub fn finish(mut self) -> Result<FileEntry, Fault> {
         self.flush()?;
-        self.file.sync_all().map_err(|error| Fault::io(self.file.path(), &error))?;
+        self.file.sync_all().at_path(self.file.path())?;
         Ok(FileEntry { name: self.name, len: self.len, crc: self.crc.finalize() })
     }
 }
@@ -96,7 +97,7 @@ impl FileEntry {
     /// Fails if the file's length is wrong; does not read its content.
     pub fn check_len(&self, dir: &Path) -> Result<(), Fault> {
         let path = self.path(dir);
-        let len = fs::open(&path).and_then(|file| file.len()).map_err(|error| Fault::io(&path, &error))?;
+        let len = fs::open(&path).and_then(|file| file.len()).at_path(&path)?;
         self.verify_len(&path, len)
     }
 
@@ -140,7 +141,7 @@ impl FileEntry {
     /// Opens the file. Checks its length, but not its content.
     pub fn open(&self, dir: &Path) -> Result<SegmentFile, Fault> {
         let path = self.path(dir);
-        let file = SegmentFile::open(&path).map_err(|error| Fault::io(&path, &error))?;
+        let file = SegmentFile::open(&path).at_path(&path)?;
         self.verify_len(&path, file.len() as u64)?;
         Ok(file)
     }
@@ -164,12 +165,11 @@ impl RunningChecksum {
     /// Adds the next bytes of the file, and subtracts them from `budget`. Returns whether it has reached the
     /// end of the file.
     fn read(&mut self, path: &Path, budget: &mut u64) -> Result<bool, Fault> {
-        let file = fs::open(path).map_err(|error| Fault::io(path, &error))?;
+        let file = fs::open(path).at_path(path)?;
         let mut buffer = vec![0; 1 << 18];
         while *budget > 0 {
             let len = (buffer.len() as u64).min(*budget) as usize;
-            let count =
-                file.read_at(&mut buffer[..len], self.len).map_err(|error| Fault::io(path, &error))?;
+            let count = file.read_at(&mut buffer[..len], self.len).at_path(path)?;
             if count == 0 {
                 return Ok(true);
             }

@@ -9,6 +9,7 @@ use super::file::{FileEntry, FileWriter};
 use super::header::{HEADER, graph_name};
 use super::{GraphEntry, SealedSegment};
 use crate::Fault;
+use crate::io_context::IoContext;
 use crate::shape::IndexScale;
 
 /// Parameters of the index builds of one segment.
@@ -52,8 +53,8 @@ impl SealedSegment {
             let _ = fs::remove_file(&dir.join(&staged));
         }
         let entry = result?;
-        fs::rename(&dir.join(&staged), &dir.join(&name)).map_err(|error| Fault::io(dir, &error))?;
-        fs::sync_dir(dir).map_err(|error| Fault::io(dir, &error))?;
+        fs::rename(&dir.join(&staged), &dir.join(&name)).at_path(dir)?;
+        fs::sync_dir(dir).at_path(dir)?;
         let ordinal = u16::try_from(ordinal).unwrap_or(u16::MAX);
         Ok(GraphEntry { ordinal, file: FileEntry { name, ..entry } })
     }
@@ -85,10 +86,9 @@ impl SealedSegment {
         let mut graphs = source.graphs();
         graphs.retain(|graph| !self.files.header.shapes[usize::from(graph.ordinal)].is_dropped);
         for GraphEntry { file, .. } in &graphs {
-            fs::hard_link(&from.join(&file.name), &to.join(&file.name))
-                .map_err(|error| Fault::io(to, &error))?;
+            fs::hard_link(&from.join(&file.name), &to.join(&file.name)).at_path(to)?;
         }
-        fs::sync_dir(to).map_err(|error| Fault::io(to, &error))?;
+        fs::sync_dir(to).at_path(to)?;
         Ok(graphs)
     }
 }

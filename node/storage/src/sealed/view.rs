@@ -16,6 +16,7 @@ use rustc_hash::FxHashMap;
 
 use super::super::payload_reader::FieldCallback;
 use super::{SealedSegment, header, keys};
+use crate::RowsByKey;
 use crate::column::{RowVisibility, VectorColumn, stored_vectors, unless_cancelled};
 use crate::evaluate::RowLookup;
 use crate::shape::ordinal;
@@ -49,13 +50,6 @@ impl SealedView {
         RowVisibility { deleted_at: &self.sealed.deleted_at, at: self.at, rows, base: 0 }
     }
 
-    fn key_of(&self, row: u32) -> Result<Key, Fault> {
-        let bytes = self.sealed.key_bytes(row)?;
-        Key::from_bytes(bytes).ok_or_else(|| {
-            Fault::damaged(self.sealed.dir().join(keys::KEYS), u64::from(row), "the key is invalid")
-        })
-    }
-
     /// Returns the columns by ordinal. Fails if one of the row's vectors does not match its checksum.
     fn verified_columns(&self, row: u32) -> Result<Vec<Option<VectorColumn<'_>>>, Fault> {
         let shapes = &self.sealed.files.header.shapes;
@@ -72,8 +66,12 @@ impl SealedView {
         Err(Fault::damaged(path, 0, format!("the checksum of vector {slot} does not match")))
     }
 
+    fn ordinal(&self, vector: &str) -> Option<usize> {
+        ordinal(&self.sealed.files.header.shapes, vector)
+    }
+
     fn index(&self, vector: &str) -> Option<&AnyIndex> {
-        let (_, index) = self.sealed.graphs[ordinal(&self.sealed.files.header.shapes, vector)?].as_ref()?;
+        let (_, index) = self.sealed.graphs[self.ordinal(vector)?].as_ref()?;
         Some(index)
     }
 
@@ -115,9 +113,8 @@ impl SealedView {
         request: &NearestQuery<'_>,
         stats: &mut Stats,
     ) -> Option<Vec<Neighbor>> {
-        if let Some(ends) = column.ends {
+        if let Some(lists) = column.lists() {
             let (Method::Graph { ef } | Method::Clusters { ef, .. }) = request.method else { return None };
-            let lists = RowLists::from_checked(column.rows, ends);
             return Some(self.search_members(graph, column, lists, request, ef, stats));
         }
         let slots;
@@ -155,7 +152,7 @@ impl SealedView {
     /// its rows.
     fn search_graph_batch(&self, requests: &[NearestQuery<'_>]) -> Option<Vec<(Vec<Neighbor>, Stats)>> {
         let vector = requests.first()?.vector;
-        let ordinal = ordinal(&self.sealed.files.header.shapes, vector)?;
+        let ordinal = self.ordinal(vector)?;
         let (_, graph) = self.sealed.graphs[ordinal].as_ref()?;
         let column = self.sealed.column(ordinal)?;
         if column.ends.is_some() || column.slot_rows.is_some() || self.live != self.sealed.rows() {
@@ -175,9 +172,6 @@ impl SealedView {
         }
         Some(results)
     }
-}
-
-impl SealedView {
     /// Searches a graph over the vectors of all records. One graph search per query vector finds candidate
     /// records, and the best of them are compared in full, as in ColBERT (Khattab & Zaharia, SIGIR 2020).
     fn search_members(
@@ -261,7 +255,9 @@ impl SegmentView for SealedView {
     }
 
     fn key(&self, row: u32) -> Result<Key, Fault> {
-        self.key_of(row)
+        Key::from_bytes(self.sealed.key_bytes(row)?).ok_or_else(|| {
+            Fault::damaged(self.sealed.dir().join(keys::KEYS), u64::from(row), "the key is invalid")
+        })
     }
 
     fn version(&self, row: u32) -> u64 {
@@ -291,7 +287,7 @@ impl SegmentView for SealedView {
         wanted: Option<&Projection>,
         each: &mut FieldCallback<'_>,
     ) -> Result<(), Fault> {
-        self.sealed.files.payloads.fields(row, wanted, each)
+        self.sealed.files.payloads.file.fields(row, wanted, each)
     }
 
     fn prefetch(&self, row: u32, part: PrefetchPart) {
@@ -313,7 +309,7 @@ impl SegmentView for SealedView {
     }
 
     fn vector(&self, name: &str, row: u32) -> Result<Option<Vector>, Fault> {
-        let Some(ordinal) = ordinal(&self.sealed.files.header.shapes, name) else { return Ok(None) };
+        let Some(ordinal) = self.ordinal(name) else { return Ok(None) };
         Ok(self.verified_column(ordinal, row)?.and_then(|column| column.vector(row)))
     }
 
@@ -344,7 +340,7 @@ impl SegmentView for SealedView {
         let super::Files { keys, header, payloads, .. } = &*self.sealed.files;
         let lookup = RowLookup {
             rows: self.rows(),
-            key_of: &|row| self.key_of(row),
+            key_of: &|row| self.key(row),
             row_of: &|key| keys.find(&key.to_bytes()),
             rows_with_vector: &|name| {
                 Some(self.sealed.column(ordinal(&header.shapes, name)?)?.row_set(self.rows() as usize))
@@ -372,19 +368,12 @@ impl SegmentView for SealedView {
 
     fn deleted_sum(&self, key: SumKey, sum_of: &dyn Fn(&[u32]) -> u64) -> u64 {
         let count = (self.rows() - self.live) as usize;
-        self.sealed.dead.log.sum(
-            key,
-            self.at,
-            count,
-            || self.dead().into_iter().flat_map(Bitset::iter).collect(),
-            sum_of,
-        )
+        let all_rows = || self.dead().into_iter().flat_map(Bitset::iter).collect();
+        self.sealed.dead.log.sum(key, self.at, count, all_rows, sum_of)
     }
 
     fn nearest(&self, request: &NearestQuery<'_>, stats: &mut Stats) -> Result<Vec<Neighbor>, Fault> {
-        let Some(ordinal) = ordinal(&self.sealed.files.header.shapes, request.vector) else {
-            return Ok(Vec::new());
-        };
+        let Some(ordinal) = self.ordinal(request.vector) else { return Ok(Vec::new()) };
         let Some(column) = self.sealed.column(ordinal) else {
             let path = self.sealed.dir().join(header::HEADER);
             return Err(Fault::damaged(path, 0, "a vector file has a wrong length"));
@@ -411,7 +400,7 @@ impl SegmentView for SealedView {
     }
 
     fn vector_block(&self, vector: &str) -> Option<VectorBlock<'_>> {
-        let ordinal = ordinal(&self.sealed.files.header.shapes, vector)?;
+        let ordinal = self.ordinal(vector)?;
         let column = self.sealed.column(ordinal).filter(|column| column.ends.is_none())?;
         let slot = &self.sealed.files.columns[ordinal].device_slot;
         Some(VectorBlock { rows: column.rows, distance: column.distance, slot })
@@ -420,8 +409,7 @@ impl SegmentView for SealedView {
     fn scan_on(&self, device: &dyn Device, requests: &[NearestQuery<'_>]) -> Vec<Option<Vec<Neighbor>>> {
         let Some(&NearestQuery { vector, .. }) = requests.first() else { return Vec::new() };
         debug_assert!(requests.iter().all(|request| request.vector == vector));
-        let column =
-            ordinal(&self.sealed.files.header.shapes, vector).and_then(|ordinal| self.sealed.column(ordinal));
+        let column = self.ordinal(vector).and_then(|ordinal| self.sealed.column(ordinal));
         let Some((column, block)) = column.zip(self.vector_block(vector)) else {
             return vec![None; requests.len()];
         };
@@ -442,7 +430,7 @@ impl SegmentView for SealedView {
     }
 
     fn sparse_index(&self, vector: &str) -> Option<SparseIndex<'_>> {
-        let ordinal = ordinal(&self.sealed.files.header.shapes, vector)?;
+        let ordinal = self.ordinal(vector)?;
         Some(SparseIndex {
             empty_slots: &self.sealed.files.columns.get(ordinal)?.empty_slots,
             index: self.sealed.inverted(ordinal)?,
@@ -487,7 +475,7 @@ impl SegmentView for SealedView {
     }
 
     fn is_indexed(&self, vector: &str) -> bool {
-        ordinal(&self.sealed.files.header.shapes, vector)
+        self.ordinal(vector)
             .is_some_and(|index| self.sealed.graphs[index].is_some() || self.sealed.inverted(index).is_some())
     }
 
@@ -513,16 +501,13 @@ impl SegmentView for SealedView {
     }
 
     fn creates_codes(&self, vector: &str) -> bool {
-        ordinal(&self.sealed.files.header.shapes, vector).is_some_and(|ordinal| {
+        self.ordinal(vector).is_some_and(|ordinal| {
             self.sealed.graphs[ordinal].is_none()
                 && self.sealed.column(ordinal).is_some_and(|column| column.creates_codes())
         })
     }
 
-    fn by_key<'a>(
-        &'a self,
-        after: Option<&Key>,
-    ) -> Box<dyn Iterator<Item = Result<(Key, u32), Fault>> + Send + 'a> {
+    fn by_key(&self, after: Option<&Key>) -> RowsByKey<'_> {
         let keys = &self.sealed.files.keys;
         let start = match keys.after(after.map(Key::to_bytes).as_deref()) {
             Ok(start) => start,
@@ -530,6 +515,6 @@ impl SegmentView for SealedView {
         };
         let rows = (start..self.rows() as usize).map_while(|position| keys.by_key(position));
         let live = rows.filter(|row| self.is_live(*row));
-        Box::new(live.map(|row| self.key_of(row).map(|key| (key, row))))
+        Box::new(live.map(|row| self.key(row).map(|key| (key, row))))
     }
 }

@@ -48,6 +48,8 @@ pub(super) struct LiveRow {
     mark: u128,
 }
 
+/// Valid only while the lock of the state is held.
+
 enum RowLocation {
     Growing(u32),
     /// Position in the queue of frozen states, and row.
@@ -170,21 +172,19 @@ impl Store {
     pub fn expired_keys(&self, until: u64, keys_max: usize, bytes_max: usize) -> Result<Vec<Vec<u8>>, Fault> {
         let mut due = Vec::new();
         let mut bytes = 0;
-        let sealed = {
-            let state = self.state.lock();
-            let closed = &state.presence.write_closed;
-            let in_memory = state.in_memory();
-            for key in in_memory.flat_map(|rows| rows.expired_keys(until)).filter(|key| !closed.contains(key))
-            {
-                if due.len() >= keys_max || bytes >= bytes_max {
-                    break;
-                }
-                bytes += key.len();
-                due.push(key.to_vec());
+        let state = self.state.lock();
+        let presence = Arc::clone(&state.presence);
+        let in_memory = state.in_memory().flat_map(|rows| rows.expired_keys(until));
+        for key in in_memory.filter(|key| !presence.write_closed.contains(key)) {
+            if due.len() >= keys_max || bytes >= bytes_max {
+                break;
             }
-            (state.sealed.clone(), Arc::clone(&state.presence))
-        };
-        let (sealed, presence) = sealed;
+            bytes += key.len();
+            due.push(key.to_vec());
+        }
+        // The keys of sealed segments may be on disk, and the writer must not wait for them.
+        let sealed = state.sealed.clone();
+        drop(state);
         'sealed: for segment in sealed {
             for row in segment.expired_rows(until) {
                 if due.len() >= keys_max || bytes >= bytes_max {
@@ -330,16 +330,8 @@ impl State {
         self.last_change = index;
         match row.location {
             RowLocation::Growing(row) => self.growing.mark(row, index),
-            RowLocation::Frozen(position, row) => {
-                if let Some(frozen) = self.frozen.get_mut(position) {
-                    frozen.rows.mark(row, index);
-                }
-            }
-            RowLocation::Sealed(position, row) => {
-                if let Some(sealed) = self.sealed.get(position) {
-                    sealed.mark(row, index);
-                }
-            }
+            RowLocation::Frozen(position, row) => self.frozen[position].rows.mark(row, index),
+            RowLocation::Sealed(position, row) => _ = self.sealed[position].mark(row, index),
         }
     }
 }

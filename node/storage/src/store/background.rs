@@ -290,20 +290,12 @@ impl Store {
     ) -> Result<SealedSegment, Fault> {
         // The draft replaces an existing folder, and a sealed folder never changes.
         assert!(!self.state.lock().has_sealed(number), "segment {number} is already sealed");
-        let dir = segment_dir(&self.dir, number);
+        let dir = &segment_dir(&self.dir, number);
         let spec = self.spec();
         let Options { compression, part_bytes_min, .. } = self.options;
         let fields = &spec.fields;
-        draft.write(&DraftOptions {
-            dir: &dir,
-            number,
-            shapes,
-            fields,
-            compression,
-            part_bytes_min,
-            progress,
-        })?;
-        SealedSegment::open(&dir, shapes, &[], VerifyMode::OnOpen)
+        draft.write(&DraftOptions { dir, number, shapes, fields, compression, part_bytes_min, progress })?;
+        SealedSegment::open(dir, shapes, &[], VerifyMode::OnOpen)
     }
 
     /// Chooses the next step and claims its segments.

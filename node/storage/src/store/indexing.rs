@@ -124,8 +124,7 @@ impl State {
     /// Returns whether the collection is too large for graphs. All its partitions are assumed to be as large
     /// as this one.
     pub(super) fn index_scale(&self, options: &Options) -> IndexScale {
-        let in_memory = self.frozen.iter().map(|frozen| &frozen.rows).chain([&self.growing]);
-        let unsealed: u64 = in_memory.map(|rows| u64::from(rows.live())).sum();
+        let unsealed: u64 = self.in_memory().map(|rows| u64::from(rows.live())).sum();
         let sealed =
             self.sealed.iter().map(|segment| u64::from(segment.live()) * segment.vectors_per_row() as u64);
         let vectors = unsealed + sealed.sum::<u64>();

@@ -13,6 +13,7 @@ use flotilla_model::ids::LogIndex;
 use super::background::MergeKind;
 use super::{RetiredSegment, Store};
 use crate::Fault;
+use crate::io_context::IoContext;
 use crate::sealed::SealedSegment;
 use crate::shape::{Shapes, lacks_drop};
 
@@ -99,9 +100,8 @@ impl Store {
     /// bytes.
     pub fn rewrite_sizes(&self) -> (u64, u64) {
         let state = self.state.lock();
-        let in_memory = state.frozen.iter().map(|frozen| &frozen.rows).chain([&state.growing]);
         let largest = state.sealed.iter().map(|segment| segment.disk_bytes()).max().unwrap_or(0);
-        (in_memory.map(|rows| rows.live_bytes() as u64).sum(), largest)
+        (state.in_memory().map(|rows| rows.live_bytes() as u64).sum(), largest)
     }
 
     /// Measures the dead data. Reads the sizes of all deleted rows.
@@ -111,7 +111,7 @@ impl Store {
     pub fn space_usage(&self) -> Result<SpaceUsage, Fault> {
         let mut usage = SpaceUsage::default();
         let state = self.state.lock();
-        for rows in state.frozen.iter().map(|frozen| &frozen.rows).chain([&state.growing]) {
+        for rows in state.in_memory() {
             usage.unsealed_bytes += rows.live_bytes() as u64;
             usage.has_dead_unsealed_rows |= rows.live() < rows.rows();
         }
@@ -141,7 +141,7 @@ impl Store {
         let Some(needed_min) = candidates.iter().map(Candidate::needed_bytes).min() else {
             return Ok(ReclaimOutcome::Reached);
         };
-        let free_bytes = fs::free_bytes(&self.dir).map_err(|error| Fault::io(&self.dir, &error))?;
+        let free_bytes = fs::free_bytes(&self.dir).at_path(&self.dir)?;
         if needed_min > free_bytes {
             return Ok(ReclaimOutcome::LacksSpace(needed_min - free_bytes));
         }

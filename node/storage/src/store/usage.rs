@@ -36,7 +36,7 @@ impl Store {
         let state = self.state.lock();
         let mut usage =
             MemoryUsage::default().with(MemoryPurpose::Graph, self.graph_builds.0.load(Ordering::Relaxed));
-        for rows in state.frozen.iter().map(|frozen| &frozen.rows).chain([&state.growing]) {
+        for rows in state.in_memory() {
             let vectors = rows.vector_bytes() as u64;
             usage += MemoryUsage::default()
                 .with(MemoryPurpose::Vectors, vectors)

@@ -15,6 +15,7 @@ use super::dictionary::Dictionary;
 use super::sections::{ByteSink, FORMS, HIDDEN, SEVERAL, SectionWriter, TERMS};
 use super::{IN_MEMORY, WordIndex};
 use crate::Fault;
+use crate::io_context::IoContext;
 
 /// Writes the index of any number of rows with limited memory. The caller decides when to move the collected
 /// rows to a temporary file.
@@ -102,8 +103,8 @@ fn in_memory(write: impl FnOnce(&mut ByteSink<'_>) -> Result<(), Fault>) -> Resu
 }
 
 fn write_file(path: &Path, write: impl FnOnce(&mut ByteSink<'_>) -> Result<(), Fault>) -> Result<(), Fault> {
-    let mut file = fs::create(path).map_err(|error| Fault::io(path, &error))?;
-    write(&mut |bytes| file.write_all(bytes).map_err(|error| Fault::io(path, &error)))
+    let mut file = fs::create(path).at_path(path)?;
+    write(&mut |bytes| file.write_all(bytes).at_path(path))
 }
 
 /// The file loses its name at once, and its space when the index is dropped. Reads must also work on a full
@@ -112,8 +113,7 @@ fn in_temporary_file(
     path: &Path,
     write: impl Fn(&mut ByteSink<'_>) -> Result<(), Fault>,
 ) -> Result<WordIndex, Fault> {
-    let file = write_file(path, &write)
-        .and_then(|()| VerifiedFile::unverified(path).map_err(|error| Fault::io(path, &error)));
+    let file = write_file(path, &write).and_then(|()| VerifiedFile::unverified(path).at_path(path));
     // A file that remains is never read, and is removed with its segment.
     let _ = fs::remove_file(path);
     file.map_or_else(|_| in_memory(write), |file| WordIndex::open(path, file))
