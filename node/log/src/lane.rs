@@ -62,6 +62,7 @@ pub struct LaneCounters {
 }
 
 /// A lane without its files.
+#[derive(Default)]
 pub struct Lane {
     pub number: usize,
     pub options: Options,
@@ -78,6 +79,7 @@ pub struct Lane {
 }
 
 /// The state protected by the mutex.
+#[derive(Default)]
 pub struct LaneState {
     pub groups: HashMap<GroupId, Group>,
     pub quarantine: Quarantine,
@@ -111,31 +113,12 @@ impl Lane {
         let shared = LaneState {
             groups,
             quarantine,
-            removed: HashSet::new(),
             segments,
-            closing: false,
-            failure: None,
-            disk_full_reason: None,
-            queue: Vec::new(),
-            committed_marks: BTreeMap::new(),
-            queued_records: 0,
-            queued_bytes: 0,
-            cached: VecDeque::new(),
-            cached_bytes: 0,
             next_ticket: 1,
             next_generation: 1,
+            ..Default::default()
         };
-        Lane {
-            number,
-            options,
-            counters: LaneCounters::default(),
-            work: Notify::new(),
-            space: Notify::new(),
-            closed: Notify::new(),
-            shared: Mutex::new(shared),
-            #[cfg(test)]
-            sync_fault: std::sync::atomic::AtomicBool::new(false),
-        }
+        Lane { number, options, shared: Mutex::new(shared), ..Lane::default() }
     }
 
     pub fn lock(&self) -> MutexGuard<'_, LaneState> {
@@ -266,8 +249,9 @@ impl Lane {
             std::mem::take(&mut shared.queue)
         };
         self.space.notify_waiters();
-        fail_all(batch, reason);
-        fail_all(queue, reason);
+        for callback in batch.into_iter().chain(queue).filter_map(|op| op.on_flushed) {
+            callback(Err(io::Error::other(reason.to_owned())));
+        }
     }
 
     /// Sets the positions of written entries, and evicts bodies above the cache limit.
@@ -285,15 +269,6 @@ impl Lane {
         self.counters.syncs.fetch_add(1, Ordering::Relaxed);
         self.counters.sync_micros.fetch_add(micros, Ordering::Relaxed);
         self.counters.sync_micros_max.fetch_max(micros, Ordering::Relaxed);
-    }
-}
-
-/// Calls the callbacks with an error.
-fn fail_all(ops: Vec<QueuedChange>, reason: &str) {
-    for op in ops {
-        if let Some(callback) = op.on_flushed {
-            callback(Err(io::Error::other(reason.to_owned())));
-        }
     }
 }
 

@@ -1,6 +1,5 @@
 //! The public API of the log: all lanes of a node, and the handle for one group's log.
 
-use std::future::Future;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
@@ -306,20 +305,12 @@ impl GroupLog {
         Ok(())
     }
 
-    /// Reads the last entry. Returns `None` if the log contains no entries.
-    pub fn last_entry(&self) -> Result<Option<LogEntry>, Error> {
-        match self.state()?.last_index {
-            Some(last) => Ok(self.read(last..last.saturating_add(1), u64::MAX)?.pop()),
-            None => Ok(None),
-        }
-    }
-
     /// Replaces the vote. Durable on return.
     pub async fn save_vote(&self, vote: Bytes) -> Result<(), Error> {
         check_size(&vote, MARK_BYTES_MAX)?;
-        self.submit(vote.len(), |shared| {
+        submit(&self.lane, self.id, HEADER_BYTES + vote.len(), |shared| {
             shared.group(self.id, self.generation)?.vote = Some(vote.clone());
-            Ok(LogChange::Vote(vote))
+            Ok(Some(LogChange::Vote(vote)))
         })
         .await
     }
@@ -351,7 +342,7 @@ impl GroupLog {
     /// Removes the entries after `last_kept` (all if `None`). Durable on return. Returns an error if
     /// `last_kept` is below the purged index.
     pub async fn truncate_after(&self, last_kept: Option<u64>) -> Result<(), Error> {
-        self.submit(0, |shared| {
+        submit(&self.lane, self.id, HEADER_BYTES, |shared| {
             let group = shared.group(self.id, self.generation)?;
             if let Some(purged) =
                 group.purged_index().filter(|purged| last_kept.is_none_or(|kept| kept < *purged))
@@ -360,7 +351,7 @@ impl GroupLog {
             }
             let freed = group.truncate(last_kept);
             shared.cached_bytes -= freed;
-            Ok(LogChange::Truncate(last_kept))
+            Ok(Some(LogChange::Truncate(last_kept)))
         })
         .await
     }
@@ -406,14 +397,6 @@ impl GroupLog {
     /// Returns index range and last purge of the log.
     pub fn state(&self) -> Result<GroupState, Error> {
         Ok(self.lane.lock().group(self.id, self.generation)?.state())
-    }
-
-    fn submit<'a>(
-        &'a self,
-        bytes: usize,
-        change: impl FnOnce(&mut LaneState) -> Result<LogChange, Error> + Send + 'a,
-    ) -> impl Future<Output = Result<(), Error>> + Send + 'a {
-        submit(&self.lane, self.id, HEADER_BYTES + bytes, |shared| change(shared).map(Some))
     }
 }
 

@@ -10,6 +10,8 @@
 //! segment's random *salt*, so the bytes of another log, stored as a payload, never pass as a record of this
 //! one.
 
+use bytes::Buf as _;
+
 pub const HEADER_BYTES: usize = 40;
 
 /// Longest body of a record, in bytes. A record with its header has at most 64 MiB.
@@ -160,16 +162,12 @@ fn checksum(bytes: &[u8], salt: u32) -> u32 {
 
 /// Reads a `u32` at `offset`. Panics if `bytes` is too short.
 pub fn u32_at(bytes: &[u8], offset: usize) -> u32 {
-    let mut word = [0; 4];
-    word.copy_from_slice(&bytes[offset..offset + 4]);
-    u32::from_le_bytes(word)
+    (&bytes[offset..]).get_u32_le()
 }
 
 /// Reads a `u64` at `offset`. Panics if `bytes` is too short.
 pub fn u64_at(bytes: &[u8], offset: usize) -> u64 {
-    let mut word = [0; 8];
-    word.copy_from_slice(&bytes[offset..offset + 8]);
-    u64::from_le_bytes(word)
+    (&bytes[offset..]).get_u64_le()
 }
 
 #[cfg(test)]

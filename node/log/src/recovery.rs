@@ -29,7 +29,7 @@ pub struct Quarantine {
 }
 
 /// The state of a lane after the replay of its files.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct RecoveredLane {
     pub live_index: LiveIndex,
     pub groups: HashMap<GroupId, Group>,
@@ -53,7 +53,9 @@ pub struct RecoveredLane {
 pub fn replay(dir: &Path, lane: usize) -> io::Result<RecoveredLane> {
     let numbers = list(dir)?;
     let mut replay = LaneReplay::new(dir, lane);
-    replay.check_not_empty(&numbers);
+    if numbers.is_empty() {
+        replay.add_lane_damage(dir.to_owned(), 0, "the lane contains no segment file".into());
+    }
     for number in &numbers {
         let is_last = numbers.last() == Some(number);
         replay.segment(*number, is_last)?;
@@ -93,20 +95,7 @@ type OpenedSegment = (fs::File, SegmentContent, SegmentHeader);
 
 impl<'a> LaneReplay<'a> {
     fn new(dir: &'a Path, lane: usize) -> LaneReplay<'a> {
-        let out = RecoveredLane {
-            live_index: LiveIndex::default(),
-            groups: HashMap::new(),
-            segments: BTreeMap::new(),
-            numbers: BTreeSet::new(),
-            active: None,
-            next_seq: 1,
-            oldest: 1,
-            quarantine: Quarantine::default(),
-            is_resolved: false,
-            torn: Vec::new(),
-            damage: Vec::new(),
-            records: 0,
-        };
+        let out = RecoveredLane { next_seq: 1, oldest: 1, ..RecoveredLane::default() };
         LaneReplay {
             dir,
             lane,
@@ -115,12 +104,6 @@ impl<'a> LaneReplay<'a> {
             lane_damage: None,
             damaged_entries: HashMap::new(),
             oldest_recorded: 1,
-        }
-    }
-
-    fn check_not_empty(&mut self, numbers: &BTreeSet<u32>) {
-        if numbers.is_empty() {
-            self.add_lane_damage(self.dir.to_owned(), 0, "the lane contains no segment file".into());
         }
     }
 

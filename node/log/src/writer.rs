@@ -139,34 +139,24 @@ impl Writer {
     async fn stage(&mut self, batch: &mut [QueuedChange]) -> io::Result<()> {
         let none = Bytes::new();
         for op in batch {
-            match &op.change {
+            let (kind, index, body) = match &op.change {
                 LogChange::Entries(entries, ticket) => {
                     for (entry, ticket) in entries.iter().zip(*ticket..) {
                         let position =
                             self.push(RecordKind::Entry, op.group, entry.index, &entry.body).await?;
                         self.staged.positions.push((op.group, entry.index, ticket, position));
                     }
+                    continue;
                 }
-                LogChange::Vote(body) => {
-                    let _position = self.push(RecordKind::Vote, op.group, 0, body).await?;
-                }
-                LogChange::Committed(body) => {
-                    let _position = self.push(RecordKind::Committed, op.group, 0, body).await?;
-                }
-                LogChange::Truncate(Some(index)) => {
-                    let _position = self.push(RecordKind::Truncate, op.group, *index, &none).await?;
-                }
-                LogChange::Truncate(None) => {
-                    let _position = self.push(RecordKind::TruncateAll, op.group, 0, &none).await?;
-                }
-                LogChange::Purge(index, id) => {
-                    let _position = self.push(RecordKind::Purge, op.group, *index, id).await?;
-                }
-                LogChange::Removed => {
-                    let _position = self.push(RecordKind::Removed, op.group, 0, &none).await?;
-                }
-                LogChange::Compact(_) => {}
-            }
+                LogChange::Vote(body) => (RecordKind::Vote, 0, body),
+                LogChange::Committed(body) => (RecordKind::Committed, 0, body),
+                LogChange::Truncate(Some(index)) => (RecordKind::Truncate, *index, &none),
+                LogChange::Truncate(None) => (RecordKind::TruncateAll, 0, &none),
+                LogChange::Purge(index, id) => (RecordKind::Purge, *index, id),
+                LogChange::Removed => (RecordKind::Removed, 0, &none),
+                LogChange::Compact(_) => continue,
+            };
+            self.push(kind, op.group, index, body).await?;
         }
         Ok(())
     }

@@ -5,11 +5,13 @@ use std::time::Duration;
 use flotilla_log::GroupLog;
 use flotilla_model::ids::{META_GROUP, PartitionId};
 use flotilla_proto::api_error::ApiError;
+use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::error::{Fatal, RaftError};
 
 use super::Group;
 use super::log_store::LogStore;
+use super::state_machine::StateMachine;
 use super::types::Types;
 
 /// Retry delay for clients while the disk is full.
@@ -26,6 +28,22 @@ pub(super) fn stop_error(group: PartitionId, log: &GroupLog, error: &Fatal<Types
         Fatal::Stopped => ApiError::Unavailable(format!("partition {group} is closed on this node")),
         error => ApiError::DataLoss(format!("partition {group} has stopped on this node: {error}")),
     }
+}
+
+/// Waits until the group stops, and returns the cause; `None` if the group ends without reporting one.
+pub(super) fn wait_stopped(
+    raft: &openraft::Raft<Types, StateMachine>,
+) -> BoxFuture<'_, Option<Fatal<Types>>> {
+    let mut metrics = raft.metrics();
+    Box::pin(async move {
+        loop {
+            let state = metrics.borrow_watched().running_state.clone();
+            if let Err(cause) = state {
+                return Some(cause);
+            }
+            metrics.changed().await.ok()?;
+        }
+    })
 }
 
 /// See [`Group::quorum_lost`].
@@ -89,21 +107,11 @@ impl Group {
     /// Waits until a fault of this replica stops the group, and returns the fault. Never completes if the
     /// cause is a poisoned log lane, which is a fault of the node, or a requested stop.
     pub async fn wait_failed(&self) -> String {
-        let mut metrics = self.raft.metrics();
-        loop {
-            let state = metrics.borrow_watched().running_state.clone();
-            match state {
-                Err(error @ (Fatal::StorageError(_) | Fatal::Panicked))
-                    if self.log.poison_error().is_none() =>
-                {
-                    return error.to_string();
-                }
-                Err(_) => std::future::pending().await,
-                Ok(()) => {}
+        match wait_stopped(&self.raft).await {
+            Some(error @ (Fatal::StorageError(_) | Fatal::Panicked)) if self.log.poison_error().is_none() => {
+                error.to_string()
             }
-            if metrics.changed().await.is_err() {
-                std::future::pending::<()>().await;
-            }
+            _ => std::future::pending().await,
         }
     }
 }

@@ -1,5 +1,4 @@
-//! Invariants of the Raft layer. Each has a name and a separate file with its definition, its reason, and its
-//! check.
+//! Invariants of the Raft layer. Each has a name, and those of one replica have a function that checks them.
 //!
 //! The checks also run in production: a replica that violates an invariant stops instead of continuing from
 //! an invalid state. The simulator (`tests/sim`) checks the invariants that involve several nodes.
@@ -14,45 +13,81 @@
 //! | `synced-stays` | synced votes and committed, synced entries survive a restart | by the simulator |
 //! | `damage-has-cause` | a replica is discarded only after a disk error, never after a crash | by the simulator |
 
-pub mod applied_in_order;
-pub mod committed_stays;
-pub mod purge_behind_state;
-pub mod vote_goes_forward;
-
+use std::cmp::Ordering;
 use std::{fmt, io};
 
-/// A violated invariant.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct InvariantViolation {
-    /// Id in the table of the module documentation, such as `applied-in-order`.
-    pub id: &'static str,
-    /// Description of the violation.
-    pub found: String,
+use flotilla_model::ids::LogIndex;
+
+/// A replica applies the entry `next` directly after `last`. A gap loses writes and a repetition applies them
+/// twice; in both cases the replicas diverge.
+pub fn applied_in_order(last: Option<LogIndex>, next: LogIndex) -> io::Result<()> {
+    let Some(last) = last.filter(|last| next != last + 1) else { return Ok(()) };
+    Err(violation("applied-in-order", &format!("entry {next} follows entry {last}")))
 }
 
-impl InvariantViolation {
-    /// Logs the violation, which is a bug in the program or a fault of the machine.
-    fn report(id: &'static str, found: String) -> InvariantViolation {
-        let violation = InvariantViolation { id, found };
-        tracing::error!(
-            invariant = id,
-            found = violation.found,
-            "an invariant is violated; this is a bug or a hardware fault"
-        );
-        // Panics in the simulator, so that the violation cannot go unnoticed. Unit tests check the error.
-        debug_assert!(cfg!(test) || violation.found.is_empty(), "{violation}");
-        violation
+/// A replica never replaces its vote with an earlier or incomparable one. Otherwise it could vote twice in
+/// one term, and two leaders would acknowledge contradicting writes.
+pub fn vote_goes_forward<V: PartialOrd + fmt::Debug>(old: Option<&V>, new: &V) -> io::Result<()> {
+    let Some(old) = old.filter(|old| new.partial_cmp(*old).is_none_or(Ordering::is_lt)) else {
+        return Ok(());
+    };
+    Err(violation("vote-goes-forward", &format!("the vote {new:?} would replace the newer vote {old:?}")))
+}
+
+/// A truncation of all entries after `last` keeps the committed ones. Otherwise the replica loses an
+/// acknowledged write or replaces it with another one.
+pub fn committed_stays(committed: Option<LogIndex>, last: Option<LogIndex>) -> io::Result<()> {
+    if committed <= last {
+        return Ok(());
     }
+    let found = format!("a truncation to {last:?} would remove committed entries up to {committed:?}");
+    Err(violation("committed-stays", &found))
 }
 
-impl fmt::Display for InvariantViolation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "invariant {}: {}", self.id, self.found)
+/// An entry is purged from the log only after its effect is durable in the state machine. Otherwise the write
+/// is lost after a restart.
+pub fn purge_behind_state(durable: LogIndex, upto: LogIndex) -> io::Result<()> {
+    if upto <= durable {
+        return Ok(());
     }
+    let found =
+        format!("a purge up to entry {upto} would exceed the state on disk, which ends with entry {durable}");
+    Err(violation("purge-behind-state", &found))
 }
 
-impl From<InvariantViolation> for io::Error {
-    fn from(violation: InvariantViolation) -> io::Error {
-        io::Error::other(violation.to_string())
+/// Logs a violation, and returns the error that stops the replica.
+fn violation(invariant: &str, found: &str) -> io::Error {
+    tracing::error!(invariant, found, "an invariant is violated; this is a bug or a hardware fault");
+    // Panics in the simulator, so that the violation cannot go unnoticed. Unit tests check the error.
+    debug_assert!(cfg!(test) || found.is_empty(), "invariant {invariant}: {found}");
+    io::Error::other(format!("invariant {invariant}: {found}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gap_and_repetition_are_detected() {
+        assert!(applied_in_order(None, 0).is_ok() && applied_in_order(Some(4), 5).is_ok());
+        assert!(applied_in_order(Some(4), 4).is_err() && applied_in_order(Some(4), 6).is_err());
+    }
+
+    #[test]
+    fn earlier_vote_is_detected() {
+        assert!(vote_goes_forward(None, &1).is_ok() && vote_goes_forward(Some(&1), &1).is_ok());
+        assert!(vote_goes_forward(Some(&2), &1).is_err());
+        assert!(vote_goes_forward(Some(&f64::NAN), &1.0).is_err());
+    }
+
+    #[test]
+    fn truncation_of_committed_entry_is_detected() {
+        assert!(committed_stays(None, None).is_ok() && committed_stays(Some(4), Some(4)).is_ok());
+        assert!(committed_stays(Some(4), Some(3)).is_err() && committed_stays(Some(0), None).is_err());
+    }
+
+    #[test]
+    fn purge_beyond_durable_state_is_detected() {
+        assert!(purge_behind_state(4, 4).is_ok() && purge_behind_state(4, 5).is_err());
     }
 }

@@ -244,13 +244,13 @@ impl Group {
         let config = config.map_err(|e| start_fault(id, "invalid Raft configuration", &e))?;
         let is_open = Arc::new(AtomicBool::new(false));
         let machine = StateMachine::new(machine, folder, is_open.clone())?;
-        let published = machine.published();
-        let history = machine.history();
+        let published = machine.published.clone();
+        let history = machine.history.clone();
         let has_voted = log.vote().map_err(|e| start_fault(id, "cannot read the vote", &e))?.is_some();
         let boot_index =
             log.state().map_err(|e| start_fault(id, "cannot read the log", &e))?.last_index.unwrap_or(0);
         let boot_index = boot_index.max(machine.applied().map_or(0, |id| id.index));
-        let store = LogStore::new(log.clone()).with_durable_index(machine.durable());
+        let store = LogStore::new(log.clone()).with_durable_index(machine.durable.clone());
         let mut starts_election = false;
         match (machine.applied(), start) {
             (Some(applied), _) => store
@@ -350,19 +350,14 @@ impl Group {
     }
 
     /// Waits up to `timeout` until this group has a leader and has applied all entries from before its start.
-    pub fn wait_ready(&self, within: Duration) -> BoxFuture<'_, Result<(), ApiError>> {
-        Box::pin(self.ready(within))
-    }
-
-    async fn ready(&self, timeout: Duration) -> Result<(), ApiError> {
-        let wait = self.raft.wait(Some(timeout));
-        wait.metrics(|m| m.current_leader.is_some(), "waiting for a leader")
-            .await
-            .map_err(|_| self.not_ready("has no leader"))?;
-        wait.applied_index_at_least(Some(self.gate.index), "waiting for the boot index")
-            .await
-            .map_err(|_| self.not_ready("has not applied its log"))?;
-        Ok(())
+    pub fn wait_ready(&self, timeout: Duration) -> BoxFuture<'_, Result<(), ApiError>> {
+        Box::pin(async move {
+            let wait = self.raft.wait(Some(timeout));
+            let elected = wait.metrics(|m| m.current_leader.is_some(), "waiting for a leader");
+            elected.await.map_err(|_| self.not_ready("has no leader"))?;
+            let applied = wait.applied_index_at_least(Some(self.gate.index), "waiting for the boot index");
+            applied.await.map(drop).map_err(|_| self.not_ready("has not applied its log"))
+        })
     }
 
     fn not_ready(&self, reason: &str) -> ApiError {

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use flotilla_log::{GroupLog, LogEntry};
 use flotilla_model::ids::NodeId;
-use futures::StreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use openraft::alias::LeaderIdOf;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::vote::{RaftLeaderId as _, RaftVote as _};
@@ -80,11 +80,8 @@ impl LogStore {
         let leader = LeaderIdOf::<Types>::new(0, first.0);
         let vote = Vote::from_leader_id(leader, true);
         // The vote of term 0 may exist already, if a crash occurred between the two writes.
-        let stored: Option<Vote> = decode_mark(self.log.vote().map_err(io::Error::other)?)?;
-        if state.last_index.is_some()
-            || state.purged.is_some()
-            || stored.is_some_and(|vote| vote.leader_id().term() > 0)
-        {
+        let has_voted = self.latest_vote()?.is_some_and(|vote| vote.leader_id().term() > 0);
+        if state.last_index.is_some() || state.purged.is_some() || has_voted {
             return Ok(false);
         }
         let ids: BTreeSet<u64> = voters.iter().map(|voter| voter.0).collect();
@@ -139,7 +136,7 @@ impl LogStore {
 
     /// Writes a vote durably.
     pub(crate) async fn store_vote(&self, vote: &Vote) -> io::Result<()> {
-        vote_goes_forward::check(self.latest_vote()?.as_ref(), vote)?;
+        vote_goes_forward(self.latest_vote()?.as_ref(), vote)?;
         let record = match self.join_floor.get() {
             Some(floor) => encode_mark(&(vote, floor))?,
             None => encode_mark(vote)?,
@@ -207,47 +204,18 @@ impl RaftLogReader<Types> for LogStore {
     where
         R: RangeBounds<u64> + Clone + Debug + Send,
     {
-        let chunks = match self.range(range) {
-            Ok((from, to)) => EntryChunks { store: self.clone(), from, to, error: None },
-            Err(error) => EntryChunks { store: self.clone(), from: 0, to: 0, error: Some(error) },
-        };
-        futures::stream::iter(chunks).flat_map(futures::stream::iter)
+        // Reads one chunk at a time. The first error ends the stream.
+        let chunks = stream::try_unfold((self.clone(), self.range(range)), |(store, range)| async move {
+            let (from, to) = range?;
+            let entries = store.read(from, to, READ_BYTES_MAX)?;
+            let rest = (store, Ok((from + entries.len() as u64, to)));
+            io::Result::Ok((!entries.is_empty()).then(|| (stream::iter(entries).map(Ok), rest)))
+        });
+        chunks.try_flatten()
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        decode_mark(self.log.vote().map_err(io::Error::other)?)
-    }
-}
-
-/// Iterates over a range of the log in chunks of limited size.
-struct EntryChunks {
-    store: LogStore,
-    from: u64,
-    to: u64,
-    error: Option<io::Error>,
-}
-
-impl Iterator for EntryChunks {
-    type Item = Vec<io::Result<Entry>>;
-
-    fn next(&mut self) -> Option<Vec<io::Result<Entry>>> {
-        if let Some(error) = self.error.take() {
-            return Some(vec![Err(error)]);
-        }
-        if self.from >= self.to {
-            return None;
-        }
-        match self.store.read(self.from, self.to, READ_BYTES_MAX) {
-            Ok(entries) if entries.is_empty() => None,
-            Ok(entries) => {
-                self.from += entries.len() as u64;
-                Some(entries.into_iter().map(Ok).collect())
-            }
-            Err(error) => {
-                self.from = self.to;
-                Some(vec![Err(error)])
-            }
-        }
+        self.latest_vote()
     }
 }
 
@@ -295,13 +263,13 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let committed: Option<Option<LogId>> = decode_mark(self.log.committed().map_err(io::Error::other)?)?;
-        committed_stays::check(committed.flatten().map(|id| id.index), last.map(|id| id.index))?;
+        committed_stays(committed.flatten().map(|id| id.index), last.map(|id| id.index))?;
         self.log.truncate_after(last.map(|id| id.index)).await.map_err(io::Error::other)
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         if let Some(durable) = &self.durable {
-            purge_behind_state::check(durable.load(Ordering::SeqCst), upto.index)?;
+            purge_behind_state(durable.load(Ordering::SeqCst), upto.index)?;
         }
         self.log.purge(upto.index, encode_mark(&upto)?).await.map_err(io::Error::other)
     }

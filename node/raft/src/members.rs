@@ -122,11 +122,13 @@ impl Group {
     }
 
     /// Sends the missing entries to `node` now. Call it when a silent node answers again.
-    pub async fn retry_replication(&self, node: NodeId) {
-        if self.is_leader() {
-            // An error means that the group has stopped.
-            let _ = self.raft.trigger().reset_backoff([node.0]).await;
-        }
+    pub fn retry_replication(&self, node: NodeId) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if self.is_leader() {
+                // An error means that the group has stopped.
+                let _ = self.raft.trigger().reset_backoff([node.0]).await;
+            }
+        })
     }
 
     /// Adds a learner, which then starts to replicate.
@@ -155,51 +157,48 @@ impl Group {
         change: ChangeMembers<u64, BasicNode>,
         retain: bool,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
-        Box::pin(self.change_members(change, retain))
-    }
-
-    async fn change_members(
-        &self,
-        change: ChangeMembers<u64, BasicNode>,
-        retain: bool,
-    ) -> Result<(), ApiError> {
-        // From now on another node may become the leader before this replica's metrics show the new
-        // membership.
-        self.has_changed_members.store(true, Ordering::SeqCst);
-        self.wake();
-        self.resume().await;
-        let precondition =
-            Precondition::LastMembershipLogId { last_membership_log_id: self.members().log_id };
-        let changing = self.raft.change_membership_if(change, retain, [precondition]);
-        match tokio::time::timeout(CHANGE_MAX, changing).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
-                Err(self.not_leader(forward.leader_id))
-            }
-            Ok(Err(RaftError::APIError(error))) => {
-                Err(ApiError::Unavailable(format!("partition {}: cannot change members: {error}", self.id)))
-            }
-            Ok(Err(RaftError::Fatal(error))) => Err(self.stopped(&error)),
-            Err(_) => {
-                let message = format!(
-                    "the membership change of partition {} has not completed yet; it may still complete",
+        Box::pin(async move {
+            // From now on another node may become the leader before this replica's metrics show the new
+            // membership.
+            self.has_changed_members.store(true, Ordering::SeqCst);
+            self.wake();
+            self.resume().await;
+            let precondition =
+                Precondition::LastMembershipLogId { last_membership_log_id: self.members().log_id };
+            let changing = self.raft.change_membership_if(change, retain, [precondition]);
+            match tokio::time::timeout(CHANGE_MAX, changing).await {
+                Ok(Ok(_)) => Ok(()),
+                Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
+                    Err(self.not_leader(forward.leader_id))
+                }
+                Ok(Err(RaftError::APIError(error))) => Err(ApiError::Unavailable(format!(
+                    "partition {}: cannot change members: {error}",
                     self.id
-                );
-                Err(ApiError::DeadlineExceeded(message))
+                ))),
+                Ok(Err(RaftError::Fatal(error))) => Err(self.stopped(&error)),
+                Err(_) => {
+                    let message = format!(
+                        "the membership change of partition {} has not completed yet; it may still complete",
+                        self.id
+                    );
+                    Err(ApiError::DeadlineExceeded(message))
+                }
             }
-        }
+        })
     }
 
     /// Starts a transfer of the leadership to `to`, which takes over once it has all entries. Does nothing if
     /// this node is not the leader.
-    pub async fn transfer_leadership(&self, to: NodeId) -> Result<(), ApiError> {
-        // From now on the lease is invalid, because the others vote before it expires.
-        let term = self.raft.metrics().borrow_watched().current_term;
-        self.transfer_term.fetch_max(term, Ordering::SeqCst);
-        if self.is_leader() {
-            self.wake();
-        }
-        self.raft.trigger().transfer_leader(to.0).await.map_err(|error| self.stopped(&error))
+    pub fn transfer_leadership(&self, to: NodeId) -> BoxFuture<'_, Result<(), ApiError>> {
+        Box::pin(async move {
+            // From now on the lease is invalid, because the others vote before it expires.
+            let term = self.raft.metrics().borrow_watched().current_term;
+            self.transfer_term.fetch_max(term, Ordering::SeqCst);
+            if self.is_leader() {
+                self.wake();
+            }
+            self.raft.trigger().transfer_leader(to.0).await.map_err(|error| self.stopped(&error))
+        })
     }
 
     /// Starts a transfer of the leadership to the most up-to-date other voter. Returns false if this node is
@@ -222,11 +221,13 @@ impl Group {
     }
 
     /// Waits up to `timeout` until this node is not the leader. Returns false on timeout.
-    pub async fn wait_not_leader(&self, timeout: Duration) -> bool {
-        let node = self.node.0;
-        let wait = self.raft.wait(Some(timeout));
-        let result = wait.metrics(|m| m.current_leader != Some(node), "waiting for another leader").await;
-        result.is_ok()
+    pub fn wait_not_leader(&self, timeout: Duration) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let wait = self.raft.wait(Some(timeout));
+            wait.metrics(|m| m.current_leader != Some(self.node.0), "waiting for another leader")
+                .await
+                .is_ok()
+        })
     }
 }
 

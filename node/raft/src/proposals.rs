@@ -20,15 +20,13 @@ use flotilla_model::ids::PartitionId;
 use flotilla_proto::api_error::ApiError;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::error::{ClientWriteError, Fatal};
 use openraft::raft::WriteResult;
-use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tracing::Span;
 use tracing::field::Empty;
 
-use super::failure::stop_error;
+use super::failure::{stop_error, wait_stopped};
 use super::state_machine::StateMachine;
 use super::types::{Proposal, Types};
 use crate::machine::Reply;
@@ -55,7 +53,7 @@ struct QueuedProposal {
 pub(super) struct ProposalQueue {
     group: PartitionId,
     queue: mpsc::Sender<QueuedProposal>,
-    task: Mutex<Option<task::JoinHandle<()>>>,
+    task: task::JoinHandle<()>,
 }
 
 type Raft = openraft::Raft<Types, StateMachine>;
@@ -65,7 +63,7 @@ impl ProposalQueue {
     pub fn start(group: PartitionId, raft: Raft, log: GroupLog) -> ProposalQueue {
         let (queue, receiver) = mpsc::channel(QUEUE_MAX);
         let task = task::spawn(run(group, raft, log, receiver));
-        ProposalQueue { group, queue, task: Mutex::new(Some(task)) }
+        ProposalQueue { group, queue, task }
     }
 
     /// See [`super::Group::propose`].
@@ -82,9 +80,7 @@ impl ProposalQueue {
 
     /// Stops the task. Later proposals return an error.
     pub fn stop(&self) {
-        if let Some(task) = self.task.lock().take() {
-            task.abort();
-        }
+        self.task.abort();
     }
 }
 
@@ -180,17 +176,7 @@ fn next_batch_len(queued: &[QueuedProposal]) -> usize {
 
 /// Waits for the cause of the stop, because the first error may only report the stop itself.
 async fn stop_cause(raft: &Raft, error: Fatal<Types>) -> Fatal<Types> {
-    let mut metrics = raft.metrics();
-    let first_cause = async {
-        loop {
-            let state = metrics.borrow_watched().running_state.clone();
-            if let Err(cause) = state {
-                return Some(cause);
-            }
-            metrics.changed().await.ok()?;
-        }
-    };
-    tokio::time::timeout(STOP_CAUSE_TIMEOUT, first_cause).await.ok().flatten().unwrap_or(error)
+    tokio::time::timeout(STOP_CAUSE_TIMEOUT, wait_stopped(raft)).await.ok().flatten().unwrap_or(error)
 }
 
 fn into_reply(

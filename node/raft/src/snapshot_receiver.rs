@@ -90,7 +90,10 @@ impl SnapshotReceiver {
             }
             offsets.push(Self::existing_bytes(&folder.join(&file.path), &staged, file)?);
         }
-        remove_unlisted(&staging, &paths)?;
+        // An earlier offer may have had other files.
+        for path in fs::read_tree(&staging)?.files.iter().filter(|path| !paths.contains(path.as_str())) {
+            fs::remove_file(&staging.join(path))?;
+        }
         Ok((SnapshotReceiver { staging, files, open: None, is_verified: false }, offsets))
     }
 
@@ -178,15 +181,8 @@ impl SnapshotReceiver {
             }
             fs::open(&path)?.sync_all()?;
         }
-        let mut folders = vec![self.staging.clone()];
-        while let Some(folder) = folders.pop() {
-            for name in fs::read_dir(&folder)? {
-                let path = folder.join(name);
-                if fs::is_dir(&path)? {
-                    folders.push(path);
-                }
-            }
-            fs::sync_dir(&folder)?;
+        for folder in fs::read_tree(&self.staging)?.folders {
+            fs::sync_dir(&self.staging.join(folder))?;
         }
         self.is_verified = true;
         Ok(())
@@ -218,30 +214,11 @@ fn has_content(path: &Path, file: &peer::SnapshotFile) -> io::Result<bool> {
     Ok(fs::exists(path)? && fs::open(path)?.len()? == file.bytes && checksum(path)? == (file.bytes, file.crc))
 }
 
-/// Deletes files of an earlier offer that are not part of this one.
-fn remove_unlisted(staging: &Path, paths: &BTreeSet<&str>) -> io::Result<()> {
-    let mut folders = vec![String::new()];
-    while let Some(prefix) = folders.pop() {
-        for name in fs::read_dir(&staging.join(&prefix))? {
-            let path = if prefix.is_empty() { name } else { format!("{prefix}/{name}") };
-            let full_path = staging.join(&path);
-            if fs::is_dir(&full_path)? {
-                folders.push(path);
-            } else if !paths.contains(path.as_str()) {
-                fs::remove_file(&full_path)?;
-            }
-        }
-    }
-    Ok(())
-}
-
 /// Replaces `folder` with the complete staged state. No file in `folder` may be open.
 pub fn install(folder: &Path) -> io::Result<()> {
     let staging = staging_folder(folder);
     let old = with_suffix(folder, ".old");
-    if fs::exists(&old)? {
-        fs::remove_dir_all(&old)?;
-    }
+    fs::remove_dir_if_exists(&old)?;
     if fs::exists(folder)? {
         fs::rename(folder, &old)?;
     }
@@ -250,9 +227,7 @@ pub fn install(folder: &Path) -> io::Result<()> {
         fs::sync_dir(parent)?;
     }
     fs::remove_file(&folder.join(COMPLETE))?;
-    if fs::exists(&old)? {
-        fs::remove_dir_all(&old)?;
-    }
+    fs::remove_dir_if_exists(&old)?;
     Ok(())
 }
 
@@ -266,18 +241,14 @@ pub fn recover(folder: &Path) -> io::Result<()> {
     if fs::exists(&folder.join(COMPLETE))? {
         fs::remove_file(&folder.join(COMPLETE))?;
     }
-    if fs::exists(&old)? {
-        fs::remove_dir_all(&old)?;
-    }
+    fs::remove_dir_if_exists(&old)?;
     remove_links(folder)
 }
 
 /// Deletes all auxiliary folders of `folder`.
 pub fn remove_auxiliary_folders(folder: &Path) -> io::Result<()> {
     for auxiliary in [staging_folder(folder), with_suffix(folder, ".old")] {
-        if fs::exists(&auxiliary)? {
-            fs::remove_dir_all(&auxiliary)?;
-        }
+        fs::remove_dir_if_exists(&auxiliary)?;
     }
     remove_links(folder)
 }

@@ -96,7 +96,7 @@ pub(super) type OfferHead = (Vote, Mark);
 
 /// Sends a snapshot. Returns the receiver's vote.
 pub(super) async fn send(
-    client: RaftClient<AuthenticatedChannel>,
+    mut client: RaftClient<AuthenticatedChannel>,
     to: peer::To,
     vote: Vote,
     state: DurableState,
@@ -109,10 +109,9 @@ pub(super) async fn send(
     let head: OfferHead = (vote, state.mark.clone());
     let head = encode(&head).map_err(internal)?;
     let offer = peer::SnapshotOffer { to: Some(to.clone()), head, files: files.clone() };
-    let mut offer_client = client.clone();
     let mut request = tonic::Request::new(offer);
     request.set_timeout(RESPONSE_TIMEOUT);
-    let response = offer_client.offer(request).await?.into_inner();
+    let response = client.offer(request).await?.into_inner();
     // A refusal contains the vote of the receiver, which is a result for Raft and not an error.
     if !response.refused.is_empty() {
         return postcard::from_bytes(&response.refused).map_err(internal);
@@ -130,8 +129,7 @@ pub(super) async fn send(
     tracing::info!(group = to.group, node = to.node, files = files.len(), bytes, "sending a Raft snapshot");
     let (sender, pieces) = mpsc::channel(PIECES_AHEAD);
     let reader = task::spawn(read(links, to, files, response.from, sender, throttle));
-    let mut send_client = client;
-    let result = send_client.send(ReceiverStream::new(pieces)).await;
+    let result = client.send(ReceiverStream::new(pieces)).await;
     reader.abort();
     let installed = result?.into_inner();
     postcard::from_bytes(&installed.body).map_err(internal)
@@ -143,25 +141,15 @@ fn internal(error: impl ToString) -> Status {
 
 /// Lists all files below `folder` with their lengths and checksums, sorted by path.
 pub(super) fn list(folder: &Path) -> std::io::Result<Vec<peer::SnapshotFile>> {
-    let mut files = Vec::new();
-    let mut folders = vec![String::new()];
-    while let Some(prefix) = folders.pop() {
-        for name in fs::read_dir(&folder.join(&prefix))? {
-            let path = if prefix.is_empty() { name } else { format!("{prefix}/{name}") };
-            let full_path = folder.join(&path);
-            if fs::is_dir(&full_path)? {
-                folders.push(path);
-            } else {
-                let (bytes, crc) = checksum(&full_path)?;
-                files.push(peer::SnapshotFile { path, bytes, crc });
-            }
-            if files.len() > FILES_MAX {
-                return Err(std::io::Error::other(format!("the snapshot has more than {FILES_MAX} files")));
-            }
-        }
+    let paths = fs::read_tree(folder)?.files;
+    if paths.len() > FILES_MAX {
+        return Err(std::io::Error::other(format!("the snapshot has more than {FILES_MAX} files")));
     }
-    files.sort_by(|a, b| a.path.cmp(&b.path));
-    Ok(files)
+    let files = paths.into_iter().map(|path| {
+        let (bytes, crc) = checksum(&folder.join(&path))?;
+        Ok(peer::SnapshotFile { path, bytes, crc })
+    });
+    files.collect()
 }
 
 /// Returns length and CRC-32 of a file.
@@ -209,11 +197,8 @@ async fn read(
                 fs::open(&path)?.read_exact_at(&mut bytes, offset)?;
                 std::io::Result::Ok(bytes)
             });
-            let bytes = match bytes.await {
-                Ok(Ok(bytes)) => bytes,
-                Ok(Err(error)) => {
-                    return tracing::warn!(file = file.path, %error, "cannot read a Raft snapshot");
-                }
+            let bytes = match bytes.await.unwrap_or_else(|lost| Err(std::io::Error::other(lost))) {
+                Ok(bytes) => bytes,
                 Err(error) => return tracing::warn!(file = file.path, %error, "cannot read a Raft snapshot"),
             };
             let piece = peer::SnapshotPiece { to: None, file: n as u32, offset, bytes: Bytes::from(bytes) };

@@ -22,7 +22,7 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, Raf
 use parking_lot::Mutex;
 
 use super::snapshot_sender::{DurableState, LINKS_INFIX, SnapshotLinks};
-use super::types::{LogId, Mark, StoredMembership, Types};
+use super::types::{Entry, LogId, Mark, StoredMembership, Types};
 use crate::History;
 use crate::invariants::applied_in_order;
 use crate::machine::{Machine, Reply};
@@ -37,27 +37,21 @@ pub struct StateMachine {
     mark: Mark,
     /// Stored after the encoded mark, where readers of the mark ignore it. Restored and older states have
     /// none.
-    history: Arc<Mutex<History>>,
+    pub(crate) history: Arc<Mutex<History>>,
     /// Prefix for folders with links to the state that is sent.
     links_prefix: PathBuf,
     is_open: Arc<AtomicBool>,
-    published: Arc<AtomicU64>,
-    durable: Arc<AtomicU64>,
-}
-
-fn io_error(fault: Fault) -> io::Error {
-    io::Error::other(fault)
+    /// The last published log index. It is updated before any reply is sent.
+    pub(crate) published: Arc<AtomicU64>,
+    /// The last log index in the durable state, as of the last checkpoint.
+    pub(crate) durable: Arc<AtomicU64>,
 }
 
 fn decode(mark: &[u8]) -> Result<Mark, Fault> {
     if mark.is_empty() {
         return Ok(Mark::default());
     }
-    postcard::from_bytes(mark).map_err(|e| Fault::Damaged {
-        file: "raft mark".into(),
-        offset: 0,
-        reason: e.to_string(),
-    })
+    postcard::from_bytes(mark).map_err(|e| Fault::damaged("raft mark", 0, e.to_string()))
 }
 
 impl StateMachine {
@@ -78,21 +72,6 @@ impl StateMachine {
         Ok(StateMachine { machine, mark, history, links_prefix, is_open, published, durable })
     }
 
-    /// Returns the last published log index. It is updated before any reply is sent.
-    pub fn published(&self) -> Arc<AtomicU64> {
-        self.published.clone()
-    }
-
-    /// Returns the last log index in the durable state, as of the last checkpoint.
-    pub fn durable(&self) -> Arc<AtomicU64> {
-        self.durable.clone()
-    }
-
-    /// Returns the last terms of the applied commands. They are updated before the commands are published.
-    pub fn history(&self) -> Arc<Mutex<History>> {
-        self.history.clone()
-    }
-
     /// Returns the last applied entry.
     pub fn applied(&self) -> Option<LogId> {
         self.mark.applied
@@ -108,11 +87,7 @@ impl StateMachine {
         Ok(DurableState { mark, links: Some(links) })
     }
 
-    fn apply_entry(
-        &mut self,
-        log_id: LogId,
-        payload: EntryPayload<super::types::Proposal, u64, openraft::BasicNode>,
-    ) -> Result<Reply, Fault> {
+    fn apply_entry(&mut self, Entry { log_id, payload }: Entry) -> Result<Reply, Fault> {
         let reply = match payload {
             EntryPayload::Blank => Reply::Empty,
             EntryPayload::Normal(proposal) => {
@@ -133,14 +108,14 @@ impl StateMachine {
     pub(super) fn adopt(&mut self, state: DurableState) -> io::Result<()> {
         self.mark = state.mark;
         self.publish(&mut Vec::new())?;
-        self.machine.checkpoint().map_err(io_error)
+        self.machine.checkpoint().map_err(io::Error::other)
     }
 
     fn publish(&mut self, replies: &mut Vec<(ApplyResponder<Types>, Reply)>) -> io::Result<()> {
         let Some(applied) = self.mark.applied else { return Ok(()) };
         let mark = postcard::to_extend(&(&self.mark, &*self.history.lock()), Vec::with_capacity(MARK_BYTES))
             .map_err(io::Error::other)?;
-        self.machine.publish(applied.index, mark).map_err(io_error)?;
+        self.machine.publish(applied.index, mark).map_err(io::Error::other)?;
         let previous = self.published.swap(applied.index, Ordering::SeqCst);
         assert!(
             previous <= applied.index || !self.is_open.load(Ordering::SeqCst),
@@ -170,11 +145,11 @@ impl RaftStateMachine<Types> for StateMachine {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             if self.is_open.load(Ordering::SeqCst) {
-                applied_in_order::check(self.mark.applied.map(|id| id.index), entry.log_id.index)?;
+                applied_in_order(self.mark.applied.map(|id| id.index), entry.log_id.index)?;
             }
-            let reply = self.apply_entry(entry.log_id, entry.payload).map_err(|fault| {
+            let reply = self.apply_entry(entry).map_err(|fault| {
                 tracing::error!(%fault, "the replica stops because its state machine failed");
-                io_error(fault)
+                io::Error::other(fault)
             })?;
             replies.extend(responder.map(|responder| (responder, reply)));
             count += 1;
@@ -217,7 +192,7 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, DurableState>>> {
-        let mark = decode(&self.machine.durable_mark()).map_err(io_error)?;
+        let mark = decode(&self.machine.durable_mark()).map_err(io::Error::other)?;
         if mark.applied.is_none() {
             return Ok(None);
         }

@@ -76,7 +76,7 @@ async fn check_recovery(folder: &Path, logs: &Logs, context: &str) -> usize {
     );
     assert_eq!(second_recovery.quarantined.len(), quarantined.len(), "{context}: a quarantine must persist");
     for (group, state) in second_recovery.groups {
-        let last = lanes.group(group).unwrap().last_entry().unwrap().unwrap();
+        let last = read_all(&lanes.group(group).unwrap()).pop().unwrap();
         assert_eq!(last, entry(state.last_index.unwrap(), 99, 10), "{context}");
     }
     lanes.close().await;
@@ -254,7 +254,7 @@ async fn hole_in_last_run_is_a_torn_tail() {
             lanes.close().await;
             let (lanes, recovery) = open(&folder, small_options());
             assert!(recovery.torn.is_empty() && recovery.damage.is_empty());
-            assert_eq!(lanes.group(1).unwrap().last_entry().unwrap(), Some(entry(hole, 2, 100)));
+            assert_eq!(read_all(&lanes.group(1).unwrap()).pop(), Some(entry(hole, 2, 100)));
         } else {
             assert!(recovery.torn.is_empty(), "{recovery:?}");
             assert_eq!(recovery.quarantined.len(), 1);

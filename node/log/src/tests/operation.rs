@@ -28,7 +28,7 @@ async fn append_is_visible_immediately_and_durable_after_callback() {
     assert!(recovery.torn.is_empty() && recovery.damage.is_empty(), "{recovery:?}");
     let log = lanes.group(5).unwrap();
     assert_eq!(read_all(&log), [entry(0, 1, 0), entry(1, 1, 100)]);
-    assert_eq!(log.last_entry().unwrap(), Some(entry(1, 1, 100)));
+    assert_eq!(log.state().unwrap().last_index, Some(1));
     assert_eq!(log.vote().unwrap().unwrap(), "vote");
     assert_eq!(log.committed().unwrap().unwrap(), "committed");
 }
