@@ -3,11 +3,12 @@
 //! In production, computations run on the runtime's blocking threads and each blocking loop has a separate
 //! thread. The simulator runs everything as tasks of one thread.
 
+use std::any::Any;
 use std::cell::Cell;
 use std::future::Future;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
@@ -24,12 +25,14 @@ use super::clock;
 #[error("the work did not complete: it panicked, or the runtime shut down")]
 pub struct WorkLost;
 
-/// Starts a task on the current runtime.
+/// Starts a task on the current runtime. The box lets all tasks with the same output share tokio's generic
+/// code.
 pub fn spawn<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
+    let future: Pin<Box<dyn Future<Output = F::Output> + Send>> = Box::pin(future);
     tokio::spawn(future)
 }
 
@@ -40,20 +43,23 @@ where
     T: Send + 'static,
     F: FnOnce() -> T + Send + 'static,
 {
+    let handle = spawn_boxed(Box::new(move || Box::new(work())));
+    async move { handle.await.map_err(|_| WorkLost)?.downcast::<T>().map(|result| *result).map_err(|_| WorkLost) }
+}
+
+type AnyResult = Box<dyn Any + Send>;
+
+/// Not generic, because tokio's code for a task is large and would be compiled for each caller.
+fn spawn_boxed(work: Box<dyn FnOnce() -> AnyResult + Send>) -> JoinHandle<AnyResult> {
     #[cfg(any(test, feature = "sim"))]
-    let handle = match super::sim::hooks() {
-        Some(hooks) => {
-            let duration = (hooks.computation_time)();
-            spawn(async move {
-                tokio::time::sleep(duration).await;
-                work()
-            })
-        }
-        None => tokio::task::spawn_blocking(work),
-    };
-    #[cfg(not(any(test, feature = "sim")))]
-    let handle = tokio::task::spawn_blocking(work);
-    async move { handle.await.map_err(|_| WorkLost) }
+    if let Some(hooks) = super::sim::hooks() {
+        let duration = (hooks.computation_time)();
+        return spawn(async move {
+            tokio::time::sleep(duration).await;
+            work()
+        });
+    }
+    tokio::task::spawn_blocking(work)
 }
 
 /// Runs a long computation on the calling thread, and passes the other tasks of this thread to another one.
