@@ -111,6 +111,7 @@ impl Group {
     /// Adds the next entry as pending with `ticket`. The caller has checked the index with
     /// [`Group::expected`].
     pub fn append(&mut self, entry: &LogEntry, ticket: u64) {
+        debug_assert!(self.expected().is_none_or(|index| index == entry.index), "the caller rejects gaps");
         if self.slots.is_empty() {
             self.base = entry.index;
         }

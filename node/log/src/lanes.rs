@@ -261,6 +261,7 @@ impl GroupLog {
         while !rest.is_empty() {
             let count = adjacent_count(rest);
             self.load(&rest[..count], &mut entries)?;
+            assert!(count > 0, "each read contains a record, whatever its size");
             rest = &rest[count..];
         }
         Ok(entries)

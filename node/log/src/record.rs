@@ -92,7 +92,7 @@ pub struct RecordFields {
 
 /// Appends a record to `out` and returns its header. `body` has at most [`BODY_BYTES_MAX`] bytes.
 pub fn encode(out: &mut Vec<u8>, fields: RecordFields, body: &[u8], salt: u32) -> RecordHeader {
-    debug_assert!(body.len() <= BODY_BYTES_MAX);
+    assert!(body.len() <= BODY_BYTES_MAX, "a record must not be longer than recovery accepts");
     let RecordFields { kind, group, index, seq, run } = fields;
     let header = RecordHeader {
         kind,

@@ -128,6 +128,7 @@ impl StoppedLog {
             None => LeaderIdOf::<Types>::new(0, 0),
         };
         let log_id = LogId::new(leader.to_committed(), next_index(self.last));
+        assert!(self.last >= self.applied, "the forced entry must follow the applied state");
         let entry = Entry { log_id, payload: EntryPayload::Membership(unanimous_membership(survivors)?) };
         if let Some(applied) = self.applied {
             self.store.align_with_state(applied).await?;

@@ -82,6 +82,7 @@ impl RaftHandler for Group {
             .collect::<Result<_, _>>()?;
         self.join_floor.record_append(&vote, leader_commit);
         let request = AppendEntriesRequest::<Types> { vote, prev_log_id, entries, leader_commit };
+        assert!(!self.join_floor.is_pending(), "the floor must be stored with the vote of the first append");
         let response = self.raft.append_entries(request).await;
         self.follow_guard();
         self.end_hibernation(!matches!(response, Ok(AppendEntriesResponse::HigherVote(_)) | Err(_)));

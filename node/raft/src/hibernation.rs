@@ -197,6 +197,7 @@ impl Group {
 
     fn start_timer(&self, timer: &mut TimerState) {
         if std::mem::take(&mut timer.is_stopped) {
+            assert!(timer.accepted_at.is_some(), "a timer stops only after an agreement to hibernate");
             self.count_wakeup();
             self.raft.runtime_config().tick(!timer.is_deferred);
         }
@@ -317,8 +318,10 @@ impl Group {
         answer_of: impl Fn(NodeId) -> Option<bool>,
     ) {
         let answers = self.count_answers(announced, answer_of);
+        assert!(answers.accepting_voters <= answers.voters, "learners do not count for a majority");
         let mut timer = self.timer.lock();
         let may_stop = timer.is_stopped || answers.late == 0 && clock::now() >= timer.runs_until;
+        // Late members may still accept, so they neither wake the group nor let it hibernate.
         if answers.is_refused || (answers.accepting_voters + answers.late) * 2 <= answers.voters {
             if timer.is_stopped {
                 self.keep_awake(&mut timer);

@@ -283,6 +283,7 @@ impl Group {
             .await
             .map_err(|e| start_fault(id, "cannot start the Raft core", &e))?;
         is_open.store(true, Ordering::SeqCst);
+        // A replica without a vote has never acknowledged a leader, so no lease depends on it.
         let quiet = if has_voted { context.options.lease() } else { Duration::ZERO };
         let heartbeat = Duration::from_millis(context.options.heartbeat_ms);
         let proposals = ProposalQueue::start(id, raft.clone(), log.clone());

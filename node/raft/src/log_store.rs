@@ -166,6 +166,7 @@ impl LogStore {
         }
         let entries = self.log.read(from..to, bytes_max).map_err(io::Error::other)?;
         debug_assert!(entries.is_sorted_by(|a, b| a.index + 1 == b.index), "the log has no gaps");
+        assert!(entries.iter().all(|entry| (from..to).contains(&entry.index)), "a read stays in its range");
         entries.iter().map(decode).collect()
     }
 }

@@ -31,6 +31,7 @@ impl ProposalGate {
             Some(guard) => guard,
             None => Arc::new(self.lock.clone().write_owned().await),
         };
+        debug_assert!(self.lock.try_read().is_err(), "no proposal starts during a pause");
         *current = Arc::downgrade(&guard);
         ProposalPause { _guard: guard }
     }

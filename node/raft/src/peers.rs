@@ -229,6 +229,7 @@ impl Peers {
         peer_address: &str,
         address: &str,
     ) -> Result<PeerConnections, tonic::transport::Error> {
+        assert_ne!(node, self.node, "a node has no connections to itself");
         let peer_endpoint = endpoint(peer_address, &self.trust)?;
         let connect = || connect::connect_lazy(&peer_endpoint, &self.trust);
         let calls = connect();

@@ -94,6 +94,8 @@ async fn run(group: PartitionId, raft: Raft, log: GroupLog, mut queue: mpsc::Rec
     let mut in_flight = FuturesUnordered::new();
     let mut queued: Vec<QueuedProposal> = Vec::new();
     loop {
+        assert!(queued.is_empty() || !in_flight.is_empty(), "a proposal waits only for a running batch");
+        assert!(queued.len() < BATCH_MIN, "a large batch does not wait");
         tokio::select! {
             Some(()) = in_flight.next(), if !in_flight.is_empty() => {}
             count = queue.recv_many(&mut queued, BATCH_MAX), if queued.len() < BATCH_MAX => {

@@ -206,6 +206,7 @@ impl super::Group {
     /// Call it regularly.
     pub fn follow_guard(&self) {
         if !self.may_campaign.load(Ordering::Relaxed) && self.has_reached_floor() {
+            assert!(!self.join_floor.is_pending(), "an empty replica never starts an election");
             self.may_campaign.store(true, Ordering::Relaxed);
             self.raft.runtime_config().elect(true);
         }

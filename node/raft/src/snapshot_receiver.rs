@@ -94,6 +94,10 @@ impl SnapshotReceiver {
         for path in fs::read_tree(&staging)?.files.iter().filter(|path| !paths.contains(path.as_str())) {
             fs::remove_file(&staging.join(path))?;
         }
+        assert!(
+            files.iter().zip(&offsets).all(|(file, offset)| *offset <= file.bytes),
+            "the sender continues within each file"
+        );
         Ok((SnapshotReceiver { staging, files, open: None, is_verified: false }, offsets))
     }
 
@@ -226,6 +230,7 @@ pub fn install(folder: &Path) -> io::Result<()> {
     if let Some(parent) = folder.parent() {
         fs::sync_dir(parent)?;
     }
+    // The renames are durable now. Until then, `recover` needs the marker to repeat them.
     fs::remove_file(&folder.join(COMPLETE))?;
     fs::remove_dir_if_exists(&old)?;
     Ok(())

@@ -176,6 +176,7 @@ async fn read(
     sender: mpsc::Sender<peer::SnapshotPiece>,
     throttle: Arc<Throttle>,
 ) {
+    assert_eq!(files.len(), offsets.len(), "the caller rejects a response without one offset per file");
     // The first piece contains the group, even if no data is missing.
     let first = peer::SnapshotPiece {
         to: Some(to),

@@ -112,6 +112,7 @@ impl StateMachine {
     }
 
     fn publish(&mut self, replies: &mut Vec<(ApplyResponder<Types>, Reply)>) -> io::Result<()> {
+        assert!(replies.len() <= BATCH_MAX, "a reply waits for at most one batch");
         let Some(applied) = self.mark.applied else { return Ok(()) };
         let mark = postcard::to_extend(&(&self.mark, &*self.history.lock()), Vec::with_capacity(MARK_BYTES))
             .map_err(io::Error::other)?;
@@ -121,6 +122,7 @@ impl StateMachine {
             previous <= applied.index || !self.is_open.load(Ordering::SeqCst),
             "the published log index never decreases"
         );
+        // The replies are last, so that a client that has one also sees the effect.
         for (responder, reply) in replies.drain(..) {
             responder.send(reply);
         }
@@ -162,6 +164,11 @@ impl RaftStateMachine<Types> for StateMachine {
             self.publish(&mut replies)?;
         }
         assert!(replies.is_empty(), "each applied entry is published and answered");
+        assert_eq!(
+            self.published.load(Ordering::SeqCst),
+            self.applied().map_or(0, |id| id.index),
+            "all entries are published before openraft reports them as applied"
+        );
         Ok(())
     }
 

@@ -50,6 +50,10 @@ impl PartialMatch {
     /// Returns a result in which the rows of `maybe`, a superset of `sure`, are undecided if they are not in
     /// `sure`.
     pub(super) fn with_undecided(sure: Bitset, maybe: Bitset) -> PartialMatch {
+        debug_assert!(
+            sure.words().iter().zip(maybe.words()).all(|(sure, maybe)| sure & !maybe == 0),
+            "each row that surely passes may pass"
+        );
         let maybe = (maybe != sure).then_some(maybe);
         PartialMatch { sure, maybe }
     }

@@ -147,6 +147,7 @@ impl FilterCache {
         if let Some(cached) = self.find(fingerprint, filter) {
             return Ok(cached);
         }
+        // The evaluation runs without the lock, so another reader may cache the same filter meanwhile.
         let cached = Arc::new(CachedFilter {
             rows: Arc::new(evaluate()?),
             uses: AtomicU64::new(1),
@@ -161,6 +162,7 @@ impl FilterCache {
             if entries.len() >= FILTERS_MAX {
                 entries.remove(0);
             }
+            assert!(entries.len() < FILTERS_MAX, "the cache of a segment is bounded");
             entries.push((fingerprint, filter.clone(), Arc::clone(&cached)));
         }
         Ok(cached)

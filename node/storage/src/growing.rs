@@ -76,6 +76,7 @@ impl GrowingSegment {
         if rows.is_empty() {
             return;
         }
+        debug_assert!(rows.iter().all(|row| fits(row, shapes)), "the caller rejects rows that do not fit");
         for (row, position) in rows.iter().zip(self.rows..) {
             self.newest.insert(row.key.as_slice().into(), position);
             // The map of the newest rows also contains the key.
@@ -87,6 +88,8 @@ impl GrowingSegment {
         }
         let mut last = Chunk::of(self.rows, index, rows, shapes);
         self.rows = self.rows.saturating_add(last.len());
+        assert_eq!(self.row_bytes.len(), self.rows as usize, "each row has one size");
+        // Like the carry of a binary counter, the new chunk absorbs all previous ones that are not larger.
         let has_few_chunks = self.chunks.len() < LARGE_CHUNKS_MAX;
         while let Some(previous) = self
             .chunks
@@ -94,6 +97,7 @@ impl GrowingSegment {
         {
             last = Chunk::join(&previous, &last);
         }
+        assert_eq!(last.base() + last.len(), self.rows, "the last chunk ends with the last row");
         self.chunks.push(Arc::new(last));
     }
 
@@ -113,6 +117,7 @@ impl GrowingSegment {
             mark.store(at, Ordering::Relaxed);
             self.dead += 1;
             self.dead_bytes += self.row_bytes.get(row as usize).map_or(0, |bytes| *bytes as usize);
+            assert!(self.dead <= self.rows, "each row is counted as deleted at most once");
             if let Some(expires_at) = chunk.expires_at_ms(local) {
                 self.expiring.remove(&(expires_at, row));
             }
@@ -191,6 +196,7 @@ impl ChunkList {
 
     /// Binds the chunks to a view at `at` that sees `live` rows.
     pub fn bind(self, at: LogIndex, live: u32, shapes: Shapes) -> GrowingView {
+        assert!(live <= self.rows, "a view cannot have more live rows than rows");
         GrowingView { chunks: self, at, live, shapes, deleted: OnceLock::new() }
     }
 }

@@ -225,6 +225,8 @@ impl SealedSegment {
     }
 
     fn new(files: Arc<Files>, deleted_at: Arc<[AtomicU64]>, dead: Arc<DeadRows>) -> SealedSegment {
+        assert_eq!(deleted_at.len(), files.header.rows as usize, "each row has one deletion mark");
+        assert_eq!(files.columns.len(), files.header.shapes.len(), "opening rejects missing columns");
         let graphs = files.columns.iter().map(|_| None).collect();
         let codes = files.columns.iter().map(|_| LazyCodes::default()).collect();
         let filters = FilterCache::new(files.header.rows, files.columns.len());
@@ -374,7 +376,9 @@ impl SealedSegment {
         mark.store(at, Ordering::Relaxed);
         self.dead.log.push(row, at);
         self.dead.mark_max.fetch_max(at, Ordering::Relaxed);
-        self.dead.count.fetch_add(1, Ordering::Release);
+        // The count is last: `kept_at` must not see it without the mark in `mark_max`.
+        let dead_before = self.dead.count.fetch_add(1, Ordering::Release);
+        assert!(dead_before < self.rows(), "each row is counted as deleted at most once");
         true
     }
 

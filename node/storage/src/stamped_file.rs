@@ -39,6 +39,7 @@ impl FileFormat {
         bytes.extend_from_slice(&self.version.to_le_bytes());
         bytes.extend_from_slice(&len.to_le_bytes());
         bytes.extend_from_slice(&checksum(&bytes, body).to_le_bytes());
+        assert_eq!(bytes.len(), HEADER_BYTES, "readers expect the body right after the header");
         bytes.extend_from_slice(body);
         Ok(bytes)
     }

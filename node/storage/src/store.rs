@@ -385,6 +385,7 @@ impl Store {
             status.clustered_bytes += sealed.clustered_bytes(scale);
             status.memory_bytes += sealed.memory_bytes().saturating_sub(sealed.clustered_bytes(scale));
         }
+        debug_assert!(unindexed <= indexable, "only vectors that need an index can lack one");
         status.index_progress =
             indexed_share(unindexed, indexable).min(indexed_share(status.stale_records, status.records));
         status

@@ -150,6 +150,7 @@ impl OpenStream {
         let (batches, outgoing) = mpsc::channel(BATCHES_BUFFERED);
         let mut to = Some(to);
         let first_message = self.next_message(&mut to);
+        assert!(to.is_none(), "the first message of a stream names its recipient");
         // The channel is empty, so this cannot fail.
         let _ = batches.try_send(first_message);
         let mut responses = match client.append(ReceiverStream::new(outgoing)).await {
@@ -196,6 +197,7 @@ impl OpenStream {
                 fits
             })
             .count();
+        assert!(fitting > 0 || self.waiting.is_empty(), "the first append fits, whatever its size");
         let mut appends = Vec::with_capacity(fitting);
         for QueuedAppend { append, response, .. } in self.waiting.drain(..fitting) {
             // The caller may have given up in the meantime.
@@ -203,7 +205,8 @@ impl OpenStream {
                 continue;
             }
             self.last_ticket += 1;
-            self.pending.insert(self.last_ticket, response);
+            let replaced = self.pending.insert(self.last_ticket, response);
+            assert!(replaced.is_none(), "a ticket identifies one append of a stream");
             let Append { group, head, entries, .. } = append;
             appends.push(peer::Append { ticket: self.last_ticket, group: group.0, head, entries });
         }

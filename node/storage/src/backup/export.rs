@@ -266,6 +266,7 @@ impl Export {
                 bytes = 0;
             }
         }
+        assert_eq!(start, positions.len(), "each counted row is in a page");
         Ok(())
     }
 
@@ -338,6 +339,7 @@ impl Export {
         };
         let checksums =
             verified.get_or_init(|| block_checksums(sealed.dir(), files)).as_ref().map_err(Fault::clone)?;
+        // Only whole blocks have checksums, so the read includes the rest of the first and the last one.
         let first = offset / BLOCK_BYTES;
         let total = files.iter().map(|file| file.len).sum::<u64>();
         let start = first * BLOCK_BYTES;
@@ -354,6 +356,7 @@ impl Export {
         }
         data.drain(..(offset - start) as usize);
         data.truncate(len);
+        assert_eq!(data.len(), len, "the verified blocks contain the requested range");
         Ok(Some(data))
     }
 }
@@ -378,6 +381,7 @@ fn read_files(
         }
         offset = offset.saturating_sub(file.len);
     }
+    assert!(data.is_empty(), "the caller reads within the listed lengths of the files");
     Ok(())
 }
 

@@ -153,6 +153,7 @@ impl StagedFolder {
         }
         let view = self.view()?;
         let mut kept = std::mem::take(&mut self.kept);
+        assert!(kept.is_empty() || kept.len() == view.len(), "the segments stay the same during a series");
         kept.resize(view.len(), RoaringBitmap::new());
         for key in &page.keys {
             let found = Key::from_bytes(key).map(|key| view.find(&key)).transpose()?.flatten();

@@ -107,6 +107,7 @@ impl Chunk {
         let columns = columns.map(|(a, b)| ColumnData::join(a, b, shift)).collect();
         let sorted =
             merge(&left.sorted, &right.sorted, shift, |a, b| left.keys.get(a).cmp(right.keys.get(b)));
+        debug_assert!(sorted.is_sorted_by_key(|row| keys.get(*row)), "lookups need the rows in key order");
         let deleted_at = marks.into_boxed_slice();
         let lazy_indexes = LazyIndexes::join(&left.lazy_indexes, &right.lazy_indexes, shift);
         let write_indexes = [&left.write_indexes[..], &right.write_indexes].concat();
@@ -215,6 +216,7 @@ impl Chunk {
 
 impl ColumnData {
     fn join(left: &ColumnData, right: &ColumnData, shift: u32) -> ColumnData {
+        assert!(left.map.last() < Some(&shift), "the rows of the slots must ascend");
         let before = left.ends.last().copied().unwrap_or(0);
         ColumnData {
             ends: left.ends.iter().copied().chain(right.ends.iter().map(|end| end + before)).collect(),

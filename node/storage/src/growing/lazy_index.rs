@@ -94,6 +94,7 @@ impl<K: Clone + PartialEq, T: FieldIndex> IndexSet<K, T> {
                 None => return None,
             }
         };
+        // The list is unlocked, so only readers of the same field wait for the build.
         let index = slot.get_or_init(|| {
             let parts = self
                 .inherited
@@ -121,10 +122,12 @@ fn visit_rows<T: FieldIndex>(
 ) -> Option<()> {
     let mut next = 0;
     for (from, part) in parts {
+        assert!(next <= from, "inherited indexes ascend and do not overlap");
         (next..from).try_for_each(|row| visit(row, None))?;
         visit(from, Some(&part))?;
         next = from + part.rows();
     }
+    assert!(next <= rows, "inherited indexes lie within their chunk");
     (next..rows).try_for_each(|row| visit(row, None))
 }
 

@@ -311,6 +311,7 @@ fn read_values<T: Primitive>(
     locations: &mut ValueLocations,
     values: &mut Vec<T>,
 ) -> impl Iterator<Item = (u32, T)> {
+    debug_assert!(rows.is_sorted(), "the positions are found in one pass over ascending rows");
     let ValueLocations { value_rows, positions, value_ids } = locations;
     value_rows.clear();
     positions.clear();

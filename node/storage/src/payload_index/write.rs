@@ -160,6 +160,7 @@ impl<'a> IndexParts<'a> {
 
     /// Merges the parts into one index in the folder itself.
     fn join(self) -> Result<(), Fault> {
+        assert!(!self.sealed.is_empty(), "even an index without rows has a part");
         if let [(part, _)] = self.sealed.as_slice() {
             for name in fs::read_dir(part).map_err(|error| io_fault(part, &error))? {
                 fs::rename(&part.join(&name), &self.dir.join(&name))

@@ -79,6 +79,7 @@ impl<'a> ColumnWriter<'a> {
         };
         mapped.verify_tables(sealed.dir(), &sealed.files.header, self.ordinal)?;
         let checksums = column.checksums.unwrap_or_default();
+        debug_assert!(kept.is_sorted(), "a merge keeps the order of the rows");
         let mut rows = kept.iter().copied().zip(start..).peekable();
         for (part, slots) in mapped.parts() {
             self.options.check_cancelled()?;
@@ -108,6 +109,7 @@ impl<'a> ColumnWriter<'a> {
     }
 
     fn add_slot(&mut self, source: &VectorColumn<'_>, slot: u32, new_row: u32, checksum: u32) {
+        debug_assert!(self.map.last() < Some(&new_row), "readers find a slot by binary search for its row");
         self.map.push(new_row);
         self.norms.push(source.norm(slot));
         self.sums.push(checksum);
@@ -118,6 +120,7 @@ impl<'a> ColumnWriter<'a> {
     }
 
     fn next_part_name(&self) -> String {
+        assert!(self.open_part.is_none(), "an open part would have the same name");
         part_name(self.ordinal, self.shape, self.parts.len())
     }
 
@@ -156,6 +159,7 @@ impl<'a> ColumnWriter<'a> {
         files.extend_from_slice(&self.parts);
         files.push(self.write_file(&sums_name(self.ordinal), &self.sums)?);
         let count = u32::try_from(self.map.len()).unwrap_or(u32::MAX);
+        assert!(count <= rows, "a row has at most one slot");
         let has_map = count < rows;
         if has_map {
             files.push(self.write_file(&rows_name(self.ordinal), &self.map)?);
@@ -165,6 +169,7 @@ impl<'a> ColumnWriter<'a> {
             files.push(self.write_file(&norms_name(self.ordinal), bytemuck::cast_slice(&self.norms))?);
         }
         if vectors::is_list(&self.shape.spec) {
+            assert_eq!(self.ends.len(), self.map.len(), "each slot has the end of its list");
             files.push(self.write_file(&ends_name(self.ordinal), &self.ends)?);
         }
         if self.shape.spec.form == VectorForm::Sparse {

@@ -183,6 +183,10 @@ impl Draft {
         if self.numbers(Source::expires_at_ms).any(|time| time != 0) {
             files.push(write_numbers(options.dir, EXPIRIES, self.numbers(Source::expires_at_ms))?);
         }
+        assert!(
+            files[2..].iter().all(|file| file.len == 8 * u64::from(self.rows)),
+            "the files after those of the keys have one number per row"
+        );
         let mut columns = Vec::new();
         for (ordinal, shape) in options.shapes.iter().enumerate() {
             columns.push(self.write_column(options, ordinal, shape, &mut files)?);
@@ -196,6 +200,7 @@ impl Draft {
             fields: options.fields.clone(),
             files,
         };
+        // All other files are synced. The two syncs below make their names and that of the folder durable.
         header.write(options.dir)?;
         fs::sync_dir(options.dir).at_path(options.dir)?;
         options.dir.parent().map_or(Ok(()), |parent| fs::sync_dir(parent).at_path(options.dir))

@@ -66,6 +66,7 @@ impl FileWriter {
     }
 
     fn write_through(&mut self, bytes: &[u8]) -> Result<(), Fault> {
+        assert!(self.buffer.is_empty(), "no bytes may overtake the buffered ones");
         self.file.write_at(bytes, self.len).at_path(self.file.path())?;
         self.crc.update(bytes);
         self.len += bytes.len() as u64;

@@ -30,6 +30,7 @@ impl SealedSegment {
     }
 
     fn build_graph(&self, ordinal: usize, options: IndexBuild<'_>) -> Result<GraphEntry, Fault> {
+        assert!(self.graphs[ordinal].is_none(), "a build never replaces an index that is in use");
         let IndexBuild { scale, threads, progress, .. } = options;
         let dir = &self.files.dir;
         let shape = &self.files.header.shapes[ordinal];
@@ -41,8 +42,10 @@ impl SealedSegment {
         };
         let input = BuildInput { rows: column.rows, distance: column.distance, threads, progress };
         let mut graph = AnyIndex::build(input, &params).map_err(|_| Fault::Cancelled)?;
+        assert_eq!(graph.len(), column.rows.len(), "an index covers all vectors of its segment");
         graph.calibrate(input).map_err(|_| Fault::Cancelled)?;
         let name = graph_name(ordinal);
+        // A damaged index of this name may still be mapped or linked, so a rename replaces it.
         let staged = format!("{}.new", graph_name(ordinal));
         let result = FileWriter::create(dir, &staged).and_then(|mut file| {
             graph.sections().iter().try_for_each(|section| file.write(section))?;

@@ -71,6 +71,7 @@ pub(super) fn write<'a>(
         file.write(&row.to_le_bytes())?;
     }
     drop(sorted);
+    assert_eq!(file.bytes(), u64::from(rows) * 12, "readers expect the keys after 12 bytes per row");
     for row in 0..rows {
         file.write(key(row)?)?;
     }

@@ -53,7 +53,8 @@ impl RowVersions {
 
     /// Must precede the first view that contains the segment.
     pub fn commit(&self, index: LogIndex) {
-        self.committed_at.store(index, Ordering::Relaxed);
+        let previous = self.committed_at.swap(index, Ordering::Relaxed);
+        assert_eq!(previous, 0, "a staged segment is committed once");
     }
 
     pub(super) fn prefetch(&self, row: u32) {

@@ -43,6 +43,7 @@ pub(crate) struct SealedView {
 impl SealedView {
     /// Creates the view of `sealed` at the log index `at`, with `live` live rows.
     pub fn new(sealed: Arc<SealedSegment>, at: LogIndex, live: u32) -> SealedView {
+        assert!(live <= sealed.rows(), "a view cannot have more live rows than rows");
         SealedView { sealed, at, live, dead: OnceLock::new() }
     }
 
@@ -379,6 +380,7 @@ impl SegmentView for SealedView {
             return Err(Fault::damaged(path, 0, "a vector file has a wrong length"));
         };
         let graph = self.sealed.graphs[ordinal].as_ref().map(|(_, graph)| graph);
+        // If the search has read a damaged page of the index, the scan below replaces its result.
         if let Some(graph) = graph
             && let Some(found) = self.search_graph(graph, ordinal, &column, request, stats)
             && graph.verify_reads()
@@ -408,7 +410,7 @@ impl SegmentView for SealedView {
 
     fn scan_on(&self, device: &dyn Device, requests: &[NearestQuery<'_>]) -> Vec<Option<Vec<Neighbor>>> {
         let Some(&NearestQuery { vector, .. }) = requests.first() else { return Vec::new() };
-        debug_assert!(requests.iter().all(|request| request.vector == vector));
+        debug_assert!(requests.iter().all(|request| request.vector == vector), "a scan reads one vector");
         let column = self.ordinal(vector).and_then(|ordinal| self.sealed.column(ordinal));
         let Some((column, block)) = column.zip(self.vector_block(vector)) else {
             return vec![None; requests.len()];

@@ -73,6 +73,7 @@ impl Store {
                 format!("row {position} of the command at log index {index} does not fit the collection");
             return Err(Fault::damaged(&self.dir, index, reason));
         }
+        // All lookups precede the first change, so that a fault leaves the state as it was.
         let replaced = rows.iter().filter_map(|row| state.find(&row.key).transpose());
         let replaced: Vec<LiveRow> = replaced.collect::<Result<_, _>>()?;
         let inserted = (rows.len() - replaced.len()) as u64;
@@ -93,6 +94,7 @@ impl Store {
     pub fn declare_vectors(&self, slots: &[VectorSlot]) {
         let mut state = self.state.lock();
         if let Some(shapes) = crate::shape::extended(&state.shapes, slots) {
+            assert!(shapes.len() >= state.shapes.len(), "a dropped vector keeps its ordinal");
             state.shapes = shapes;
         }
     }
@@ -197,6 +199,7 @@ impl Store {
                 }
             }
         }
+        assert!(due.len() <= keys_max, "the expired keys must fit into one command");
         due.sort_unstable();
         Ok(due)
     }
@@ -236,6 +239,7 @@ impl Store {
 
     pub(super) fn publish_locked(&self, state: &State) {
         debug_assert!(state.last_applied >= self.published.load().at, "the published log index decreases");
+        assert!(state.last_applied >= state.durable, "the manifest is never ahead of the last command");
         self.published.store(Arc::new(state.published(state.last_applied)));
     }
 
@@ -268,9 +272,11 @@ impl Store {
         state.has_staged_changes = false;
         let rows: GrowingSegment = std::mem::take(&mut state.growing);
         let number = state.growing_number;
+        assert!(!state.has_sealed(number), "the growing segment has an unused number");
         state.growing_number = state.take_number();
         let shapes = Arc::clone(&state.shapes);
         state.frozen.push_back(FrozenState { applied, machine: Arc::new(machine), shapes, number, rows });
+        debug_assert!(state.frozen.iter().is_sorted_by(|a, b| a.applied < b.applied), "seals follow the log");
         self.publish_locked(&state);
         true
     }
@@ -331,7 +337,10 @@ impl State {
         match row.location {
             RowLocation::Growing(row) => self.growing.mark(row, index),
             RowLocation::Frozen(position, row) => self.frozen[position].rows.mark(row, index),
-            RowLocation::Sealed(position, row) => _ = self.sealed[position].mark(row, index),
+            RowLocation::Sealed(position, row) => {
+                let was_live = self.sealed[position].mark(row, index);
+                assert!(was_live, "a row leaves the rolling digest only once");
+            }
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Background work: writes segment folders, commits a manifest, then swaps segments.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -65,6 +66,7 @@ impl Store {
     }
 
     fn seal_frozen(&self) -> Result<Option<LogIndex>, Fault> {
+        debug_assert!(self.sealing.is_locked(), "only one seal runs at a time");
         let Some((next, removed, draft)) = self.next_seal()? else { return Ok(None) };
         let Some(&number) = removed.last() else { return Ok(None) };
         self.create_manifest()?;
@@ -157,9 +159,11 @@ impl Store {
         kind: MergeKind,
         progress: &Progress,
     ) -> Result<bool, Fault> {
+        assert!(!claim.segments.is_empty(), "a merge has at least one source");
         if kind != MergeKind::Reclaim {
             self.has_space_for(&claim.segments)?;
         }
+        // Rows that were deleted after the durable index stay, because a replay of the log expects them.
         let (floor, number, is_crowded) = {
             let mut state = self.state.lock();
             (state.durable, state.take_number(), state.sealed.len() > self.options.segments_max)
@@ -191,6 +195,7 @@ impl Store {
         };
         let removed = claim.segments.iter().map(|segment| segment.number()).collect();
         self.clean_up_if_failed(number, self.commit_change(SegmentChange { removed, added }))?;
+        // The claim refers to the sources, and would keep their folders.
         drop(claim);
         self.remove_retired();
         Ok(true)
@@ -311,8 +316,9 @@ impl Store {
             Step::Index(number) => vec![*number],
         };
         assert!(numbers.iter().all(|number| !state.busy.contains(number)), "{numbers:?} are claimed twice");
-        let segments =
+        let segments: Vec<_> =
             state.sealed.iter().filter(|segment| numbers.contains(&segment.number())).cloned().collect();
+        assert_eq!(segments.len(), numbers.len(), "a plan names each segment once, and only sealed ones");
         state.busy.extend(&numbers);
         drop(state);
         Some((SegmentClaim { store: self, segments }, step))
@@ -320,6 +326,10 @@ impl Store {
 
     fn commit_change(&self, change: SegmentChange) -> Result<(), Fault> {
         let mut commit = self.commit.lock();
+        debug_assert!(
+            change.removed.iter().all(|number| self.state.lock().busy.contains(number)),
+            "only the owner of a claim replaces a sealed segment"
+        );
         let current = commit.clone();
         self.commit_and_swap(&mut commit, current, change)
     }
@@ -337,9 +347,14 @@ impl Store {
             copy_deletions(segment, draft.as_ref());
         }
         let state = self.state.lock();
+        assert_eq!(state.durable, commit.applied, "each committed manifest is followed by its swap");
         let listed = state.segments_at(change.applied_to(&state.sealed), next.applied);
         let next_number = state.next_number;
         drop(state);
+        // `Manifest::read` rejects both as damage, so the store would not open again.
+        let numbers: BTreeSet<u64> = listed.iter().map(|(segment, _)| segment.number()).collect();
+        assert_eq!(numbers.len(), listed.len(), "a manifest lists each segment once");
+        assert!(numbers.last() < Some(&next_number), "a manifest lists only assigned numbers");
         let segments =
             listed.iter().map(|(segment, origin)| SegmentEntry::of(segment, *origin, next.applied));
         let segments = segments.collect::<Result<_, _>>()?;
@@ -347,6 +362,7 @@ impl Store {
         let machine = next.machine.to_vec();
         Manifest { applied, machine, next_number, segments, shapes: next.shapes.to_vec() }
             .write(&self.dir)?;
+        // Only now is the change durable. After an earlier error, the state in memory is unchanged.
         *commit = next;
         self.swap(commit, &change);
         Ok(())
@@ -372,8 +388,15 @@ impl Store {
             .collect();
         state.retired.extend(retired);
         state.frozen.retain(|frozen| !change.removed.contains(&frozen.number));
+        assert!(
+            state.frozen.iter().all(|frozen| frozen.applied > durable.applied),
+            "a manifest contains the rows of all frozen states up to its log index"
+        );
+        assert!(durable.applied >= state.durable, "the log may be purged up to the former durable index");
+        assert!(durable.shapes.len() <= state.shapes.len(), "only commands add vectors");
         state.durable = durable.applied;
         state.durable_shapes = Arc::clone(&durable.shapes);
+        // The writer may be within a batch, so the new view derives from the published one, not from `state`.
         let published = self.published.load();
         let at = published.at;
         // The new segment lacks rows that were deleted up to the durable index. An older view would need

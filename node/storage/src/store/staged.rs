@@ -78,6 +78,7 @@ impl Store {
         growing.append(index, &rows, &shapes);
         drop(rows);
         let draft = Draft::new(vec![Source::Frozen(growing.chunks())], index);
+        assert_eq!(draft.rows(), growing.rows(), "a staged segment contains all rows of its command");
         self.create_manifest()?;
         let segment =
             self.clean_up_if_failed(number, self.write(number, &draft, &shapes, &Progress::new()))?;
@@ -131,7 +132,9 @@ impl Store {
         let mut state = self.state.lock();
         state.end_staged(index, set);
         for segment in segments.into_iter().filter(|segment| segment.live() > 0) {
+            assert!(!state.has_sealed(segment.number()), "a staged segment is invisible until its commit");
             segment.versions().commit(index);
+            // The manifest still lists it as staged. `release_staged` ends this claim.
             state.busy.insert(segment.number());
             state.sealed.push(segment);
             state.last_change = index;

@@ -111,6 +111,7 @@ impl PayloadWriter {
         // The minimum limits the number of rows in a sample.
         let bytes = packed.len().max(*SHORT_BYTES.start());
         if self.run_bytes >= SAMPLE_BYTES {
+            assert!(self.sample.is_empty(), "no row may overtake the buffered ones");
             self.output.push(self.compressor.compress(packed))?;
         } else {
             self.sample.push(packed.clone());
@@ -158,6 +159,7 @@ impl PayloadWriter {
 
     /// Appends a row of the file that [`PayloadWriter::adopt_tables`] has accepted.
     fn copy(&mut self, source: &PayloadFile, row: u32) -> Result<(), Fault> {
+        assert!(self.sample.is_empty(), "no copied row may overtake the buffered ones");
         match source.verified(row)? {
             compressed @ [FSST, ..] => self.output.push(compressed),
             // The configured method may have changed.
@@ -174,6 +176,7 @@ impl PayloadWriter {
             shapes.extend_from_slice(key);
         }
         let RowOutput { folder, mut out, payloads, ends, groups, .. } = self.output;
+        assert_eq!(groups.len(), ends.len().div_ceil(GROUP), "readers derive the groups from the rows");
         let footer = PayloadFooter { payloads, rows: ends.len() as u64, shapes: shapes.len() as u64 };
         let parts: [&[u8]; 5] = [
             bytemuck::cast_slice(&ends),
@@ -273,6 +276,7 @@ impl PayloadPacker {
     }
 
     fn add_shape(&mut self, key: Vec<u8>) -> u32 {
+        assert!(self.shapes.len() < SHAPES_MAX, "further payloads keep their field names");
         let number = self.shapes.len() as u32;
         self.numbers.insert(key.clone(), number);
         self.shapes.push(key);

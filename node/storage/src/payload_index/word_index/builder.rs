@@ -150,6 +150,7 @@ impl WordIndexBuilder {
                 next[*number as usize] += 1;
             }
         }
+        assert_eq!(occurrences.len(), 0, "each occurrence belongs to a row");
         (inverted, starts)
     }
 

@@ -47,12 +47,14 @@ impl<'a, 'b> SectionWriter<'a, 'b> {
 
     /// Writes the list as a section of its own.
     pub(super) fn end_marks(&mut self) {
+        assert!(matches!(self.ends.len(), SEVERAL | HIDDEN), "the marks precede the dictionaries");
         self.list.finish(self.lengths, &mut self.buffer);
         self.ends.push(self.position());
     }
 
     /// Writes the list as that of the next form.
     pub(super) fn end_form(&mut self, form: &[u8]) -> Result<(), Fault> {
+        debug_assert_eq!(self.ends.len(), FORMS, "the forms follow the marks");
         self.begin_value(form)?;
         self.list.finish(self.lengths, &mut self.buffer);
         Ok(())
@@ -60,6 +62,7 @@ impl<'a, 'b> SectionWriter<'a, 'b> {
 
     /// Writes the next term with the ordinals of its forms. With one form, the list must be empty.
     pub(super) fn end_term(&mut self, term: &[u8], forms: &[u32]) -> Result<(), Fault> {
+        debug_assert_eq!(self.ends.len(), TERMS, "the terms follow the forms");
         self.begin_value(term)?;
         push_varint(&mut self.buffer, forms.len() as u32);
         forms.iter().for_each(|form| push_varint(&mut self.buffer, *form));
@@ -96,7 +99,7 @@ impl<'a, 'b> SectionWriter<'a, 'b> {
     }
 
     pub(super) fn finish(mut self) -> Result<(), Fault> {
-        debug_assert_eq!(self.ends.len(), SECTIONS);
+        assert_eq!(self.ends.len(), SECTIONS, "the footer contains the end of each section");
         let records = self.lengths.iter().filter(|length| **length > 0).count() as u64;
         let words = self.lengths.iter().map(|length| u64::from(*length)).sum();
         self.buffer.extend(self.ends.iter().chain(&[records, words]).flat_map(|number| number.to_le_bytes()));
