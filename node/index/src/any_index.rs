@@ -4,12 +4,11 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use super::BuildInput;
 use super::codes::scan::{CodeScan, ERROR_FACTOR};
 use super::quantized_graph::{self, QuantizedGraph};
 use super::{
-    Bitset, Calibration, Cancelled, Clusters, Codes, Distance, Duplicates, Effort, IndexError, IndexSearch,
-    Lsh, Neighbor, PackedCodes, Progress, RowFilter, Rows, Stats, VectorIndex, VectorQuery, lsh,
+    Bitset, BuildInput, Calibration, Cancelled, Clusters, Codes, Duplicates, IndexError, IndexSearch, Lsh,
+    Neighbor, PackedCodes, RowFilter, Stats, VectorIndex, VectorQuery, lsh,
 };
 
 /// Build parameters.
@@ -110,7 +109,8 @@ impl AnyIndex {
     }
 
     /// Returns the `k` nearest accepted rows from a scan of their codes, or `None` without codes.
-    /// `rerank_count` is the number of candidates to re-rank with the full vectors; see [`Effort`].
+    /// `rerank_count` is the number of candidates to re-rank with the full vectors; see
+    /// [`Effort`](crate::Effort).
     pub fn scan_codes(
         &self,
         query: &VectorQuery<'_>,
@@ -251,11 +251,10 @@ impl VectorIndex for AnyIndex {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::super::quantized_graph::Quantization;
     use super::super::{hnsw, test_vectors};
     use super::*;
+    use crate::{Distance, Progress, Rows};
 
     #[test]
     fn batch_returns_the_results_of_single_searches() {

@@ -23,9 +23,8 @@
 
 use std::collections::HashSet;
 
-use super::BuildInput;
 use super::{
-    AnyIndex, Cancelled, Distance, IndexSearch, Neighbor, Progress, RowFilter, Rows, Stats, TopK,
+    AnyIndex, BuildInput, Cancelled, Distance, IndexSearch, Neighbor, Progress, RowFilter, Rows, Stats, TopK,
     VectorIndex as _, VectorQuery,
 };
 

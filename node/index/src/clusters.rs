@@ -40,10 +40,9 @@ use crate::distance::code_kernels::SketchBlock;
 use crate::distance::prefetch::prefetch;
 use crate::file_format::{aligned, check_header};
 use crate::{
-    Bitset, Calibration, Cancelled, Codes, Distance, Duplicates, Effort, IndexError, Neighbor, Progress,
-    Rows, Stats, VectorIndex, VectorQuery,
+    Bitset, BuildInput, Calibration, Cancelled, Codes, Distance, Duplicates, IndexError, IndexSearch,
+    Neighbor, Stats, VectorIndex,
 };
-use crate::{BuildInput, IndexSearch};
 
 /// Minimum number of dimensions for the sketches in row order. Shorter vectors are read as quickly as their
 /// sketches.

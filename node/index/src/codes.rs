@@ -56,8 +56,6 @@ pub(crate) mod sketch_writer;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
-
 use bytes::{Bytes, BytesMut};
 
 use self::centred_vector::CentredVector;
@@ -67,14 +65,13 @@ use self::parallel::{RowParts, in_parallel};
 pub use self::product_query::ProductQuery;
 pub use self::scalar_query::ScalarQuery;
 pub use self::sketch_query::SketchQuery;
-use super::BuildInput;
 use super::distance::code_kernels::SketchTable;
 use super::distance::prefetch::prefetch;
 use super::distance::product_kernels::CentroidBlock;
 use super::distance::vectorized::vectorized;
 use super::file_format::{IndexFormat, LINE, aligned, aligned_zeros, check_header, check_len, u64_at};
 use super::rotation::Rotation;
-use super::{Cancelled, Distance, Duplicates, IndexError, Progress, Rows};
+use super::{BuildInput, Cancelled, Distance, Duplicates, IndexError};
 
 const FORMAT: IndexFormat<{ HEADER / 4 }> = IndexFormat { magic: *b"FLCODES\n", version: 2 };
 const HEADER: usize = 64;

@@ -5,13 +5,12 @@
 
 use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::BuildInput;
 use super::test_vectors::{Sample, SeededRandom, clustered, with_copies};
 use super::{
-    Bitset, Cancelled, Distance, Neighbor, Progress, RowFilter, Rows, Stats, VectorIndex, VectorQuery,
+    Bitset, BuildInput, Cancelled, Distance, Neighbor, Progress, RowFilter, Rows, Stats, VectorIndex,
+    VectorQuery,
 };
 
 const DISTANCES: [Distance; 5] =

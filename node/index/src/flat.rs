@@ -13,9 +13,8 @@ use bytes::Bytes;
 use super::distance::prefetch::prefetch;
 use super::file_format::{IndexFormat, check_len};
 use super::row_filter::is_live;
-use super::{BuildInput, IndexSearch};
 use super::{
-    Cancelled, Distance, Effort, IndexError, Neighbor, Progress, RowFilter, Rows, Stats, TopK, VectorIndex,
+    BuildInput, Cancelled, IndexError, IndexSearch, Neighbor, RowFilter, Stats, TopK, VectorIndex,
     VectorQuery,
 };
 
@@ -205,7 +204,7 @@ impl VectorIndex for FlatIndex {
 mod tests {
     use super::*;
     use crate::test_vectors::clustered;
-    use crate::{Bitset, conformance};
+    use crate::{Bitset, Distance, Rows, conformance};
 
     #[test]
     #[ignore = "slow"]

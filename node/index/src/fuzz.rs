@@ -3,10 +3,7 @@
 // The sample graph is needed for any test, so a failed build may panic.
 #![allow(clippy::expect_used)]
 
-use std::sync::Arc;
-
-use super::BuildInput;
-use super::{Distance, Graph, RowFilter, Rows, Stats, VectorIndex as _, VectorQuery};
+use super::{BuildInput, Distance, Graph, RowFilter, Rows, Stats, VectorIndex as _, VectorQuery};
 
 /// Maximum size in bytes of a graph with repaired length and checksums.
 const BYTES_MAX: usize = 64 << 10;

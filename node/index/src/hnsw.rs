@@ -54,10 +54,7 @@ pub use format::correct_checksums;
 pub use params::HnswBuildParams;
 
 pub use super::error::IndexError;
-use super::{BuildInput, IndexSearch, duplicates};
-use super::{
-    Cancelled, Distance, Duplicates, Effort, Neighbor, Progress, Rows, Stats, VectorIndex, VectorQuery,
-};
+use super::{BuildInput, Cancelled, Duplicates, IndexSearch, Neighbor, Stats, VectorIndex, duplicates};
 
 impl VectorIndex for Graph {
     type Params = HnswBuildParams;

@@ -274,7 +274,6 @@ impl std::fmt::Debug for InvertedIndex {
 #[cfg(test)]
 mod tests {
     use std::convert::Infallible;
-    use std::sync::Arc;
 
     use proptest::prelude::*;
 

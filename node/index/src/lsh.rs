@@ -34,10 +34,9 @@ use bytes::Bytes;
 
 use super::file_format::{IndexFormat, check_header, check_len};
 use super::rotation::Rotation;
-use super::{BuildInput, IndexSearch};
 use super::{
-    Calibration, Cancelled, Distance, Duplicates, Effort, IndexError, MAX_ROWS, Neighbor, Progress, Rows,
-    Stats, VectorIndex, VectorQuery, calibration, duplicates,
+    BuildInput, Calibration, Cancelled, Duplicates, IndexError, IndexSearch, MAX_ROWS, Neighbor, Stats,
+    VectorIndex, calibration, duplicates,
 };
 
 pub(super) const FORMAT: IndexFormat<{ HEADER / 4 }> = IndexFormat { magic: *b"FLLSH\r\n\n", version: 1 };
@@ -322,6 +321,7 @@ fn read_words(bytes: &[u8]) -> Vec<u32> {
 mod tests {
     use super::super::{conformance, test_vectors};
     use super::*;
+    use crate::{Distance, Progress, VectorQuery};
 
     #[test]
     #[ignore = "slow"]

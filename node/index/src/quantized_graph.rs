@@ -7,17 +7,13 @@
 //! codes      see [`Codes`]; none for kind 0
 //! ```
 
-use std::ops::Range;
-use std::sync::Arc;
-
 use bytes::Bytes;
 
-use super::BuildInput;
 use super::codes::{CodeBuildParams, CodeKind};
 use super::file_format::{IndexFormat, LINE, check_header, check_len, u64_at};
 use super::{
-    Calibration, Cancelled, Codes, Distance, Duplicates, Effort, Graph, IndexError, IndexSearch, Neighbor,
-    Progress, Rows, Stats, VectorIndex, VectorQuery, calibration, duplicates, hnsw,
+    BuildInput, Calibration, Cancelled, Codes, Duplicates, Graph, IndexError, IndexSearch, Neighbor, Stats,
+    VectorIndex, duplicates, hnsw,
 };
 
 const FORMAT: IndexFormat<{ HEADER / 4 }> = IndexFormat { magic: *b"FLQUANT\n", version: 1 };
@@ -151,7 +147,9 @@ mod distribution_tests;
 mod tests {
     use super::*;
     use crate::any_index::IndexBuildParams;
-    use crate::{AnyIndex, Bitset, RowFilter, conformance, test_vectors};
+    use crate::{
+        AnyIndex, Bitset, Distance, Effort, Progress, RowFilter, VectorQuery, conformance, test_vectors,
+    };
 
     #[test]
     #[ignore = "slow"]

@@ -28,7 +28,6 @@ use flotilla_model::ids::LogIndex;
 use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Payload, Vector};
 
-use super::RowsByKey;
 use super::column::{RowVisibility, VectorColumn, stored_vectors, unless_cancelled};
 use super::evaluate::{FilterNode, RowLookup};
 use super::payload_filter::PayloadFilter;
@@ -36,8 +35,8 @@ use super::payload_reader::FieldCallback;
 use super::row::{StoredRow, decode_payload, for_each_stored_field};
 use super::shape::{Shapes, VectorShape, ordinal};
 use super::{
-    Fault, FilterMatches, Method, NearestQuery, ROW_COST, SegmentView, SparseStats, SumKey, TextField,
-    WordIndexPart, cancellation, vectors,
+    Fault, FilterMatches, Method, NearestQuery, ROW_COST, RowsByKey, SegmentView, SparseStats, SumKey,
+    TextField, WordIndexPart, cancellation, vectors,
 };
 
 /// Number of chunks from which large chunks are merged too. With the default size of a seal, there are fewer.

@@ -14,11 +14,10 @@ use std::ops::RangeInclusive;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use flotilla_index::BuildInput;
 use flotilla_index::codes::scan::CodeScan;
 use flotilla_index::codes::{CodeBuildParams, CodeKind};
 use flotilla_index::hnsw::HnswBuildParams;
-use flotilla_index::{Codes, Distance, Duplicates, Neighbor, Progress, Rows, Stats, VectorQuery};
+use flotilla_index::{BuildInput, Codes, Distance, Duplicates, Neighbor, Progress, Rows, Stats, VectorQuery};
 
 /// Number of rows in a block with codes. Fewer are scanned as quickly without codes. A search waits for the
 /// creation, which takes about 0.3 s for the maximum.

@@ -47,7 +47,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flotilla_index::Bitset;
 use flotilla_model::filter::{CompiledFilter, FieldCondition, Predicate};
-use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Payload};
 use flotilla_model::schema::FieldType;
 use tantivy::directory::error::{OpenReadError, OpenWriteError};
@@ -68,7 +67,6 @@ pub(super) use self::write::merge_complete;
 pub use self::write::write;
 use super::evaluate::{self, FilterIndex, PartialMatch};
 use super::payload_filter::{self, PayloadFilter};
-use super::payload_reader::FieldCallback;
 use super::row::decode_payload;
 use super::{Fault, TermCounts};
 
@@ -88,6 +86,7 @@ pub struct PayloadIndex {
     rows: u32,
     leaves: FieldIndexes,
     columns: Columns,
+    /// The payloads themselves.
     pub(super) file: PayloadFile,
     words: Vec<(TextField, Arc<WordIndex>)>,
     interim_words: InterimWords,

@@ -1,7 +1,6 @@
 //! The conformance suite of [`Device`]. Each test runs for the processor and for the GPU.
 
-use flotilla_index::BuildInput;
-use flotilla_index::{Clusters, PackedMetric, Progress, QuantizedGraph, VectorIndex};
+use flotilla_index::{BuildInput, Clusters, PackedMetric, Progress, QuantizedGraph, VectorIndex};
 
 use super::*;
 use crate::metric::DIMS_MAX;

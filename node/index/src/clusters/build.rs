@@ -5,7 +5,6 @@
 //! end, the blocks are sorted by list in place, and their sketches are interleaved.
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::BytesMut;
 use parking_lot::Mutex;
@@ -21,7 +20,7 @@ use crate::distance::code_kernels::SLOTS;
 use crate::duplicates::DuplicateFinder;
 use crate::file_format::{LINE, aligned_zeros};
 use crate::hnsw::HnswBuildParams;
-use crate::{BuildInput, Calibration, Cancelled, Device, Distance, Progress, Rows, duplicates};
+use crate::{BuildInput, Calibration, Cancelled, Distance, duplicates};
 
 /// Number of values that one task of a thread encodes.
 const TASK_VALUES: usize = 1 << 21;

@@ -118,8 +118,6 @@ impl PageChecksums {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
 
     #[test]
@@ -130,7 +128,7 @@ mod tests {
             file.extend(table(&[first, &[], second]));
             assert_eq!((file.len() - len) as u64, table_len(len as u64));
             file[PAGE_BYTES] ^= 1;
-            let checksums = PageChecksums::new(Arc::new(file), len);
+            let checksums = PageChecksums::new(file.into(), len);
             checksums.note(&(HEADER..PAGE_BYTES));
             checksums.note(&(2 * PAGE_BYTES..usize::MAX));
             assert!(checksums.verify() && checksums.is_verified(0));

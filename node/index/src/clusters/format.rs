@@ -25,7 +25,7 @@ use super::checksums::HEADER;
 use super::{checksums, space};
 use crate::codes::link_sketches;
 use crate::file_format::{IndexFormat, LINE, check_header, check_len, u64_at};
-use crate::{Calibration, Distance, IndexError, MAX_ROWS, PackedMetric, calibration};
+use crate::{Calibration, Distance, IndexError, MAX_ROWS, PackedMetric};
 
 pub(super) const FORMAT: IndexFormat<{ HEADER / 4 }> = IndexFormat { magic: *b"FLCLUST\n", version: 1 };
 /// Number of links of a list.

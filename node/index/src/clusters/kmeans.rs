@@ -4,12 +4,11 @@
 use std::ops::Range;
 
 use super::space::squared_length;
-use crate::BuildInput;
 use crate::device::rows_per_product;
 use crate::distance::matrix::PackedMatrix;
 use crate::distance::vectorized::vectorized;
 use crate::rotation::next;
-use crate::{Cancelled, Device, Progress};
+use crate::{BuildInput, Cancelled, Device};
 
 /// Number of points in one matrix product on the processor.
 pub(super) const BATCH: usize = 64;

@@ -8,10 +8,11 @@ use super::routing::{ListRouter, RoutedList};
 use super::space::QueryPoint;
 use super::tables::Tables;
 use super::{Clusters, IndexBody};
-use crate::VectorIndex as _;
 use crate::distance::code_kernels::{BoundCondition, CODE_KERNELS, SLOTS, SketchBlock};
 use crate::shortlist::Shortlist;
-use crate::{Distance, Duplicates, Effort, IndexSearch, Neighbor, RowFilter, Stats, VectorQuery};
+use crate::{
+    Distance, Duplicates, Effort, IndexSearch, Neighbor, RowFilter, Stats, VectorIndex as _, VectorQuery,
+};
 
 /// With more lists than this, one unit of effort scans more than one list.
 const LISTS_PER_EFFORT_BASE: f64 = 8_192.0;

@@ -5,10 +5,11 @@ use half::f16;
 use parking_lot::Mutex;
 
 use super::*;
-use crate::IndexSearch;
 use crate::any_index::IndexBuildParams;
 use crate::test_vectors::{SeededRandom, clustered};
-use crate::{AnyIndex, Bitset, PackedMetric, RowFilter, conformance};
+use crate::{
+    AnyIndex, Bitset, IndexSearch, PackedMetric, Progress, RowFilter, Rows, VectorQuery, conformance,
+};
 
 const ROWS: usize = 6_000;
 const QUERIES: usize = 60;

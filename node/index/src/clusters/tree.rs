@@ -12,7 +12,7 @@ use super::format::LINKS;
 use super::kmeans::{BytePoints, Centroids, KMeans, Lowest, Means, lowest};
 use super::space::Space;
 use crate::rotation::next;
-use crate::{BuildInput, Cancelled, Device, Progress, Rows};
+use crate::{BuildInput, Cancelled, Device};
 
 const CELLS_MAX: usize = 1_024;
 const LISTS_PER_CELL_MIN: usize = 4;

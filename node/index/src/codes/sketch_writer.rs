@@ -1,13 +1,11 @@
 //! Creates [`Codes`] with sketches from rows that the caller has centred and rotated already.
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::BytesMut;
 
-use super::{CodeKind, Codes, CodesHeader, HEADER, dot, sketch};
+use super::{CodeKind, Codes, CodesHeader, dot, sketch};
 use crate::Distance;
-use crate::rotation::Rotation;
 
 /// Codes of the kind [`CodeKind::Binary`] that are being written.
 pub(crate) struct SketchWriter {

@@ -4,6 +4,7 @@ use std::hint::black_box;
 
 use super::super::test_vectors::{Sample, clustered};
 use super::*;
+use crate::Progress;
 
 const DISTANCES: [Distance; 3] = [Distance::Dot, Distance::Cosine, Distance::Euclidean];
 

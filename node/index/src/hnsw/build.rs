@@ -22,9 +22,8 @@ use super::links::LinkSelector;
 use super::metric::{RowMetric, VectorMetric};
 use super::params::HnswBuildParams;
 use super::repair::{self, BottomLayer};
-use crate::BuildInput;
 use crate::codes::{CodeBuildParams, CodeKind};
-use crate::{Cancelled, Codes, Distance, Duplicates, Progress, Rows, duplicates};
+use crate::{BuildInput, Cancelled, Codes, Distance, Duplicates};
 
 /// One in this many link slots is reserved for the links from the layer above, and as many for Euclidean
 /// links.

@@ -12,11 +12,10 @@
 use super::layer::NONE;
 use super::metric::RowMetric;
 use super::params::HnswBuildParams;
-use crate::BuildInput;
 use crate::distance::vectorized::vectorized;
 use crate::neighbor::{from_ordered, to_ordered};
 use crate::rotation::next;
-use crate::{Cancelled, Progress};
+use crate::{BuildInput, Cancelled, Progress};
 
 /// Average number of rows per leader.
 const CELL_ROWS: usize = 96;

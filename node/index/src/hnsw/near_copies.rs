@@ -11,7 +11,7 @@
 //! candidates are much nearer to each other than to the query, and the scan is short.
 
 use super::super::neighbor::from_ordered;
-use super::super::{Distance, PackedMetric, VectorQuery};
+use super::super::{Distance, VectorQuery};
 
 /// Minimum number of candidates for the check.
 pub(super) const CANDIDATES_MIN: usize = 8;
@@ -92,8 +92,8 @@ mod tests {
     use crate::quantized_graph::GraphBuildParams;
     use crate::test_vectors::{SeededRandom, clustered, with_copies};
     use crate::{
-        Bitset, Distance, Progress, Quantization, QuantizedGraph, RowFilter, Rows, Stats, VectorIndex as _,
-        VectorQuery,
+        Bitset, BuildInput, Distance, Progress, Quantization, QuantizedGraph, RowFilter, Rows, Stats,
+        VectorIndex as _, VectorQuery,
     };
 
     #[test]

@@ -1,8 +1,11 @@
-use std::sync::Arc;
-
 use super::super::conformance;
 use super::super::test_vectors::{Sample, SeededRandom, clustered, with_copies};
 use super::*;
+use crate::{Distance, Progress, Rows, VectorQuery};
+
+fn build(rows: Rows<'_>, distance: Distance, params: &HnswBuildParams, threads: usize) -> Graph {
+    Graph::build(BuildInput { rows, distance, threads, progress: &Progress::new() }, params).unwrap()
+}
 
 #[test]
 #[ignore = "slow"]
@@ -15,16 +18,7 @@ fn params_are_clamped() {
     let sample = clustered(1, 300, 8, 5);
     for (m, ef_construction) in [(0, 0), (1, 1), (2, 3), (500, 1)] {
         let params = HnswBuildParams { m, ef_construction, seed: 1 };
-        let graph = Graph::build(
-            BuildInput {
-                rows: sample.rows(),
-                distance: Distance::Cosine,
-                threads: 2,
-                progress: &Progress::new(),
-            },
-            &params,
-        )
-        .unwrap();
+        let graph = build(sample.rows(), Distance::Cosine, &params, 2);
         let query = VectorQuery::new(sample.rows(), Distance::Cosine, sample.rows().row(5));
         assert_eq!(graph.search(&query, 300, 0, &mut Stats::default()).len(), 300);
     }
@@ -35,16 +29,7 @@ fn presets_have_high_recall() {
     let sample = clustered(6, 1500, 12, 20);
     for (m, ef_construction, ef) in [(8, 100, 50), (16, 200, 100), (32, 400, 200), (64, 800, 400)] {
         let preset = HnswBuildParams { m, ef_construction, ..HnswBuildParams::default() };
-        let graph = Graph::build(
-            BuildInput {
-                rows: sample.rows(),
-                distance: Distance::Cosine,
-                threads: 2,
-                progress: &Progress::new(),
-            },
-            &preset,
-        )
-        .unwrap();
+        let graph = build(sample.rows(), Distance::Cosine, &preset, 2);
         let found = (0..100).filter(|row| {
             let query = VectorQuery::new(sample.rows(), Distance::Cosine, sample.rows().row(*row));
             let nearest = graph.search(&query, 1, ef, &mut Stats::default());
@@ -60,11 +45,7 @@ fn equal_rows_are_reachable() {
     let rows = Rows::new(&data, 4).unwrap();
     for threads in [1, 4] {
         let params = HnswBuildParams { m: 4, ef_construction: 20, seed: 3 };
-        let graph = Graph::build(
-            BuildInput { rows, distance: Distance::Euclidean, threads, progress: &Progress::new() },
-            &params,
-        )
-        .unwrap();
+        let graph = build(rows, Distance::Euclidean, &params, threads);
         let query = VectorQuery::new(rows, Distance::Euclidean, &[0.5; 4]);
         let found = graph.search(&query, 2000, 0, &mut Stats::default());
         assert_eq!(found.len(), 2000);
@@ -77,8 +58,7 @@ fn zero_vectors_are_reachable_by_cosine() {
         let mut sample = clustered(1, len, 8, 5);
         sample.data[..zeros * 8].fill(0.0);
         let params = HnswBuildParams::default();
-        let graph = Graph::build(BuildInput::new(sample.rows(), Distance::Cosine, &Progress::new()), &params)
-            .unwrap();
+        let graph = build(sample.rows(), Distance::Cosine, &params, 1);
         let query = VectorQuery::new(sample.rows(), Distance::Cosine, sample.rows().row(len as u32 - 1));
         let found = graph.search(&query, len, 0, &mut Stats::default());
         assert_eq!(found.len(), len);
@@ -111,7 +91,7 @@ fn dot_product_has_high_recall_near_almost_equal_rows() {
     }
     let rows = sample.rows();
     let params = HnswBuildParams::default();
-    let graph = Graph::build(BuildInput::new(rows, Distance::Dot, &Progress::new()), &params).unwrap();
+    let graph = build(rows, Distance::Dot, &params, 1);
     let copy = rows.row(is_copy.iter().position(|is_copy| *is_copy).unwrap() as u32);
     let mut hits = 0;
     for _ in 0..100 {
@@ -135,11 +115,7 @@ fn far_links_connect_separate_clusters() {
         centres.iter().cycle().take(6_000 * 64).map(|value| value + 0.5 * random.signed()).collect();
     let rows = Rows::new(&data, 64).unwrap();
     let accepted = crate::Bitset::with_rows(6_000, (0..6_000).filter(|row| row % CLUSTERS >= 8));
-    let graph = Graph::build(
-        BuildInput::new(rows, Distance::Euclidean, &Progress::new()),
-        &HnswBuildParams::default(),
-    )
-    .unwrap();
+    let graph = build(rows, Distance::Euclidean, &HnswBuildParams::default(), 1);
     let mut hits = 0;
     for row in (0..400).filter(|row| !accepted.contains(*row)) {
         let query = VectorQuery::new(rows, Distance::Euclidean, rows.row(row))
@@ -155,11 +131,8 @@ fn far_links_connect_separate_clusters() {
 fn dot_product_of_normalized_rows_creates_same_graph_as_cosine() {
     let mut sample = clustered(3, 500, 8, 10);
     sample.data[..8].fill(0.0);
-    let build_bytes = |sample: &Sample, distance| {
-        Graph::build(BuildInput::new(sample.rows(), distance, &Progress::new()), &HnswBuildParams::default())
-            .unwrap()
-            .to_bytes()
-    };
+    let build_bytes =
+        |sample: &Sample, distance| build(sample.rows(), distance, &HnswBuildParams::default(), 1).to_bytes();
     assert!(build_bytes(&sample, Distance::Dot) == build_bytes(&sample, Distance::Cosine));
     sample.data[8..16].iter_mut().for_each(|value| *value *= 1.01);
     assert!(build_bytes(&sample, Distance::Dot) != build_bytes(&sample, Distance::Cosine));
@@ -169,8 +142,7 @@ fn dot_product_of_normalized_rows_creates_same_graph_as_cosine() {
 fn wider_beam_improves_results() {
     let sample = clustered(12, 3000, 16, 30);
     let params = HnswBuildParams { m: 6, ef_construction: 40, seed: 3 };
-    let graph =
-        Graph::build(BuildInput::new(sample.rows(), Distance::Cosine, &Progress::new()), &params).unwrap();
+    let graph = build(sample.rows(), Distance::Cosine, &params, 1);
     let distance_sum = |ef| {
         let mut stats = Stats::default();
         let sum: f64 = (0..40)
@@ -190,12 +162,7 @@ fn wider_beam_improves_results() {
 #[test]
 fn open_reports_kind_of_damage() {
     let sample = clustered(2, 400, 4, 5);
-    let good = Graph::build(
-        BuildInput::new(sample.rows(), Distance::Dot, &Progress::new()),
-        &HnswBuildParams::default(),
-    )
-    .unwrap()
-    .to_bytes();
+    let good = build(sample.rows(), Distance::Dot, &HnswBuildParams::default(), 1).to_bytes();
     let open_damaged = |i: usize, flip: u8| {
         let mut bytes = good.clone();
         bytes[i] ^= flip;
@@ -216,12 +183,7 @@ fn open_reports_kind_of_damage() {
 #[test]
 fn open_rejects_invalid_ids_with_valid_checksums() {
     let sample = clustered(2, 400, 4, 5);
-    let good = Graph::build(
-        BuildInput::new(sample.rows(), Distance::Dot, &Progress::new()),
-        &HnswBuildParams::default(),
-    )
-    .unwrap()
-    .to_bytes();
+    let good = build(sample.rows(), Distance::Dot, &HnswBuildParams::default(), 1).to_bytes();
     let open_forged = |i: usize, word: u32, layer: usize| {
         let mut words: Vec<u32> =
             good.as_chunks::<4>().0.iter().map(|word| u32::from_le_bytes(*word)).collect();
@@ -253,16 +215,7 @@ fn open_rejects_invalid_ids_with_valid_checksums() {
 #[test]
 fn parallel_searches_return_same_results() {
     let sample = clustered(15, 1000, 8, 10);
-    let graph = Graph::build(
-        BuildInput {
-            rows: sample.rows(),
-            distance: Distance::Cosine,
-            threads: 2,
-            progress: &Progress::new(),
-        },
-        &HnswBuildParams::default(),
-    )
-    .unwrap();
+    let graph = build(sample.rows(), Distance::Cosine, &HnswBuildParams::default(), 2);
     let search = |row: u32| {
         let query = VectorQuery::new(sample.rows(), Distance::Cosine, sample.rows().row(row));
         graph.search(&query, 5, 40, &mut Stats::default())
@@ -279,18 +232,7 @@ fn parallel_searches_return_same_results() {
 fn graph_does_not_depend_on_thread_count() {
     let (sample, _) = with_copies(&clustered(9, 2_900, 16, 30), 100, 7, 5);
     let params = HnswBuildParams { m: 4, ef_construction: 20, seed: 1 };
-    let [one, three] = [1, 3].map(|threads| {
-        Graph::build(
-            BuildInput {
-                rows: sample.rows(),
-                distance: Distance::Cosine,
-                threads,
-                progress: &Progress::new(),
-            },
-            &params,
-        )
-        .unwrap()
-        .to_bytes()
-    });
+    let [one, three] =
+        [1, 3].map(|threads| build(sample.rows(), Distance::Cosine, &params, threads).to_bytes());
     assert!(one == three);
 }

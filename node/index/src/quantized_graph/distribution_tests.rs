@@ -3,7 +3,7 @@
 use super::*;
 use crate::codes::scan::{CodeScan, ERROR_FACTOR};
 use crate::test_vectors::SeededRandom;
-use crate::{AnyIndex, Bitset};
+use crate::{AnyIndex, Bitset, Distance, Progress, Rows, VectorQuery};
 
 const ROWS: usize = 1_500;
 const QUERIES: usize = 30;

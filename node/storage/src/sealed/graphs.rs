@@ -1,8 +1,7 @@
 //! Builds the graphs of sealed segments.
 
 use flotilla_env::fs;
-use flotilla_index::BuildInput;
-use flotilla_index::{AnyIndex, Progress, VectorIndex as _};
+use flotilla_index::{AnyIndex, BuildInput, Progress, VectorIndex as _};
 use flotilla_model::schema::VectorForm;
 
 use super::file::{FileEntry, FileWriter};

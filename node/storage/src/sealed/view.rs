@@ -16,13 +16,12 @@ use rustc_hash::FxHashMap;
 
 use super::super::payload_reader::FieldCallback;
 use super::{SealedSegment, header, keys};
-use crate::RowsByKey;
 use crate::column::{RowVisibility, VectorColumn, stored_vectors, unless_cancelled};
 use crate::evaluate::RowLookup;
 use crate::shape::ordinal;
 use crate::{
-    Fault, FieldColumn, FilterMatches, Method, NearestQuery, PrefetchPart, SegmentView, SparseIndex,
-    SparseStats, StoredRow, SumKey, TermCounts, TextField, WordIndexPart, cancellation, vectors,
+    Fault, FieldColumn, FilterMatches, Method, NearestQuery, PrefetchPart, RowsByKey, SegmentView,
+    SparseIndex, SparseStats, StoredRow, SumKey, TermCounts, TextField, WordIndexPart, cancellation, vectors,
 };
 
 /// Searches over records with several vectors re-rank this multiple of the limit, or of the candidate list

@@ -9,8 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
-use flotilla_index::BuildInput;
-use flotilla_index::{Graph, Rows, VectorIndex};
+use flotilla_index::{BuildInput, Graph, Rows, VectorIndex};
 use flotilla_model::schema::{Distance, Hnsw, IndexKind, VectorSpec};
 
 use super::*;
