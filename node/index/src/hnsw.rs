@@ -60,8 +60,7 @@ impl VectorIndex for Graph {
     type Params = HnswBuildParams;
 
     /// In addition to the graph, a build needs about `48 m + 100` bytes per row, and two bytes per value if
-    /// the
-    /// distance supports codes.
+    /// the distance supports codes.
     fn build(input: BuildInput<'_>, params: &HnswBuildParams) -> Result<Self, Cancelled> {
         let duplicate_words = &duplicates::find(input.rows, input.progress)?;
         GraphBuilder { input, duplicate_words, params }.build(None)

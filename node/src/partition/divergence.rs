@@ -309,8 +309,7 @@ pub struct DivergenceChecker {
 }
 
 impl DivergenceChecker {
-    /// Creates the comparison for this node's replicas. Calls `on_divergent` for each replica that must be
-    /// rebuilt.
+    /// Creates the comparison for this node's replicas.
     pub fn new(
         registry: Arc<Registry>,
         source: Arc<dyn DigestSource>,

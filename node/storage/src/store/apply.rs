@@ -49,7 +49,6 @@ pub(super) struct LiveRow {
 }
 
 /// Valid only while the lock of the state is held.
-
 enum RowLocation {
     Growing(u32),
     /// Position in the queue of frozen states, and row.
