@@ -10,7 +10,7 @@
 
 mod activity;
 mod deployment;
-mod endpoint;
+pub(crate) mod endpoint;
 mod features;
 mod maintenance;
 mod model;

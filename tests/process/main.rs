@@ -55,6 +55,7 @@ mod quick_start;
 mod quiet_collections;
 mod reclaim;
 mod record_keys;
+mod recorded_calls;
 mod records;
 mod refusals;
 mod replace;

@@ -1,16 +1,127 @@
-//! Newer versions open the data folders of earlier releases, and restore their backups.
-//!
-//! `tests/compat/servers/<version>` contains a data folder, and an encrypted repository with a backup and
-//! markers. They are written once per release, by `cargo test --test process -- --ignored write_fixtures`,
-//! and never changed.
+//! The present version opens the data folders of earlier ones, and restores their backups.
+//! `tests/compat/README.md` describes the files.
 
 use super::*;
+use crate::feature_pairs::endpoint::ModelEndpoint;
+use crate::recorded_calls::{Playback, Versions, fixtures};
 
-fn fixtures() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat/servers")
+/// This version has no API with JSON, so its fixture has no recorded calls.
+const FIRST_RELEASE: &str = "0.1.0";
+
+fn recorded_fixtures() -> Vec<PathBuf> {
+    let folders = std::fs::read_dir(fixtures()).unwrap().map(|entry| entry.unwrap().path());
+    let folders: Vec<PathBuf> = folders.filter(|folder| !folder.ends_with(FIRST_RELEASE)).collect();
+    assert!(!folders.is_empty());
+    folders
 }
 
-/// The writes after the backup of a fixture.
+/// The unpacked files of a fixture, and the models of its derived vectors.
+struct OldInstallation {
+    fixture: PathBuf,
+    dir: tempfile::TempDir,
+    models: ModelEndpoint,
+}
+
+impl OldInstallation {
+    async fn unpack(fixture: PathBuf) -> OldInstallation {
+        let dir = crate::folder();
+        let mut tar = std::process::Command::new("tar");
+        tar.arg("-xf").arg(fixture.join("files.tar.xz")).current_dir(dir.path());
+        assert!(tar.status().unwrap().success());
+        OldInstallation { fixture, dir, models: ModelEndpoint::start().await }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn start(&self, data: &Path) -> Server {
+        let settings = format!(
+            "hub:\n  enabled: true\nsecurity:\n  api_keys_file: {}\nmodels:\n  endpoints: {}\n",
+            self.path("keys.json").display(),
+            self.models.setting()
+        );
+        let config = self.path("flotilla.yaml");
+        std::fs::write(&config, settings).unwrap();
+        Server::start(crate::binary(), data, &["--config", config.to_str().unwrap()]).unwrap()
+    }
+
+    fn playback(&self, server: &Server) -> Playback<'_> {
+        Playback {
+            fixture: &self.fixture,
+            address: server.address(),
+            keys: Some(self.dir.path()),
+            collection: "",
+        }
+    }
+
+    /// Runs a command that must succeed.
+    fn run(&self, server: &Server, line: &str) {
+        let line = format!("{line} --api-key-file {}", self.path("operator.key").display());
+        TestRepository::in_folder(self.dir.path()).run(&server.url(), &line);
+    }
+
+    /// Writes to the old data, and reads it before and after a compaction. Returns the restarted server.
+    fn assert_usable(&self, server: Server) -> Server {
+        let data = server.data().to_owned();
+        self.playback(&server).assert_responses("writes", Versions::Ignored);
+        self.playback(&server).assert_responses("later-reads", Versions::Ignored);
+        // The next start applies a log with the entries of both versions. It also releases the views of the
+        // scans, which would delay the compaction by a minute.
+        server.kill9();
+        let server = self.start(&data);
+        self.run(&server, "collections compact --wait");
+        server.terminate().unwrap();
+        let server = self.start(&data);
+        self.playback(&server).assert_responses("later-reads", Versions::Ignored);
+        server
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_folders_return_the_recorded_responses() {
+    for fixture in recorded_fixtures() {
+        let old = OldInstallation::unpack(fixture).await;
+        let server = old.start(&old.path("data"));
+        for file in ["reads", "retries", "reads"] {
+            old.playback(&server).assert_responses(file, Versions::Compared);
+        }
+        let server = old.assert_usable(server);
+        // The present version has written the stored results again.
+        old.playback(&server).assert_responses("retries", Versions::Compared);
+        old.playback(&server).assert_responses("snapshot", Versions::Ignored);
+        server.terminate().unwrap();
+    }
+}
+
+/// A node would silently rebuild an index that it cannot read.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_folders_keep_their_indexes_and_digests() {
+    for fixture in recorded_fixtures() {
+        let old = OldInstallation::unpack(fixture).await;
+        let server = old.start(&old.path("data"));
+        old.playback(&server).assert_responses("file-reads", Versions::Compared);
+        server.terminate().unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_backups_return_the_recorded_responses() {
+    for fixture in recorded_fixtures() {
+        let old = OldInstallation::unpack(fixture).await;
+        let repository = TestRepository::in_folder(old.dir.path());
+        repository.run("", "backup verify --deep");
+        let keys = old.path("keys.json");
+        std::fs::remove_file(&keys).unwrap();
+        repository.run("", &format!("restore --no-collections --apply-keys {}", keys.display()));
+        let server = old.start(&old.path("restored"));
+        old.run(&server, "restore");
+        old.playback(&server).assert_responses("reads", Versions::Ignored);
+        old.assert_usable(server).terminate().unwrap();
+    }
+}
+
+/// The writes after the backup of version 0.1.0.
 async fn change(client: &Client) {
     client.delete_keys("docs", 20..30_u64).await.unwrap();
     client.upsert("docs", (900..905).map(record).collect()).await.unwrap();
@@ -29,59 +140,24 @@ fn rounded_like_first_release(stored: Record) -> Record {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn folders_and_backups_of_all_releases_are_read() {
+async fn folder_and_encrypted_backup_of_first_release_are_read() {
     let dir = crate::folder();
     let (_server, client) = start(dir.path(), "expected", "").await;
     fill(&client, 600).await;
     change(&client).await;
-    let expected = records(&client, "docs").await;
-    let versions: Vec<_> =
-        std::fs::read_dir(fixtures()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-    assert!(!versions.is_empty());
-    for version in versions {
-        let mut expected = expected.clone();
-        if version == "0.1.0" {
-            expected = expected.into_iter().map(rounded_like_first_release).collect();
-        }
-        let folder = dir.path().join(&version);
-        copy(&fixtures().join(version), &folder);
-        let (server, client) = start(&folder, "data", "").await;
-        let repository = TestRepository::in_folder(&folder);
-        assert_eq!(records(&client, "current").await, expected);
-        repository.fail("", "backup list", "is encrypted");
-        let key = format!("--key-file {}", folder.join("example-key").display());
-        repository.run("", &format!("backup verify --deep {key}"));
-        for partitions in [2, 3] {
-            repository.run(
-                &server.url(),
-                &format!("restore --as copy{partitions} --partitions {partitions} {key}"),
-            );
-            assert_eq!(records(&client, &format!("copy{partitions}")).await, expected);
-        }
+    let expected: Vec<_> =
+        records(&client, "docs").await.into_iter().map(rounded_like_first_release).collect();
+    let folder = dir.path().join(FIRST_RELEASE);
+    copy(&fixtures().join(FIRST_RELEASE), &folder);
+    let (server, client) = start(&folder, "data", "").await;
+    let repository = TestRepository::in_folder(&folder);
+    assert_eq!(records(&client, "current").await, expected);
+    repository.fail("", "backup list", "is encrypted");
+    let key = format!("--key-file {}", folder.join("example-key").display());
+    repository.run("", &format!("backup verify --deep {key}"));
+    for partitions in [2, 3] {
+        repository
+            .run(&server.url(), &format!("restore --as copy{partitions} --partitions {partitions} {key}"));
+        assert_eq!(records(&client, &format!("copy{partitions}")).await, expected);
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "writes the fixtures of a release"]
-async fn manual_write_fixtures() {
-    let dir = crate::folder();
-    let target = fixtures().join(env!("CARGO_PKG_VERSION"));
-    assert!(!target.exists(), "{} is written once and kept", target.display());
-    let repository = TestRepository::in_folder(dir.path());
-    let key = dir.path().join("example-key");
-    std::fs::write(&key, "0123456789abcdef".repeat(4) + "\n").unwrap();
-    let (server, client) = start(dir.path(), "data", "").await;
-    fill(&client, 600).await;
-    server.terminate().unwrap();
-    let settings =
-        format!("backup:\n  to: {}\n  continuous: true\n  key_file: {}\n", repository.url(), key.display());
-    let (server, client) = start(dir.path(), "data", &settings).await;
-    eventually("the first backup", TIMEOUT, async || repository.objects("backups").pop()).await.unwrap();
-    change(&client).await;
-    repository.wait_for_marker().await;
-    server.terminate().unwrap();
-    std::fs::create_dir_all(&target).unwrap();
-    ["data", "backups", "example-key"]
-        .into_iter()
-        .for_each(|name| copy(&dir.path().join(name), &target.join(name)));
 }

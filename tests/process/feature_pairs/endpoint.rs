@@ -3,7 +3,6 @@
 //! A [`Gate`] holds one request. This stops a write or a fill after it has read the stored records, and
 //! before it changes them.
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -45,11 +44,11 @@ impl DerivedVector {
     }
 }
 
-/// The components are small integers, so that sums of their squares are exact.
+/// The components are small integers, so that sums of their squares are exact. The files in `tests/compat`
+/// contain these vectors.
 fn embed(model: &str, input: &str) -> Vec<f32> {
-    let mut hasher = DefaultHasher::new();
-    (model, input).hash(&mut hasher);
-    hasher.finish().to_le_bytes()[..DIMS].iter().map(|byte| f32::from(*byte) + 1.0).collect()
+    let digest = ring::digest::digest(&ring::digest::SHA256, format!("{model}{input}").as_bytes());
+    digest.as_ref()[..DIMS].iter().map(|byte| f32::from(*byte) + 1.0).collect()
 }
 
 /// The side of a gate that a request uses.
