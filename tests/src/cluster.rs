@@ -118,7 +118,7 @@ impl Cluster {
         let later_binary = binary;
         let binary = options.first_binary.as_deref().unwrap_or(binary).to_owned();
         let mut environment = options.environment.clone();
-        if !options.is_balanced && options.first_binary.is_none() {
+        if !options.is_balanced {
             environment.push(("FLOTILLA_CLUSTER_AUTO_BALANCE", "false".to_owned()));
         }
         let ClusterOptions { has_links, has_ordinals, .. } = options;
