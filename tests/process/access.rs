@@ -57,7 +57,6 @@ async fn data_snapshot(client: &Api) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn methods_are_available_only_on_their_own_port() {
-    let _lock = crate::cluster::lock_cluster().await;
     let mut cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(1, 0, 1)).await.unwrap();
     let client = cluster.client().await.unwrap();
     let spec = Some(api::collection(COLLECTION, DIMS as u32, vec![("n", v1::FieldType::Integer)]));

@@ -7,8 +7,6 @@
 //!
 //! The clients do not retry. Tests of operations that must not interrupt the service therefore require that
 //! no call fails.
-//!
-//! Only one cluster runs at a time, so that clusters do not distort each other's measurements.
 
 mod backups;
 mod crash;
@@ -46,7 +44,6 @@ use flotilla_tests::history::{History, Recorder};
 use flotilla_tests::load::{self, Client, Workload, WorkloadOptions};
 use flotilla_tests::seed::Seed;
 use rand::rngs::SmallRng;
-use tokio::sync::{Mutex, MutexGuard};
 
 /// The collection that the clients use.
 const COLLECTION: &str = "proof";
@@ -54,19 +51,12 @@ const PARTITIONS: u32 = 4;
 /// Timeout for a number of acknowledged calls.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(40);
 
-static CLUSTER_LOCK: Mutex<()> = Mutex::const_new(());
-
-/// Returns a guard that allows only one cluster at a time.
-pub(crate) async fn lock_cluster() -> MutexGuard<'static, ()> {
-    CLUSTER_LOCK.lock().await
-}
-
 /// Returns the number of rounds of a test: `default_rounds`, or the value of `FLOTILLA_TEST_KILLS`.
 fn rounds(default_rounds: usize) -> usize {
     std::env::var("FLOTILLA_TEST_KILLS").ok().and_then(|n| n.parse().ok()).unwrap_or(default_rounds)
 }
 
-/// A cluster, the history of its clients, and the lock that allows only one cluster at a time.
+/// A cluster and the history of its clients.
 struct ClusterTest {
     cluster: Cluster,
     recorder: Arc<Recorder>,
@@ -74,7 +64,6 @@ struct ClusterTest {
     seed: Seed,
     rng: SmallRng,
     name: &'static str,
-    _lock: MutexGuard<'static, ()>,
 }
 
 impl ClusterTest {
@@ -84,7 +73,6 @@ impl ClusterTest {
     }
 
     async fn start_on(name: &'static str, options: ClusterOptions, network: Option<Network>) -> ClusterTest {
-        let lock = lock_cluster().await;
         let is_new = options.first_folder.is_none();
         let cluster = Cluster::start_on(crate::binary(), options, network).await;
         let cluster = cluster.unwrap_or_else(|error| panic!("{error:?}"));
@@ -92,7 +80,7 @@ impl ClusterTest {
         let rng = seed.generator(u64::MAX);
         let recorder = Arc::default();
         let work = WorkloadOptions::on_collection(COLLECTION);
-        let test = ClusterTest { cluster, recorder, work, seed, rng, name, _lock: lock };
+        let test = ClusterTest { cluster, recorder, work, seed, rng, name };
         if is_new {
             test.create(load::collection(COLLECTION, PARTITIONS)).await;
         }

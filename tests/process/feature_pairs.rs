@@ -48,7 +48,6 @@ async fn server_matches_the_model() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn cluster_matches_the_model() {
-    let _lock = crate::cluster::lock_cluster().await;
     for seed in seeds() {
         run_seed(Topology::Cluster, seed).await;
     }

@@ -153,10 +153,7 @@ async fn dropped_vector_is_reclaimed_without_further_writes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn deletes_free_a_full_disk() {
-    let disk = match Disk::new(96) {
-        Ok(disk) => disk,
-        Err(reason) => return println!("SKIPPED: cannot create a separate disk: {reason}"),
-    };
+    let disk = Disk::new(96).unwrap();
     let dir = crate::folder();
     let data = disk.path().join("data");
     let server = start(dir.path(), &data, PATIENT_SETTINGS);
@@ -249,7 +246,6 @@ async fn backup_of_an_emptied_collection_contains_no_payloads() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn all_replicas_reclaim_and_compact() {
-    let _lock = crate::cluster::lock_cluster().await;
     let options = ClusterOptions { settings: SETTINGS, ..ClusterOptions::with_members(3, 0, 1) };
     let mut cluster = Cluster::start(crate::binary(), options).await.unwrap();
     let client = cluster.client().await.unwrap();

@@ -13,8 +13,6 @@ use flotilla_tests::{api, http};
 use serde_json::Value;
 use tonic::Code;
 
-use crate::cluster::lock_cluster;
-
 /// Timeout until the routers notice that nodes are down.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A refusal that needs no retries takes less time, also on a busy machine. Without it, calls take 30 s.
@@ -68,7 +66,6 @@ async fn long_errors_fit_into_the_trailers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn failures_of_nodes_are_explained() {
-    let _lock = lock_cluster().await;
     let mut cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(3, 0, 1)).await.unwrap();
     let client = cluster.client().await.unwrap();
     let mut spec = api::collection("c", 4, vec![]);
@@ -204,7 +201,6 @@ async fn failures_of_nodes_are_explained() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn removed_node_stops_with_one_sentence() {
-    let _lock = lock_cluster().await;
     let mut cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(2, 0, 1)).await.unwrap();
     let removed = cluster.node(1).id().to_string();
     let router = cluster.router(0).url();
@@ -225,7 +221,6 @@ async fn removed_node_stops_with_one_sentence() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn running_read_replica_stops_after_its_removal() {
-    let _lock = lock_cluster().await;
     let mut cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(1, 1, 1)).await.unwrap();
     let removed = cluster.node(1).id().to_string();
     let router = cluster.router(0).url();

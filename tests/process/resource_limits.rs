@@ -143,10 +143,7 @@ async fn low_memory_refuses_writes_temporarily() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn low_disk_space_refuses_writes_temporarily() {
-    let disk = match Disk::new(DISK_MIB) {
-        Ok(disk) => disk,
-        Err(reason) => return println!("SKIPPED: cannot create a separate disk: {reason}"),
-    };
+    let disk = Disk::new(DISK_MIB).unwrap();
     let dir = crate::folder();
     let settings = "storage:\n  seal_rows: 2000\nlog:\n  lanes: 1\n  segment_bytes: 1048576\n";
     let server = start(dir.path(), &disk.path().join("data"), settings);

@@ -11,8 +11,6 @@ use flotilla_tests::cluster::{Cluster, ClusterOptions};
 use flotilla_tests::process::{Finished, command, run};
 use flotilla_tests::server::Server;
 
-use crate::cluster::lock_cluster;
-
 /// Runs `flotilla up`, which must fail. Returns the error line.
 fn startup_error(args: &[&str]) -> String {
     let mut up = vec!["up"];
@@ -118,7 +116,6 @@ async fn folder_in_use_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn folder_of_a_cluster_member_is_rejected() {
-    let _lock = lock_cluster().await;
     let dir = crate::folder();
     let folders = [0, 1].map(|index| dir.path().join(format!("node-{index}")));
     let data_folders = folders.iter().cloned().enumerate().collect();
@@ -176,12 +173,9 @@ fn file_instead_of_folder_is_rejected() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn unwritable_folder_is_rejected() {
     // No user, not even root, can create a folder in /proc.
-    if !Path::new("/proc/self").exists() {
-        println!("SKIPPED: this machine has no /proc");
-        return;
-    }
     assert_contains(
         &startup_error(&["--data", "/proc/flotilla-test", "--port", "0"]),
         &["/proc/flotilla-test"],

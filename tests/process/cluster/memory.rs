@@ -25,10 +25,7 @@ const SETTINGS: &str = "memory:\n  max_heap_mb: 1048576\n";
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn out_of_memory_kill_loses_nothing() {
-    let memory = match MemoryGroup::new() {
-        Ok(memory) => memory,
-        Err(reason) => return println!("SKIPPED: cannot limit memory: {reason}"),
-    };
+    let memory = MemoryGroup::new().unwrap();
     let options = ClusterOptions { settings: SETTINGS, ..ClusterOptions::with_members(3, 0, 2) };
     let mut test = ClusterTest::start("cluster::memory::", options).await;
     test.create(v1::CollectionSpec { partitions: 2, ..api::collection(BULK, DIMS as u32, vec![]) }).await;

@@ -6,7 +6,7 @@ use flotilla_proto::v1::plan_request::Goal;
 use flotilla_tests::api;
 use flotilla_tests::cluster::{Cluster, ClusterOptions};
 
-use super::{COLLECTION, ClusterTest, PARTITIONS, assert_no_failures, lock_cluster};
+use super::{COLLECTION, ClusterTest, PARTITIONS, assert_no_failures};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
@@ -134,7 +134,6 @@ async fn grow_collection_under_load() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn cluster_accepts_changes_after_the_removal_of_a_dead_node() {
-    let _lock = lock_cluster().await;
     let mut cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(3, 0, 1)).await.unwrap();
     // The last id, so that the other voters come first.
     let dead = 3;

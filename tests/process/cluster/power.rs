@@ -1,7 +1,6 @@
 //! Power cuts, dead disks and full disks: acknowledged writes survive, and nodes acknowledge nothing else.
 //!
-//! Each disk is a separate file system (`flotilla_tests::cluster::disk`). If the machine does not support
-//! this, the tests print a message and are skipped.
+//! Each disk is a separate file system (`flotilla_tests::cluster::disk`).
 
 use std::time::Duration;
 
@@ -21,10 +20,6 @@ const VICTIM: usize = 2;
 /// A second collection that the clients do not use.
 const OTHER_COLLECTION: &str = "other";
 
-fn disk(mib: u64) -> Option<Disk> {
-    Disk::new(mib).inspect_err(|reason| println!("SKIPPED: cannot create a separate disk: {reason}")).ok()
-}
-
 fn with_disk(disk: &Disk) -> ClusterOptions {
     let data_folders = [(VICTIM, disk.path().join("node"))].into();
     ClusterOptions { settings: SETTINGS, data_folders, ..ClusterOptions::with_members(3, 0, 2) }
@@ -33,7 +28,7 @@ fn with_disk(disk: &Disk) -> ClusterOptions {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn node_keeps_acknowledged_writes_after_power_cut() {
-    let Some(disk) = disk(DISK_MIB) else { return };
+    let disk = Disk::new(DISK_MIB).unwrap();
     let mut test = ClusterTest::start("cluster::power::node", with_disk(&disk)).await;
     let load = test.load().await;
     for _ in 0..rounds(3) {
@@ -48,7 +43,7 @@ async fn node_keeps_acknowledged_writes_after_power_cut() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn all_nodes_keep_acknowledged_writes_after_power_cut() {
-    let Some(disk) = disk(DISK_MIB) else { return };
+    let disk = Disk::new(DISK_MIB).unwrap();
     let data_folders = (0..3).map(|index| (index, disk.path().join(format!("node-{index}")))).collect();
     let options =
         ClusterOptions { settings: SETTINGS, data_folders, ..ClusterOptions::with_members(3, 0, 2) };
@@ -70,7 +65,7 @@ async fn all_nodes_keep_acknowledged_writes_after_power_cut() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn dead_disk_fails_no_call() {
-    let Some(disk) = disk(DISK_MIB) else { return };
+    let disk = Disk::new(DISK_MIB).unwrap();
     let mut test = ClusterTest::start("cluster::power::dead_disk", with_disk(&disk)).await;
     let load = test.load().await;
     test.wait_for_calls(&load, 200).await;
@@ -87,7 +82,7 @@ async fn dead_disk_fails_no_call() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn full_disk_refuses_writes_until_space_is_free() {
-    let Some(disk) = disk(64) else { return };
+    let disk = Disk::new(64).unwrap();
     let test = ClusterTest::start("cluster::power::full", with_disk(&disk)).await;
     test.create(load::collection(OTHER_COLLECTION, PARTITIONS)).await;
     let load = test.load().await;
@@ -128,7 +123,7 @@ async fn full_disk_refuses_writes_until_space_is_free() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn leaders_leave_a_lane_that_fills_after_another_one() {
-    let Some(disk) = disk(64) else { return };
+    let disk = Disk::new(64).unwrap();
     let settings = "storage:\n  reserve_bytes: 0\nlog:\n  lanes: 2\n  segment_bytes: 262144\n";
     let options = ClusterOptions { settings, ..with_disk(&disk) };
     let test = ClusterTest::start("cluster::power::leaders", options).await;

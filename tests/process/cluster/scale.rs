@@ -7,7 +7,7 @@ use flotilla_tests::seed::unit_vector;
 use flotilla_tests::wait::eventually;
 use flotilla_tests::{api, http};
 
-use super::{PROGRESS_TIMEOUT, lock_cluster};
+use super::PROGRESS_TIMEOUT;
 
 const RECORDS: u64 = 300;
 const SAFE_METRIC: &str = "flotilla_scale_in_safe";
@@ -48,7 +48,6 @@ async fn assert_all_records_exist(cluster: &Cluster) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn node_with_highest_ordinal_is_drained_first() {
-    let _lock = lock_cluster().await;
     let mut cluster = cluster().await;
     let error = scale(&cluster, Some(1)).await.unwrap_err();
     assert!(error.message().contains("at least 2, got 1"), "{error:?}");
@@ -98,7 +97,6 @@ async fn node_with_highest_ordinal_is_drained_first() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn prepare_downscale_endpoint_drains_and_can_be_cancelled() {
-    let _lock = lock_cluster().await;
     let cluster = cluster().await;
     let nodes = cluster.client().await.unwrap().placement().await.unwrap().nodes;
     let highest = nodes.iter().find(|node| node.ordinal == Some(2)).unwrap().id;

@@ -12,8 +12,6 @@ use flotilla_tests::cluster::{Cluster, ClusterOptions};
 use flotilla_tests::seed::unit_vector;
 use flotilla_tests::server::Server;
 
-use super::lock_cluster;
-
 const SETTINGS: &str = "storage:\n  seal_rows: 200\n";
 
 fn dense(dims: u32) -> VectorSpec {
@@ -31,7 +29,6 @@ async fn keys(client: &Client, search: Search) -> Vec<Key> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn added_and_dropped_vectors_survive_crashes_and_moves() {
-    let _lock = lock_cluster().await;
     let options = ClusterOptions { settings: SETTINGS, ..ClusterOptions::with_members(3, 0, 1) };
     let mut cluster = Cluster::start(crate::binary(), options).await.unwrap();
     let client = Client::connect(&cluster.urls()[0]).await.unwrap();

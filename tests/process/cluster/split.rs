@@ -1,49 +1,17 @@
 //! Network partitions: a leader in a minority that clients can still reach, one-way cuts, and a disconnected
 //! node.
 //!
-//! Each test runs inside its own network namespaces. If the machine does not support them, the test prints a
-//! message and is skipped.
+//! Each test runs inside its own network namespaces.
 
 use std::time::Duration;
 
 use flotilla_tests::cluster::ClusterOptions;
-use flotilla_tests::cluster::network::{EnterResult, Network, enter};
+use flotilla_tests::cluster::network::{Network, enter};
 use flotilla_tests::load::Workload;
-use flotilla_tests::process::{command, run};
 
 use super::{COLLECTION, ClusterTest, assert_duration};
 
 const FAILOVER_MAX: Duration = Duration::from_secs(12);
-
-/// Returns the network in the process that runs inside the namespace. Returns `None` in the outer process, or
-/// if the machine does not support namespaces.
-fn network(test: &str) -> Option<Network> {
-    let help = run(command(crate::binary(), &["node", "--help"])).unwrap();
-    if !help.stdout.contains("--bind") {
-        println!(
-            "SKIPPED: the nodes of this binary have no --bind option, so they cannot use separate addresses"
-        );
-        return None;
-    }
-    match enter(test).unwrap_or_else(|error| panic!("{error:?}")) {
-        EnterResult::Inside(network) => Some(network),
-        EnterResult::Ran(finished) => {
-            print!("{}", finished.stdout);
-            assert_eq!(
-                finished.code,
-                Some(0),
-                "inside the namespace:\n{}\n{}",
-                finished.stdout,
-                finished.stderr
-            );
-            None
-        }
-        EnterResult::Unsupported(reason) => {
-            println!("SKIPPED: no network namespaces on this machine: {reason}");
-            None
-        }
-    }
-}
 
 async fn start(name: &'static str, network: Network) -> (ClusterTest, Workload) {
     let mut test = ClusterTest::start_on(name, ClusterOptions::with_members(3, 0, 2), Some(network)).await;
@@ -57,7 +25,7 @@ async fn start(name: &'static str, network: Network) -> (ClusterTest, Workload) 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn leader_in_minority_acknowledges_nothing() {
-    let Some(network) = network("cluster::split::leader_in_minority_acknowledges_nothing") else { return };
+    let Some(network) = enter().unwrap() else { return };
     let (test, load) = start("cluster::split::leader", network).await;
     let leader = test.cluster.node_with_most_leaders(COLLECTION).await.unwrap();
     let network = test.cluster.network().unwrap();
@@ -91,7 +59,7 @@ async fn measure_failover_to_others(test: &ClusterTest, isolated: usize) -> Dura
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn one_way_cuts_do_not_stop_the_cluster() {
-    let Some(network) = network("cluster::split::one_way_cuts_do_not_stop_the_cluster") else { return };
+    let Some(network) = enter().unwrap() else { return };
     let (test, load) = start("cluster::split::one_way", network).await;
     let network = test.cluster.network().unwrap();
     // The other nodes receive nothing from the leader, which still receives everything.
@@ -124,8 +92,7 @@ async fn one_way_cuts_do_not_stop_the_cluster() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn cut_between_two_nodes_keeps_cluster_available() {
-    const NAME: &str = "cluster::split::cut_between_two_nodes_keeps_cluster_available";
-    let Some(network) = network(NAME) else { return };
+    let Some(network) = enter().unwrap() else { return };
     let (test, load) = start("cluster::split::cut_between", network).await;
     let network = test.cluster.network().unwrap();
     // Cuts the link between the node with most leaders and one follower. Only the third node reaches both.

@@ -1,8 +1,7 @@
 //! Failing and slow syncs: nodes acknowledge nothing that is not on disk, and a slow disk delays calls
 //! without unbounded memory.
 //!
-//! `strace` injects the faults into running nodes (`flotilla_tests::cluster::tracer`). If the machine does
-//! not support this, the tests print a message and are skipped.
+//! `strace` injects the faults into running nodes (`flotilla_tests::cluster::tracer`).
 
 use std::time::Duration;
 
@@ -23,11 +22,10 @@ const SLOW_SYNC_US: std::ops::Range<u64> = 50_000..300_000;
 const GROWTH_MIB_MAX: u64 = 128;
 const DISK_MIB: u64 = 1_024;
 
-/// Attaches a tracer to a node. Returns `None` if the machine does not support it.
-fn inject_sync_fault(test: &ClusterTest, index: usize, fault: &str) -> Option<Tracer> {
+/// Attaches a tracer to a node.
+fn inject_sync_fault(test: &ClusterTest, index: usize, fault: &str) -> Tracer {
     let process = test.cluster.node(index).process().unwrap();
-    let tracer = Tracer::attach(process, SYNCS, fault);
-    tracer.inspect_err(|reason| println!("SKIPPED: cannot inject failing system calls: {reason}")).ok()
+    Tracer::attach(process, SYNCS, fault).unwrap()
 }
 
 async fn wait_for_injection(tracer: &Tracer) {
@@ -44,7 +42,7 @@ async fn leader_with_failed_sync_steps_down() {
     let load = test.load().await;
     test.wait_for_calls(&load, 200).await;
     let victim = test.cluster.node_with_most_leaders(COLLECTION).await.unwrap();
-    let Some(tracer) = inject_sync_fault(&test, victim, FAIL_ONCE) else { return };
+    let tracer = inject_sync_fault(&test, victim, FAIL_ONCE);
     wait_for_injection(&tracer).await;
     test.cluster.wait_for_leaders(COLLECTION, &[victim]).await.unwrap();
     println!("{} calls of the leader failed, and other nodes lead", tracer.detach().unwrap());
@@ -66,10 +64,7 @@ async fn leader_with_failed_sync_steps_down() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn no_write_is_acknowledged_without_a_disk() {
-    let disk = match Disk::new(DISK_MIB) {
-        Ok(disk) => disk,
-        Err(reason) => return println!("SKIPPED: cannot create a separate disk: {reason}"),
-    };
+    let disk = Disk::new(DISK_MIB).unwrap();
     let data_folders = (0..3).map(|index| (index, disk.path().join(format!("node-{index}")))).collect();
     let mut test = ClusterTest::start(
         "cluster::sync::no_write",
@@ -120,7 +115,7 @@ async fn slow_disks_delay_writes_with_bounded_memory() {
     let mut tracers = Vec::new();
     for index in [0, 1] {
         let delay = test.rng.random_range(SLOW_SYNC_US);
-        let Some(tracer) = inject_sync_fault(&test, index, &format!("delay_exit={delay}")) else { return };
+        let tracer = inject_sync_fault(&test, index, &format!("delay_exit={delay}"));
         println!("node {index}: each sync takes {delay} us longer");
         tracers.push(tracer);
     }

@@ -71,7 +71,6 @@ async fn status_code(channel: &Channel, method: &str, key: Option<&str>) -> Code
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_accepts_only_members_with_certificate_and_key() {
-    let _lock = crate::cluster::lock_cluster().await;
     let dir = crate::folder();
     let folder = dir.path();
     let cluster = Authority::new(folder, "cluster");
@@ -276,7 +275,6 @@ fn with_free_ports(script: String) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn documented_cluster_with_tls_works_as_written() {
-    let _lock = crate::cluster::lock_cluster().await;
     let version = Command::new("openssl").arg("version").output().map(|output| output.stdout);
     if !version.is_ok_and(|text| text.starts_with(b"OpenSSL ") && !text.starts_with(b"OpenSSL 1")) {
         println!("skipped: the example needs OpenSSL 3");

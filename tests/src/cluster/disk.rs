@@ -24,21 +24,18 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Creates a disk of `mib` MiB. Returns the reason if the machine does not support it.
-    pub fn new(mib: u64) -> Result<Disk, String> {
-        let create = || -> anyhow::Result<Disk> {
-            let dir = tempfile::tempdir().context("cannot create a temporary folder")?;
-            let image =
-                std::fs::File::create(dir.path().join("image")).context("cannot create the disk image")?;
-            image.set_len(mib << 20).context("cannot resize the disk image")?;
-            std::fs::create_dir(dir.path().join("disk")).context("cannot create the mount point")?;
-            let disk = Disk { ballast: dir.path().join("disk/ballast"), dir };
-            run_command("mkfs.ext4", &["-q", "-F", "-m", "0", "-E", "lazy_itable_init=0"], &[&disk.image()])?;
-            disk.mount()?;
-            disk.verify_power_cut()?;
-            Ok(disk)
-        };
-        create().map_err(|error| format!("{error:#}"))
+    /// Creates a disk of `mib` MiB. Returns an error if the machine does not support it.
+    pub fn new(mib: u64) -> anyhow::Result<Disk> {
+        let dir = tempfile::tempdir().context("cannot create a temporary folder")?;
+        let image =
+            std::fs::File::create(dir.path().join("image")).context("cannot create the disk image")?;
+        image.set_len(mib << 20).context("cannot resize the disk image")?;
+        std::fs::create_dir(dir.path().join("disk")).context("cannot create the mount point")?;
+        let disk = Disk { ballast: dir.path().join("disk/ballast"), dir };
+        run_command("mkfs.ext4", &["-q", "-F", "-m", "0", "-E", "lazy_itable_init=0"], &[&disk.image()])?;
+        disk.mount()?;
+        disk.verify_power_cut()?;
+        Ok(disk)
     }
 
     /// Verifies with a real cut that a power cut loses unsynced data and nothing else.

@@ -21,16 +21,13 @@ pub struct MemoryGroup {
 }
 
 impl MemoryGroup {
-    /// Creates a group without a limit. Returns the reason if the machine does not support it.
-    pub fn new() -> Result<MemoryGroup, String> {
-        let create = || -> anyhow::Result<MemoryGroup> {
-            // The temporary folder has a unique name.
-            let dir = tempfile::tempdir_in(CONTROLLER).context(CONTROLLER)?;
-            let memory = MemoryGroup { group: dir.keep() };
-            memory.verify_limit()?;
-            Ok(memory)
-        };
-        create().map_err(|error| format!("{error:#}"))
+    /// Creates a group without a limit. Returns an error if the machine does not support it.
+    pub fn new() -> anyhow::Result<MemoryGroup> {
+        // The temporary folder has a unique name.
+        let dir = tempfile::tempdir_in(CONTROLLER).context(CONTROLLER)?;
+        let memory = MemoryGroup { group: dir.keep() };
+        memory.verify_limit()?;
+        Ok(memory)
     }
 
     /// Verifies that a process above the limit is killed.

@@ -13,7 +13,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 
 use crate::process::{Finished, Service, remove_configuration, run};
 
@@ -28,24 +28,14 @@ const UNSHARE: &[&str] = &["unshare", "--net"];
 /// Creates a network namespace as an ordinary user.
 const UNSHARE_AS_USER: &[&str] = &["unshare", "--user", "--map-root-user", "--net"];
 
-/// Shows whether the process runs inside the network namespace.
-#[derive(Debug)]
-pub enum EnterResult {
-    /// The process runs inside the namespace, and the test continues.
-    Inside(Network),
-    /// The process runs outside. The test has run inside, with this result.
-    Ran(Finished),
-    /// The machine does not support such namespaces, for this reason.
-    Unsupported(String),
-}
-
-/// Runs the named test again inside its own network namespace. Inside the namespace, returns the network.
+/// Runs the current test again inside its own network namespace, and returns `None` after it has passed
+/// there. Inside the namespace, returns the network.
 ///
 /// # Errors
-/// Returns an error if the test cannot be restarted or the network cannot be created.
-pub fn enter(test: &str) -> anyhow::Result<EnterResult> {
+/// Returns an error if the network cannot be created, or if the test fails inside the namespace.
+pub fn enter() -> anyhow::Result<Option<Network>> {
     if std::env::var_os(INSIDE).is_some() {
-        return Ok(EnterResult::Inside(Network::new()?));
+        return Network::new().map(Some);
     }
     let mut refusals = String::new();
     for unshare in [UNSHARE, UNSHARE_AS_USER] {
@@ -53,20 +43,26 @@ pub fn enter(test: &str) -> anyhow::Result<EnterResult> {
         let probe = "ip link add probe type bridge && ip link add v0 type veth peer name v1 && unshare --net true \
                      && command -v nsenter";
         match run_checked(&[unshare, &["sh", "-c", probe]].concat()) {
-            Ok(_) => return Ok(EnterResult::Ran(rerun_test(unshare, test)?)),
+            Ok(_) => return rerun_test(unshare).map(|()| None),
             Err(error) => refusals += &format!("{}: {}; ", unshare.join(" "), error.to_string().trim()),
         }
     }
-    Ok(EnterResult::Unsupported(refusals))
+    bail!("cannot create network namespaces: {refusals}")
 }
 
 /// Runs only this test, under the command `unshare`.
-fn rerun_test(unshare: &[&str], test: &str) -> anyhow::Result<Finished> {
+fn rerun_test(unshare: &[&str]) -> anyhow::Result<()> {
+    let thread = std::thread::current();
+    let test = thread.name().context("the thread does not have the name of its test")?;
     let program = std::env::current_exe().context("cannot find the program of the test")?;
     let mut command = Command::new(unshare[0]);
-    command.args(&unshare[1..]).arg(program).args(["--exact", test, "--nocapture"]);
+    command.args(&unshare[1..]).arg(program).args(["--exact", test, "--include-ignored", "--nocapture"]);
     command.env(INSIDE, "1");
-    run(command)
+    let Finished { code, stdout, stderr } = run(command)?;
+    print!("{stdout}");
+    // The exit code is also 0 if the arguments select no test.
+    ensure!(code == Some(0) && stdout.contains(" 1 passed;"), "failed inside the namespace:\n{stderr}");
+    Ok(())
 }
 
 /// Runs a command that must succeed. Returns its stdout.

@@ -2,12 +2,13 @@
 //!
 //! The operating system assigns ports from the ephemeral range, which it also uses for outgoing connections.
 //! A client could therefore take the port of a stopped node. So this module chooses random ports below that
-//! range and checks that they are free.
+//! range and checks that they are free. Tests in other threads and processes must not choose them either,
+//! so a UDP socket with the same number reserves each port until this process ends.
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
-use std::net::{IpAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket};
 
-use anyhow::Context as _;
+use anyhow::bail;
 use rand::Rng as _;
 
 use crate::seed::generator;
@@ -27,9 +28,16 @@ pub fn free_port(hosts: &[IpAddr]) -> anyhow::Result<u16> {
     // Not seeded, so that two test processes choose different ports. No result depends on this choice.
     let mut rng = generator(RandomState::new().build_hasher().finish());
     let end = ephemeral_start().max(PORT_MIN + 1);
-    let is_free = |port: &u16| hosts.iter().all(|host| TcpListener::bind((*host, *port)).is_ok());
-    let mut tries = std::iter::repeat_with(|| rng.random_range(PORT_MIN..end)).take(ATTEMPTS_MAX);
-    tries.find(is_free).with_context(|| format!("no free port on {hosts:?} in {ATTEMPTS_MAX} tries"))
+    for _ in 0..ATTEMPTS_MAX {
+        let port = rng.random_range(PORT_MIN..end);
+        if let Ok(reservation) = UdpSocket::bind((Ipv4Addr::LOCALHOST, port))
+            && hosts.iter().all(|host| TcpListener::bind((*host, port)).is_ok())
+        {
+            std::mem::forget(reservation);
+            return Ok(port);
+        }
+    }
+    bail!("no free port on {hosts:?} in {ATTEMPTS_MAX} tries")
 }
 
 fn ephemeral_start() -> u16 {

@@ -26,26 +26,23 @@ pub struct Tracer {
 
 impl Tracer {
     /// Attaches to a process and injects a fault into these system calls, in the syntax of `strace --inject`.
-    /// Returns the reason if the machine does not support it.
-    pub fn attach(process: u32, calls: &str, fault: &str) -> Result<Tracer, String> {
-        let attach = || -> anyhow::Result<Tracer> {
-            let dir = tempfile::tempdir().context("cannot create a temporary folder")?;
-            let output = dir.path().join("output");
-            let mut strace = Command::new("strace");
-            strace.args(["-f", "-p", &process.to_string(), "-e", "signal=none"]).arg("-o").arg(&output);
-            strace.arg("-e").arg(format!("trace={calls}")).arg("-e").arg(format!("inject={calls}:{fault}"));
-            let mut service = Service::spawn(strace)?;
-            let result = eventually_blocking("strace is attached", ATTACH_TIMEOUT, || {
-                let log = service.log();
-                if service.has_exited() {
-                    return Some(Err(log));
-                }
-                log.contains("attached").then_some(Ok(()))
-            })?;
-            result.map_err(|log| anyhow::anyhow!("strace: {}", log.trim()))?;
-            Ok(Tracer { service, output, _dir: dir })
-        };
-        attach().map_err(|error| format!("{error:#}"))
+    /// Returns an error if the machine does not support it.
+    pub fn attach(process: u32, calls: &str, fault: &str) -> anyhow::Result<Tracer> {
+        let dir = tempfile::tempdir().context("cannot create a temporary folder")?;
+        let output = dir.path().join("output");
+        let mut strace = Command::new("strace");
+        strace.args(["-f", "-p", &process.to_string(), "-e", "signal=none"]).arg("-o").arg(&output);
+        strace.arg("-e").arg(format!("trace={calls}")).arg("-e").arg(format!("inject={calls}:{fault}"));
+        let mut service = Service::spawn(strace)?;
+        let result = eventually_blocking("strace is attached", ATTACH_TIMEOUT, || {
+            let log = service.log();
+            if service.has_exited() {
+                return Some(Err(log));
+            }
+            log.contains("attached").then_some(Ok(()))
+        })?;
+        result.map_err(|log| anyhow::anyhow!("strace: {}", log.trim()))?;
+        Ok(Tracer { service, output, _dir: dir })
     }
 
     /// Returns the number of calls with an injected fault so far.
