@@ -11,11 +11,11 @@ pub mod access;
 pub mod api_error;
 pub mod call_timeout;
 pub mod checked_records;
-pub mod codec;
 pub mod content_hash;
 pub mod convert;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+mod grpc;
 pub mod legacy_text;
 pub mod passed;
 pub mod server_files;

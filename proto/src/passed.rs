@@ -12,7 +12,7 @@ use prost::encoding::{self, DecodeContext, WireType};
 
 use crate::v1;
 
-#[allow(missing_docs, clippy::all)]
+#[allow(dead_code, missing_docs, clippy::all)]
 mod generated {
     include!("generated/passing/flotilla.v1.rs");
 }

@@ -8,6 +8,9 @@
 // Test helpers may panic.
 #![allow(clippy::unwrap_used)]
 
+#[path = "generated/services.rs"]
+mod services;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -53,26 +56,31 @@ const PASSED: [&str; 7] = [
 const PASSED_FILES: [&str; 2] = ["flotilla/v1/records.proto", "flotilla/v1/search.proto"];
 const UPDATE: &str = "UPDATE_GENERATED=1 cargo test -p flotilla-proto --test generated";
 
+fn generator(out: &Path) -> prost_build::Config {
+    let mut config = prost_build::Config::new();
+    config.btree_map(["."]).out_dir(out);
+    config
+}
+
 /// Generates the content of `src/generated` in `out`.
 fn generate(out: &Path) {
     let package = env!("CARGO_MANIFEST_DIR");
     let mut descriptors = protox::compile(FILES, [package]).unwrap();
     std::fs::write(out.join("flotilla.bin"), descriptors.encode_to_vec()).unwrap();
-    let configured = |out: &Path| {
-        let builder = tonic_prost_build::configure().btree_map(".").codec_path("crate::codec::SizedCodec");
-        builder.out_dir(out)
-    };
-    let messages = SHARED.into_iter().fold(configured(out), |builder, path| builder.bytes(path));
-    let messages = messages.extern_path(".flotilla.v1.Vector", "crate::vector_message::VectorMessage");
+    let mut messages = generator(out);
+    messages.bytes(SHARED).service_generator(Box::new(services::Services));
+    messages.extern_path(".flotilla.v1.Vector", "crate::vector_message::VectorMessage");
     messages.compile_fds(descriptors.clone()).unwrap();
     // Generate the services for records and searches a second time, with the messages that contain encoded
     // records.
     let passing = out.join("passing");
     std::fs::create_dir(&passing).unwrap();
     descriptors.file.retain(|file| PASSED_FILES.contains(&file.name()));
-    let service = PASSED.into_iter().fold(configured(&passing), |builder, name| {
-        builder.extern_path(format!(".flotilla.v1.{name}"), format!("crate::passed::{name}"))
-    });
+    let mut service = generator(&passing);
+    service.service_generator(Box::new(services::Services));
+    for name in PASSED {
+        service.extern_path(format!(".flotilla.v1.{name}"), format!("crate::passed::{name}"));
+    }
     service.extern_path(".flotilla.v1", "crate::v1").compile_fds(descriptors).unwrap();
 }
 
@@ -84,8 +92,7 @@ fn generate_qdrant(out: &Path) {
     let mut plain = descriptors.clone();
     plain.file.iter_mut().for_each(|file| file.source_code_info = None);
     std::fs::write(out.join("qdrant.bin"), plain.encode_to_vec()).unwrap();
-    let builder = tonic_prost_build::configure().btree_map(".").build_client(false).build_server(false);
-    builder.out_dir(out).compile_fds(descriptors).unwrap();
+    generator(out).compile_fds(descriptors).unwrap();
 }
 
 /// Returns the files below `folder` by relative path.

@@ -393,1466 +393,445 @@ pub struct ReplicaStatus {
     #[prost(uint64, tag = "10")]
     pub requests: u64,
 }
-/// Generated client implementations.
+/// The client of `flotilla.peer.v1.Raft`.
 pub mod raft_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
     use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Raft traffic of all groups.
+    use tonic::transport::{Channel, Endpoint, Error};
+    use crate::grpc::{CallResult, Connection};
+    ///Raft traffic of all groups.
     #[derive(Debug, Clone)]
-    pub struct RaftClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl RaftClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    pub struct RaftClient<T>(Connection<T>);
+    impl RaftClient<Channel> {
+        /// Connects to a server.
+        pub async fn connect(
+            url: impl TryInto<Endpoint, Error: Into<StdError>>,
+        ) -> Result<Self, Error> {
+            Ok(Self::new(Endpoint::new(url)?.connect().await?))
         }
     }
     impl<T> RaftClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+        T::ResponseBody: Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError>,
     {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+        pub fn new(channel: T) -> Self {
+            Self(Connection(tonic::client::Grpc::new(channel)))
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> RaftClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            RaftClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(Connection(self.0.0.max_decoding_message_size(limit)))
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request, in bytes. Default: no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
+        pub fn max_encoding_message_size(self, limit: usize) -> Self {
+            Self(Connection(self.0.0.max_encoding_message_size(limit)))
         }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Appends log entries and sends heartbeats, for many groups over one stream.
+        ///Appends log entries and sends heartbeats, for many groups over one stream.
         pub async fn append(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::Appends>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::Appended>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<tonic::Streaming<super::Appended>> {
+            self.0
+                .streaming(
+                    "/flotilla.peer.v1.Raft/Append",
+                    request.into_streaming_request(),
+                )
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.peer.v1.Raft/Append",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.peer.v1.Raft", "Append"));
-            self.inner.streaming(req, path, codec).await
         }
         pub async fn vote(
             &mut self,
             request: impl tonic::IntoRequest<super::Envelope>,
-        ) -> std::result::Result<tonic::Response<super::Envelope>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.peer.v1.Raft/Vote",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.peer.v1.Raft", "Vote"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::Envelope> {
+            self.0.unary("/flotilla.peer.v1.Raft/Vote", request.into_request()).await
         }
-        /// Asks whether an election would succeed, without changing the term.
+        ///Asks whether an election would succeed, without changing the term.
         pub async fn pre_vote(
             &mut self,
             request: impl tonic::IntoRequest<super::Envelope>,
-        ) -> std::result::Result<tonic::Response<super::Envelope>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.peer.v1.Raft/PreVote",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.peer.v1.Raft", "PreVote"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::Envelope> {
+            self.0.unary("/flotilla.peer.v1.Raft/PreVote", request.into_request()).await
         }
-        /// Transfers the leadership.
+        ///Transfers the leadership.
         pub async fn transfer(
             &mut self,
             request: impl tonic::IntoRequest<super::Envelope>,
-        ) -> std::result::Result<tonic::Response<super::Envelope>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.peer.v1.Raft/Transfer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.peer.v1.Raft", "Transfer"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::Envelope> {
+            self.0.unary("/flotilla.peer.v1.Raft/Transfer", request.into_request()).await
         }
-        /// Offers a Raft snapshot. Returns the parts that the receiver still needs.
+        ///Offers a Raft snapshot. Returns the parts that the receiver still needs.
         pub async fn offer(
             &mut self,
             request: impl tonic::IntoRequest<super::SnapshotOffer>,
-        ) -> std::result::Result<tonic::Response<super::SnapshotWanted>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.peer.v1.Raft/Offer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.peer.v1.Raft", "Offer"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::SnapshotWanted> {
+            self.0.unary("/flotilla.peer.v1.Raft/Offer", request.into_request()).await
         }
-        /// Sends the parts of an offered Raft snapshot. Returns after the receiver installed it.
+        ///Sends the parts of an offered Raft snapshot. Returns after the receiver installed it.
         pub async fn send(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::SnapshotPiece>,
-        ) -> std::result::Result<
-            tonic::Response<super::SnapshotInstalled>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::SnapshotInstalled> {
+            self.0
+                .client_streaming(
+                    "/flotilla.peer.v1.Raft/Send",
+                    request.into_streaming_request(),
+                )
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.peer.v1.Raft/Send",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.peer.v1.Raft", "Send"));
-            self.inner.client_streaming(req, path, codec).await
         }
-        /// Asks whether the calling node may delete its replica. Only the leader of the group answers.
+        ///Asks whether the calling node may delete its replica. Only the leader of the group answers.
         pub async fn leave(
             &mut self,
             request: impl tonic::IntoRequest<super::LeaveRequest>,
-        ) -> std::result::Result<tonic::Response<super::LeaveResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.peer.v1.Raft/Leave",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.peer.v1.Raft", "Leave"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::LeaveResponse> {
+            self.0.unary("/flotilla.peer.v1.Raft/Leave", request.into_request()).await
         }
     }
 }
-/// Generated server implementations.
+/// The server of `flotilla.peer.v1.Raft`.
 pub mod raft_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
     use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with RaftServer.
+    use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
+    ///Raft traffic of all groups.
     #[async_trait]
-    pub trait Raft: std::marker::Send + std::marker::Sync + 'static {
-        /// Server streaming response type for the Append method.
-        type AppendStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::Appended, tonic::Status>,
+    pub trait Raft: Send + Sync + 'static {
+        type AppendStream: tokio_stream::Stream<
+                Item = Result<super::Appended, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
-        /// Appends log entries and sends heartbeats, for many groups over one stream.
+        ///Appends log entries and sends heartbeats, for many groups over one stream.
         async fn append(
             &self,
             request: tonic::Request<tonic::Streaming<super::Appends>>,
-        ) -> std::result::Result<tonic::Response<Self::AppendStream>, tonic::Status>;
+        ) -> CallResult<Self::AppendStream>;
         async fn vote(
             &self,
             request: tonic::Request<super::Envelope>,
-        ) -> std::result::Result<tonic::Response<super::Envelope>, tonic::Status>;
-        /// Asks whether an election would succeed, without changing the term.
+        ) -> CallResult<super::Envelope>;
+        ///Asks whether an election would succeed, without changing the term.
         async fn pre_vote(
             &self,
             request: tonic::Request<super::Envelope>,
-        ) -> std::result::Result<tonic::Response<super::Envelope>, tonic::Status>;
-        /// Transfers the leadership.
+        ) -> CallResult<super::Envelope>;
+        ///Transfers the leadership.
         async fn transfer(
             &self,
             request: tonic::Request<super::Envelope>,
-        ) -> std::result::Result<tonic::Response<super::Envelope>, tonic::Status>;
-        /// Offers a Raft snapshot. Returns the parts that the receiver still needs.
+        ) -> CallResult<super::Envelope>;
+        ///Offers a Raft snapshot. Returns the parts that the receiver still needs.
         async fn offer(
             &self,
             request: tonic::Request<super::SnapshotOffer>,
-        ) -> std::result::Result<tonic::Response<super::SnapshotWanted>, tonic::Status>;
-        /// Sends the parts of an offered Raft snapshot. Returns after the receiver installed it.
+        ) -> CallResult<super::SnapshotWanted>;
+        ///Sends the parts of an offered Raft snapshot. Returns after the receiver installed it.
         async fn send(
             &self,
             request: tonic::Request<tonic::Streaming<super::SnapshotPiece>>,
-        ) -> std::result::Result<
-            tonic::Response<super::SnapshotInstalled>,
-            tonic::Status,
-        >;
-        /// Asks whether the calling node may delete its replica. Only the leader of the group answers.
+        ) -> CallResult<super::SnapshotInstalled>;
+        ///Asks whether the calling node may delete its replica. Only the leader of the group answers.
         async fn leave(
             &self,
             request: tonic::Request<super::LeaveRequest>,
-        ) -> std::result::Result<tonic::Response<super::LeaveResponse>, tonic::Status>;
+        ) -> CallResult<super::LeaveResponse>;
     }
-    /// Raft traffic of all groups.
     #[derive(Debug)]
     pub struct RaftServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: MessageLimits,
     }
-    impl<T> RaftServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+    impl<T: Raft> RaftServer<T> {
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: MessageLimits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
+        /// Limits the size of a request, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
+            self.limits.decoding = Some(limit);
             self
         }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
+        /// Limits the size of a response, in bytes. Default: no limit.
         #[must_use]
         pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
+            self.limits.encoding = Some(limit);
             self
         }
+        fn route(&self, request: http::Request<tonic::body::Body>) -> HttpFuture {
+            let service = self.service.clone();
+            let call = ServerCall {
+                request,
+                limits: self.limits,
+            };
+            match call.request.uri().path() {
+                "/flotilla.peer.v1.Raft/Append" => {
+                    call.streaming(service, |service, request| service.append(request))
+                }
+                "/flotilla.peer.v1.Raft/Vote" => {
+                    call.unary(service, |service, request| service.vote(request))
+                }
+                "/flotilla.peer.v1.Raft/PreVote" => {
+                    call.unary(service, |service, request| service.pre_vote(request))
+                }
+                "/flotilla.peer.v1.Raft/Transfer" => {
+                    call.unary(service, |service, request| service.transfer(request))
+                }
+                "/flotilla.peer.v1.Raft/Offer" => {
+                    call.unary(service, |service, request| service.offer(request))
+                }
+                "/flotilla.peer.v1.Raft/Send" => {
+                    call.client_streaming(
+                        service,
+                        |service, request| service.send(request),
+                    )
+                }
+                "/flotilla.peer.v1.Raft/Leave" => {
+                    call.unary(service, |service, request| service.leave(request))
+                }
+                _ => call.reject(),
+            }
+        }
     }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for RaftServer<T>
+    impl<T: Raft, B> Service<http::Request<B>> for RaftServer<T>
     where
-        T: Raft,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes, Error: Into<StdError>> + Send + 'static,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
+        type Future = HttpFuture;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/flotilla.peer.v1.Raft/Append" => {
-                    #[allow(non_camel_case_types)]
-                    struct AppendSvc<T: Raft>(pub Arc<T>);
-                    impl<T: Raft> tonic::server::StreamingService<super::Appends>
-                    for AppendSvc<T> {
-                        type Response = super::Appended;
-                        type ResponseStream = T::AppendStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<tonic::Streaming<super::Appends>>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Raft>::append(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AppendSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.peer.v1.Raft/Vote" => {
-                    #[allow(non_camel_case_types)]
-                    struct VoteSvc<T: Raft>(pub Arc<T>);
-                    impl<T: Raft> tonic::server::UnaryService<super::Envelope>
-                    for VoteSvc<T> {
-                        type Response = super::Envelope;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Envelope>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Raft>::vote(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = VoteSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.peer.v1.Raft/PreVote" => {
-                    #[allow(non_camel_case_types)]
-                    struct PreVoteSvc<T: Raft>(pub Arc<T>);
-                    impl<T: Raft> tonic::server::UnaryService<super::Envelope>
-                    for PreVoteSvc<T> {
-                        type Response = super::Envelope;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Envelope>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Raft>::pre_vote(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PreVoteSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.peer.v1.Raft/Transfer" => {
-                    #[allow(non_camel_case_types)]
-                    struct TransferSvc<T: Raft>(pub Arc<T>);
-                    impl<T: Raft> tonic::server::UnaryService<super::Envelope>
-                    for TransferSvc<T> {
-                        type Response = super::Envelope;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Envelope>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Raft>::transfer(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = TransferSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.peer.v1.Raft/Offer" => {
-                    #[allow(non_camel_case_types)]
-                    struct OfferSvc<T: Raft>(pub Arc<T>);
-                    impl<T: Raft> tonic::server::UnaryService<super::SnapshotOffer>
-                    for OfferSvc<T> {
-                        type Response = super::SnapshotWanted;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SnapshotOffer>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Raft>::offer(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = OfferSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.peer.v1.Raft/Send" => {
-                    #[allow(non_camel_case_types)]
-                    struct SendSvc<T: Raft>(pub Arc<T>);
-                    impl<
-                        T: Raft,
-                    > tonic::server::ClientStreamingService<super::SnapshotPiece>
-                    for SendSvc<T> {
-                        type Response = super::SnapshotInstalled;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::SnapshotPiece>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Raft>::send(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SendSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.client_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.peer.v1.Raft/Leave" => {
-                    #[allow(non_camel_case_types)]
-                    struct LeaveSvc<T: Raft>(pub Arc<T>);
-                    impl<T: Raft> tonic::server::UnaryService<super::LeaveRequest>
-                    for LeaveSvc<T> {
-                        type Response = super::LeaveResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::LeaveRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Raft>::leave(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LeaveSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
+        fn call(&mut self, request: http::Request<B>) -> HttpFuture {
+            self.route(request.map(tonic::body::Body::new))
         }
     }
     impl<T> Clone for RaftServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "flotilla.peer.v1.Raft";
     impl<T> tonic::server::NamedService for RaftServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "flotilla.peer.v1.Raft";
     }
 }
-/// Generated client implementations.
+/// The client of `flotilla.peer.v1.Peer`.
 pub mod peer_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
     use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Cluster management between nodes.
+    use tonic::transport::{Channel, Endpoint, Error};
+    use crate::grpc::{CallResult, Connection};
+    ///Cluster management between nodes.
     #[derive(Debug, Clone)]
-    pub struct PeerClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl PeerClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    pub struct PeerClient<T>(Connection<T>);
+    impl PeerClient<Channel> {
+        /// Connects to a server.
+        pub async fn connect(
+            url: impl TryInto<Endpoint, Error: Into<StdError>>,
+        ) -> Result<Self, Error> {
+            Ok(Self::new(Endpoint::new(url)?.connect().await?))
         }
     }
     impl<T> PeerClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+        T::ResponseBody: Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError>,
     {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+        pub fn new(channel: T) -> Self {
+            Self(Connection(tonic::client::Grpc::new(channel)))
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> PeerClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            PeerClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(Connection(self.0.0.max_decoding_message_size(limit)))
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request, in bytes. Default: no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
+        pub fn max_encoding_message_size(self, limit: usize) -> Self {
+            Self(Connection(self.0.0.max_encoding_message_size(limit)))
         }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Forwards a change of the catalogue to the leader of the meta group.
+        ///Forwards a change of the catalogue to the leader of the meta group.
         pub async fn submit(
             &mut self,
             request: impl tonic::IntoRequest<super::Envelope>,
-        ) -> std::result::Result<tonic::Response<super::Envelope>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.peer.v1.Peer/Submit",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.peer.v1.Peer", "Submit"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::Envelope> {
+            self.0.unary("/flotilla.peer.v1.Peer/Submit", request.into_request()).await
         }
-        /// Adds the calling node to the cluster, or updates its address. Only the leader of the meta group answers.
+        ///Adds the calling node to the cluster, or updates its address. Only the leader of the meta group answers.
         pub async fn join(
             &mut self,
             request: impl tonic::IntoRequest<super::JoinRequest>,
-        ) -> std::result::Result<tonic::Response<super::JoinResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.peer.v1.Peer/Join",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.peer.v1.Peer", "Join"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::JoinResponse> {
+            self.0.unary("/flotilla.peer.v1.Peer/Join", request.into_request()).await
         }
-        /// Returns the read indexes of the partitions that this node leads.
+        ///Returns the read indexes of the partitions that this node leads.
         pub async fn read_indexes(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadIndexesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReadIndexesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::ReadIndexesResponse> {
+            self.0
+                .unary("/flotilla.peer.v1.Peer/ReadIndexes", request.into_request())
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.peer.v1.Peer/ReadIndexes",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.peer.v1.Peer", "ReadIndexes"));
-            self.inner.unary(req, path, codec).await
         }
-        /// Lets idle groups hibernate. The leaders repeat the call while they hibernate, instead of sending heartbeats.
+        ///Lets idle groups hibernate. The leaders repeat the call while they hibernate, instead of sending heartbeats.
         pub async fn hibernate(
             &mut self,
             request: impl tonic::IntoRequest<super::HibernateRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::HibernateResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::HibernateResponse> {
+            self.0
+                .unary("/flotilla.peer.v1.Peer/Hibernate", request.into_request())
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.peer.v1.Peer/Hibernate",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.peer.v1.Peer", "Hibernate"));
-            self.inner.unary(req, path, codec).await
         }
-        /// Shows that the node can be reached, and exchanges the states of both data folders. Each node calls all others regularly.
+        ///Shows that the node can be reached, and exchanges the states of both data folders. Each node calls all others regularly.
         pub async fn contact(
             &mut self,
             request: impl tonic::IntoRequest<super::ContactRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ContactResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.peer.v1.Peer/Contact",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.peer.v1.Peer", "Contact"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::ContactResponse> {
+            self.0.unary("/flotilla.peer.v1.Peer/Contact", request.into_request()).await
         }
-        /// Returns the digest of a replica.
+        ///Returns the digest of a replica.
         pub async fn digest(
             &mut self,
             request: impl tonic::IntoRequest<super::DigestRequest>,
-        ) -> std::result::Result<tonic::Response<super::DigestResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.peer.v1.Peer/Digest",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.peer.v1.Peer", "Digest"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::DigestResponse> {
+            self.0.unary("/flotilla.peer.v1.Peer/Digest", request.into_request()).await
         }
-        /// Returns the load and the replicas of the node.
+        ///Returns the load and the replicas of the node.
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.peer.v1.Peer/Status",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.peer.v1.Peer", "Status"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::StatusResponse> {
+            self.0.unary("/flotilla.peer.v1.Peer/Status", request.into_request()).await
         }
     }
 }
-/// Generated server implementations.
+/// The server of `flotilla.peer.v1.Peer`.
 pub mod peer_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
     use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with PeerServer.
+    use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
+    ///Cluster management between nodes.
     #[async_trait]
-    pub trait Peer: std::marker::Send + std::marker::Sync + 'static {
-        /// Forwards a change of the catalogue to the leader of the meta group.
+    pub trait Peer: Send + Sync + 'static {
+        ///Forwards a change of the catalogue to the leader of the meta group.
         async fn submit(
             &self,
             request: tonic::Request<super::Envelope>,
-        ) -> std::result::Result<tonic::Response<super::Envelope>, tonic::Status>;
-        /// Adds the calling node to the cluster, or updates its address. Only the leader of the meta group answers.
+        ) -> CallResult<super::Envelope>;
+        ///Adds the calling node to the cluster, or updates its address. Only the leader of the meta group answers.
         async fn join(
             &self,
             request: tonic::Request<super::JoinRequest>,
-        ) -> std::result::Result<tonic::Response<super::JoinResponse>, tonic::Status>;
-        /// Returns the read indexes of the partitions that this node leads.
+        ) -> CallResult<super::JoinResponse>;
+        ///Returns the read indexes of the partitions that this node leads.
         async fn read_indexes(
             &self,
             request: tonic::Request<super::ReadIndexesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReadIndexesResponse>,
-            tonic::Status,
-        >;
-        /// Lets idle groups hibernate. The leaders repeat the call while they hibernate, instead of sending heartbeats.
+        ) -> CallResult<super::ReadIndexesResponse>;
+        ///Lets idle groups hibernate. The leaders repeat the call while they hibernate, instead of sending heartbeats.
         async fn hibernate(
             &self,
             request: tonic::Request<super::HibernateRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::HibernateResponse>,
-            tonic::Status,
-        >;
-        /// Shows that the node can be reached, and exchanges the states of both data folders. Each node calls all others regularly.
+        ) -> CallResult<super::HibernateResponse>;
+        ///Shows that the node can be reached, and exchanges the states of both data folders. Each node calls all others regularly.
         async fn contact(
             &self,
             request: tonic::Request<super::ContactRequest>,
-        ) -> std::result::Result<tonic::Response<super::ContactResponse>, tonic::Status>;
-        /// Returns the digest of a replica.
+        ) -> CallResult<super::ContactResponse>;
+        ///Returns the digest of a replica.
         async fn digest(
             &self,
             request: tonic::Request<super::DigestRequest>,
-        ) -> std::result::Result<tonic::Response<super::DigestResponse>, tonic::Status>;
-        /// Returns the load and the replicas of the node.
+        ) -> CallResult<super::DigestResponse>;
+        ///Returns the load and the replicas of the node.
         async fn status(
             &self,
             request: tonic::Request<super::StatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status>;
+        ) -> CallResult<super::StatusResponse>;
     }
-    /// Cluster management between nodes.
     #[derive(Debug)]
     pub struct PeerServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: MessageLimits,
     }
-    impl<T> PeerServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+    impl<T: Peer> PeerServer<T> {
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: MessageLimits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
+        /// Limits the size of a request, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
+            self.limits.decoding = Some(limit);
             self
         }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
+        /// Limits the size of a response, in bytes. Default: no limit.
         #[must_use]
         pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
+            self.limits.encoding = Some(limit);
             self
         }
+        fn route(&self, request: http::Request<tonic::body::Body>) -> HttpFuture {
+            let service = self.service.clone();
+            let call = ServerCall {
+                request,
+                limits: self.limits,
+            };
+            match call.request.uri().path() {
+                "/flotilla.peer.v1.Peer/Submit" => {
+                    call.unary(service, |service, request| service.submit(request))
+                }
+                "/flotilla.peer.v1.Peer/Join" => {
+                    call.unary(service, |service, request| service.join(request))
+                }
+                "/flotilla.peer.v1.Peer/ReadIndexes" => {
+                    call.unary(service, |service, request| service.read_indexes(request))
+                }
+                "/flotilla.peer.v1.Peer/Hibernate" => {
+                    call.unary(service, |service, request| service.hibernate(request))
+                }
+                "/flotilla.peer.v1.Peer/Contact" => {
+                    call.unary(service, |service, request| service.contact(request))
+                }
+                "/flotilla.peer.v1.Peer/Digest" => {
+                    call.unary(service, |service, request| service.digest(request))
+                }
+                "/flotilla.peer.v1.Peer/Status" => {
+                    call.unary(service, |service, request| service.status(request))
+                }
+                _ => call.reject(),
+            }
+        }
     }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for PeerServer<T>
+    impl<T: Peer, B> Service<http::Request<B>> for PeerServer<T>
     where
-        T: Peer,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes, Error: Into<StdError>> + Send + 'static,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
+        type Future = HttpFuture;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/flotilla.peer.v1.Peer/Submit" => {
-                    #[allow(non_camel_case_types)]
-                    struct SubmitSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::Envelope>
-                    for SubmitSvc<T> {
-                        type Response = super::Envelope;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::Envelope>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::submit(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SubmitSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.peer.v1.Peer/Join" => {
-                    #[allow(non_camel_case_types)]
-                    struct JoinSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::JoinRequest>
-                    for JoinSvc<T> {
-                        type Response = super::JoinResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::JoinRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::join(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = JoinSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.peer.v1.Peer/ReadIndexes" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReadIndexesSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::ReadIndexesRequest>
-                    for ReadIndexesSvc<T> {
-                        type Response = super::ReadIndexesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReadIndexesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::read_indexes(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReadIndexesSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.peer.v1.Peer/Hibernate" => {
-                    #[allow(non_camel_case_types)]
-                    struct HibernateSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::HibernateRequest>
-                    for HibernateSvc<T> {
-                        type Response = super::HibernateResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::HibernateRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::hibernate(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = HibernateSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.peer.v1.Peer/Contact" => {
-                    #[allow(non_camel_case_types)]
-                    struct ContactSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::ContactRequest>
-                    for ContactSvc<T> {
-                        type Response = super::ContactResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ContactRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::contact(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ContactSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.peer.v1.Peer/Digest" => {
-                    #[allow(non_camel_case_types)]
-                    struct DigestSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::DigestRequest>
-                    for DigestSvc<T> {
-                        type Response = super::DigestResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DigestRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::digest(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DigestSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.peer.v1.Peer/Status" => {
-                    #[allow(non_camel_case_types)]
-                    struct StatusSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::StatusRequest>
-                    for StatusSvc<T> {
-                        type Response = super::StatusResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::StatusRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::status(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StatusSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
+        fn call(&mut self, request: http::Request<B>) -> HttpFuture {
+            self.route(request.map(tonic::body::Body::new))
         }
     }
     impl<T> Clone for PeerServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "flotilla.peer.v1.Peer";
     impl<T> tonic::server::NamedService for PeerServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "flotilla.peer.v1.Peer";
     }
 }

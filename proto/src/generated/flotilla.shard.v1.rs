@@ -1127,4382 +1127,1148 @@ pub struct NodeJobsResponse {
     #[prost(message, repeated, tag = "3")]
     pub jobs: ::prost::alloc::vec::Vec<super::super::v1::BackupJob>,
 }
-/// Generated client implementations.
+/// The client of `flotilla.shard.v1.Shard`.
 pub mod shard_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
     use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Data access to the partitions of one node. Methods without a comment do the same as those of flotilla.v1.Records, Search and
-    /// Collections, for one partition. Besides their errors, every method can return FAILED_PRECONDITION: with the reason STALE_EPOCH
-    /// if the caller's placement map is too old, and with the reason NOT_LEADER if another replica must answer.
+    use tonic::transport::{Channel, Endpoint, Error};
+    use crate::grpc::{CallResult, Connection};
+    ///Data access to the partitions of one node. Methods without a comment do the same as those of flotilla.v1.Records, Search and
+    ///Collections, for one partition. Besides their errors, every method can return FAILED_PRECONDITION: with the reason STALE_EPOCH
+    ///if the caller's placement map is too old, and with the reason NOT_LEADER if another replica must answer.
     #[derive(Debug, Clone)]
-    pub struct ShardClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl ShardClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    pub struct ShardClient<T>(Connection<T>);
+    impl ShardClient<Channel> {
+        /// Connects to a server.
+        pub async fn connect(
+            url: impl TryInto<Endpoint, Error: Into<StdError>>,
+        ) -> Result<Self, Error> {
+            Ok(Self::new(Endpoint::new(url)?.connect().await?))
         }
     }
     impl<T> ShardClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+        T::ResponseBody: Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError>,
     {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+        pub fn new(channel: T) -> Self {
+            Self(Connection(tonic::client::Grpc::new(channel)))
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> ShardClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            ShardClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(Connection(self.0.0.max_decoding_message_size(limit)))
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request, in bytes. Default: no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_encoding_message_size(self, limit: usize) -> Self {
+            Self(Connection(self.0.0.max_encoding_message_size(limit)))
         }
         pub async fn write(
             &mut self,
             request: impl tonic::IntoRequest<super::WriteRequest>,
-        ) -> std::result::Result<tonic::Response<super::WriteResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Shard/Write",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Shard", "Write"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::WriteResponse> {
+            self.0.unary("/flotilla.shard.v1.Shard/Write", request.into_request()).await
         }
         pub async fn search(
             &mut self,
             request: impl tonic::IntoRequest<super::SearchRequest>,
-        ) -> std::result::Result<tonic::Response<super::SearchResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Shard/Search",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Shard", "Search"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::SearchResponse> {
+            self.0.unary("/flotilla.shard.v1.Shard/Search", request.into_request()).await
         }
         pub async fn search_batch(
             &mut self,
             request: impl tonic::IntoRequest<super::SearchBatchRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SearchBatchResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::SearchBatchResponse> {
+            self.0
+                .unary("/flotilla.shard.v1.Shard/SearchBatch", request.into_request())
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Shard/SearchBatch",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Shard", "SearchBatch"));
-            self.inner.unary(req, path, codec).await
         }
-        /// Returns text statistics of the partition: the first phase of a full-text search.
+        ///Returns text statistics of the partition: the first phase of a full-text search.
         pub async fn text_stats(
             &mut self,
             request: impl tonic::IntoRequest<super::TextStatsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::TextStatsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::TextStatsResponse> {
+            self.0
+                .unary("/flotilla.shard.v1.Shard/TextStats", request.into_request())
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Shard/TextStats",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Shard", "TextStats"));
-            self.inner.unary(req, path, codec).await
         }
         pub async fn get(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Shard/Get",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Shard", "Get"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::GetResponse> {
+            self.0.unary("/flotilla.shard.v1.Shard/Get", request.into_request()).await
         }
         pub async fn scan(
             &mut self,
             request: impl tonic::IntoRequest<super::ScanRequest>,
-        ) -> std::result::Result<tonic::Response<super::ScanResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Shard/Scan",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Shard", "Scan"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::ScanResponse> {
+            self.0.unary("/flotilla.shard.v1.Shard/Scan", request.into_request()).await
         }
         pub async fn count(
             &mut self,
             request: impl tonic::IntoRequest<super::CountRequest>,
-        ) -> std::result::Result<tonic::Response<super::CountResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Shard/Count",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Shard", "Count"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::CountResponse> {
+            self.0.unary("/flotilla.shard.v1.Shard/Count", request.into_request()).await
         }
-        /// Returns the fields that no record has, so that the router can warn about misspelled names.
+        ///Returns the fields that no record has, so that the router can warn about misspelled names.
         pub async fn unknown_fields(
             &mut self,
             request: impl tonic::IntoRequest<super::UnknownFieldsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::UnknownFieldsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::UnknownFieldsResponse> {
+            self.0
+                .unary("/flotilla.shard.v1.Shard/UnknownFields", request.into_request())
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Shard/UnknownFields",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Shard", "UnknownFields"));
-            self.inner.unary(req, path, codec).await
         }
         pub async fn aggregate(
             &mut self,
             request: impl tonic::IntoRequest<super::AggregateRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AggregateResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::AggregateResponse> {
+            self.0
+                .unary("/flotilla.shard.v1.Shard/Aggregate", request.into_request())
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Shard/Aggregate",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Shard", "Aggregate"));
-            self.inner.unary(req, path, codec).await
         }
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Shard/Status",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Shard", "Status"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::StatusResponse> {
+            self.0.unary("/flotilla.shard.v1.Shard/Status", request.into_request()).await
         }
-        /// Applies a step of a slot move.
+        ///Applies a step of a slot move.
         pub async fn import(
             &mut self,
             request: impl tonic::IntoRequest<super::ImportRequest>,
-        ) -> std::result::Result<tonic::Response<super::ImportResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Shard/Import",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Shard", "Import"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::ImportResponse> {
+            self.0.unary("/flotilla.shard.v1.Shard/Import", request.into_request()).await
         }
-        /// Returns the digests of all replicas of the partition at one log index. Only the leader answers.
+        ///Returns the digests of all replicas of the partition at one log index. Only the leader answers.
         pub async fn digests(
             &mut self,
             request: impl tonic::IntoRequest<super::DigestsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DigestsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::DigestsResponse> {
+            self.0
+                .unary("/flotilla.shard.v1.Shard/Digests", request.into_request())
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Shard/Digests",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Shard", "Digests"));
-            self.inner.unary(req, path, codec).await
         }
     }
 }
-/// Generated server implementations.
+/// The server of `flotilla.shard.v1.Shard`.
 pub mod shard_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
     use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with ShardServer.
+    use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
+    ///Data access to the partitions of one node. Methods without a comment do the same as those of flotilla.v1.Records, Search and
+    ///Collections, for one partition. Besides their errors, every method can return FAILED_PRECONDITION: with the reason STALE_EPOCH
+    ///if the caller's placement map is too old, and with the reason NOT_LEADER if another replica must answer.
     #[async_trait]
-    pub trait Shard: std::marker::Send + std::marker::Sync + 'static {
+    pub trait Shard: Send + Sync + 'static {
         async fn write(
             &self,
             request: tonic::Request<super::WriteRequest>,
-        ) -> std::result::Result<tonic::Response<super::WriteResponse>, tonic::Status>;
+        ) -> CallResult<super::WriteResponse>;
         async fn search(
             &self,
             request: tonic::Request<super::SearchRequest>,
-        ) -> std::result::Result<tonic::Response<super::SearchResponse>, tonic::Status>;
+        ) -> CallResult<super::SearchResponse>;
         async fn search_batch(
             &self,
             request: tonic::Request<super::SearchBatchRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SearchBatchResponse>,
-            tonic::Status,
-        >;
-        /// Returns text statistics of the partition: the first phase of a full-text search.
+        ) -> CallResult<super::SearchBatchResponse>;
+        ///Returns text statistics of the partition: the first phase of a full-text search.
         async fn text_stats(
             &self,
             request: tonic::Request<super::TextStatsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::TextStatsResponse>,
-            tonic::Status,
-        >;
+        ) -> CallResult<super::TextStatsResponse>;
         async fn get(
             &self,
             request: tonic::Request<super::GetRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetResponse>, tonic::Status>;
+        ) -> CallResult<super::GetResponse>;
         async fn scan(
             &self,
             request: tonic::Request<super::ScanRequest>,
-        ) -> std::result::Result<tonic::Response<super::ScanResponse>, tonic::Status>;
+        ) -> CallResult<super::ScanResponse>;
         async fn count(
             &self,
             request: tonic::Request<super::CountRequest>,
-        ) -> std::result::Result<tonic::Response<super::CountResponse>, tonic::Status>;
-        /// Returns the fields that no record has, so that the router can warn about misspelled names.
+        ) -> CallResult<super::CountResponse>;
+        ///Returns the fields that no record has, so that the router can warn about misspelled names.
         async fn unknown_fields(
             &self,
             request: tonic::Request<super::UnknownFieldsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::UnknownFieldsResponse>,
-            tonic::Status,
-        >;
+        ) -> CallResult<super::UnknownFieldsResponse>;
         async fn aggregate(
             &self,
             request: tonic::Request<super::AggregateRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AggregateResponse>,
-            tonic::Status,
-        >;
+        ) -> CallResult<super::AggregateResponse>;
         async fn status(
             &self,
             request: tonic::Request<super::StatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status>;
-        /// Applies a step of a slot move.
+        ) -> CallResult<super::StatusResponse>;
+        ///Applies a step of a slot move.
         async fn import(
             &self,
             request: tonic::Request<super::ImportRequest>,
-        ) -> std::result::Result<tonic::Response<super::ImportResponse>, tonic::Status>;
-        /// Returns the digests of all replicas of the partition at one log index. Only the leader answers.
+        ) -> CallResult<super::ImportResponse>;
+        ///Returns the digests of all replicas of the partition at one log index. Only the leader answers.
         async fn digests(
             &self,
             request: tonic::Request<super::DigestsRequest>,
-        ) -> std::result::Result<tonic::Response<super::DigestsResponse>, tonic::Status>;
+        ) -> CallResult<super::DigestsResponse>;
     }
-    /// Data access to the partitions of one node. Methods without a comment do the same as those of flotilla.v1.Records, Search and
-    /// Collections, for one partition. Besides their errors, every method can return FAILED_PRECONDITION: with the reason STALE_EPOCH
-    /// if the caller's placement map is too old, and with the reason NOT_LEADER if another replica must answer.
     #[derive(Debug)]
     pub struct ShardServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: MessageLimits,
     }
-    impl<T> ShardServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+    impl<T: Shard> ShardServer<T> {
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: MessageLimits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
+        /// Limits the size of a request, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
+            self.limits.decoding = Some(limit);
             self
         }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
+        /// Limits the size of a response, in bytes. Default: no limit.
         #[must_use]
         pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
+            self.limits.encoding = Some(limit);
             self
         }
+        fn route(&self, request: http::Request<tonic::body::Body>) -> HttpFuture {
+            let service = self.service.clone();
+            let call = ServerCall {
+                request,
+                limits: self.limits,
+            };
+            match call.request.uri().path() {
+                "/flotilla.shard.v1.Shard/Write" => {
+                    call.unary(service, |service, request| service.write(request))
+                }
+                "/flotilla.shard.v1.Shard/Search" => {
+                    call.unary(service, |service, request| service.search(request))
+                }
+                "/flotilla.shard.v1.Shard/SearchBatch" => {
+                    call.unary(service, |service, request| service.search_batch(request))
+                }
+                "/flotilla.shard.v1.Shard/TextStats" => {
+                    call.unary(service, |service, request| service.text_stats(request))
+                }
+                "/flotilla.shard.v1.Shard/Get" => {
+                    call.unary(service, |service, request| service.get(request))
+                }
+                "/flotilla.shard.v1.Shard/Scan" => {
+                    call.unary(service, |service, request| service.scan(request))
+                }
+                "/flotilla.shard.v1.Shard/Count" => {
+                    call.unary(service, |service, request| service.count(request))
+                }
+                "/flotilla.shard.v1.Shard/UnknownFields" => {
+                    call.unary(
+                        service,
+                        |service, request| service.unknown_fields(request),
+                    )
+                }
+                "/flotilla.shard.v1.Shard/Aggregate" => {
+                    call.unary(service, |service, request| service.aggregate(request))
+                }
+                "/flotilla.shard.v1.Shard/Status" => {
+                    call.unary(service, |service, request| service.status(request))
+                }
+                "/flotilla.shard.v1.Shard/Import" => {
+                    call.unary(service, |service, request| service.import(request))
+                }
+                "/flotilla.shard.v1.Shard/Digests" => {
+                    call.unary(service, |service, request| service.digests(request))
+                }
+                _ => call.reject(),
+            }
+        }
     }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for ShardServer<T>
+    impl<T: Shard, B> Service<http::Request<B>> for ShardServer<T>
     where
-        T: Shard,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes, Error: Into<StdError>> + Send + 'static,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
+        type Future = HttpFuture;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/flotilla.shard.v1.Shard/Write" => {
-                    #[allow(non_camel_case_types)]
-                    struct WriteSvc<T: Shard>(pub Arc<T>);
-                    impl<T: Shard> tonic::server::UnaryService<super::WriteRequest>
-                    for WriteSvc<T> {
-                        type Response = super::WriteResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::WriteRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Shard>::write(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = WriteSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Shard/Search" => {
-                    #[allow(non_camel_case_types)]
-                    struct SearchSvc<T: Shard>(pub Arc<T>);
-                    impl<T: Shard> tonic::server::UnaryService<super::SearchRequest>
-                    for SearchSvc<T> {
-                        type Response = super::SearchResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SearchRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Shard>::search(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SearchSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Shard/SearchBatch" => {
-                    #[allow(non_camel_case_types)]
-                    struct SearchBatchSvc<T: Shard>(pub Arc<T>);
-                    impl<T: Shard> tonic::server::UnaryService<super::SearchBatchRequest>
-                    for SearchBatchSvc<T> {
-                        type Response = super::SearchBatchResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SearchBatchRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Shard>::search_batch(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SearchBatchSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Shard/TextStats" => {
-                    #[allow(non_camel_case_types)]
-                    struct TextStatsSvc<T: Shard>(pub Arc<T>);
-                    impl<T: Shard> tonic::server::UnaryService<super::TextStatsRequest>
-                    for TextStatsSvc<T> {
-                        type Response = super::TextStatsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::TextStatsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Shard>::text_stats(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = TextStatsSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Shard/Get" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetSvc<T: Shard>(pub Arc<T>);
-                    impl<T: Shard> tonic::server::UnaryService<super::GetRequest>
-                    for GetSvc<T> {
-                        type Response = super::GetResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Shard>::get(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Shard/Scan" => {
-                    #[allow(non_camel_case_types)]
-                    struct ScanSvc<T: Shard>(pub Arc<T>);
-                    impl<T: Shard> tonic::server::UnaryService<super::ScanRequest>
-                    for ScanSvc<T> {
-                        type Response = super::ScanResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ScanRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Shard>::scan(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ScanSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Shard/Count" => {
-                    #[allow(non_camel_case_types)]
-                    struct CountSvc<T: Shard>(pub Arc<T>);
-                    impl<T: Shard> tonic::server::UnaryService<super::CountRequest>
-                    for CountSvc<T> {
-                        type Response = super::CountResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CountRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Shard>::count(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CountSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Shard/UnknownFields" => {
-                    #[allow(non_camel_case_types)]
-                    struct UnknownFieldsSvc<T: Shard>(pub Arc<T>);
-                    impl<
-                        T: Shard,
-                    > tonic::server::UnaryService<super::UnknownFieldsRequest>
-                    for UnknownFieldsSvc<T> {
-                        type Response = super::UnknownFieldsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UnknownFieldsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Shard>::unknown_fields(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UnknownFieldsSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Shard/Aggregate" => {
-                    #[allow(non_camel_case_types)]
-                    struct AggregateSvc<T: Shard>(pub Arc<T>);
-                    impl<T: Shard> tonic::server::UnaryService<super::AggregateRequest>
-                    for AggregateSvc<T> {
-                        type Response = super::AggregateResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AggregateRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Shard>::aggregate(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AggregateSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Shard/Status" => {
-                    #[allow(non_camel_case_types)]
-                    struct StatusSvc<T: Shard>(pub Arc<T>);
-                    impl<T: Shard> tonic::server::UnaryService<super::StatusRequest>
-                    for StatusSvc<T> {
-                        type Response = super::StatusResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::StatusRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Shard>::status(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StatusSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Shard/Import" => {
-                    #[allow(non_camel_case_types)]
-                    struct ImportSvc<T: Shard>(pub Arc<T>);
-                    impl<T: Shard> tonic::server::UnaryService<super::ImportRequest>
-                    for ImportSvc<T> {
-                        type Response = super::ImportResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ImportRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Shard>::import(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ImportSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Shard/Digests" => {
-                    #[allow(non_camel_case_types)]
-                    struct DigestsSvc<T: Shard>(pub Arc<T>);
-                    impl<T: Shard> tonic::server::UnaryService<super::DigestsRequest>
-                    for DigestsSvc<T> {
-                        type Response = super::DigestsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DigestsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Shard>::digests(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DigestsSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
+        fn call(&mut self, request: http::Request<B>) -> HttpFuture {
+            self.route(request.map(tonic::body::Body::new))
         }
     }
     impl<T> Clone for ShardServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "flotilla.shard.v1.Shard";
     impl<T> tonic::server::NamedService for ShardServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "flotilla.shard.v1.Shard";
     }
 }
-/// Generated client implementations.
+/// The client of `flotilla.shard.v1.Writes`.
 pub mod writes_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
     use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Small writes of many clients over one stream. A message costs much more than a small write.
+    use tonic::transport::{Channel, Endpoint, Error};
+    use crate::grpc::{CallResult, Connection};
+    ///Small writes of many clients over one stream. A message costs much more than a small write.
     #[derive(Debug, Clone)]
-    pub struct WritesClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl WritesClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    pub struct WritesClient<T>(Connection<T>);
+    impl WritesClient<Channel> {
+        /// Connects to a server.
+        pub async fn connect(
+            url: impl TryInto<Endpoint, Error: Into<StdError>>,
+        ) -> Result<Self, Error> {
+            Ok(Self::new(Endpoint::new(url)?.connect().await?))
         }
     }
     impl<T> WritesClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+        T::ResponseBody: Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError>,
     {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+        pub fn new(channel: T) -> Self {
+            Self(Connection(tonic::client::Grpc::new(channel)))
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> WritesClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            WritesClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(Connection(self.0.0.max_decoding_message_size(limit)))
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request, in bytes. Default: no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
+        pub fn max_encoding_message_size(self, limit: usize) -> Self {
+            Self(Connection(self.0.0.max_encoding_message_size(limit)))
         }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Does the same as Shard.Write for each write. No write waits for the result of another one.
+        ///Does the same as Shard.Write for each write. No write waits for the result of another one.
         pub async fn apply(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::WriteBatch>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::WriteResults>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<tonic::Streaming<super::WriteResults>> {
+            self.0
+                .streaming(
+                    "/flotilla.shard.v1.Writes/Apply",
+                    request.into_streaming_request(),
+                )
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Writes/Apply",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Writes", "Apply"));
-            self.inner.streaming(req, path, codec).await
         }
     }
 }
-/// Generated server implementations.
+/// The server of `flotilla.shard.v1.Writes`.
 pub mod writes_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
     use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with WritesServer.
+    use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
+    ///Small writes of many clients over one stream. A message costs much more than a small write.
     #[async_trait]
-    pub trait Writes: std::marker::Send + std::marker::Sync + 'static {
-        /// Server streaming response type for the Apply method.
-        type ApplyStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::WriteResults, tonic::Status>,
+    pub trait Writes: Send + Sync + 'static {
+        type ApplyStream: tokio_stream::Stream<
+                Item = Result<super::WriteResults, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
-        /// Does the same as Shard.Write for each write. No write waits for the result of another one.
+        ///Does the same as Shard.Write for each write. No write waits for the result of another one.
         async fn apply(
             &self,
             request: tonic::Request<tonic::Streaming<super::WriteBatch>>,
-        ) -> std::result::Result<tonic::Response<Self::ApplyStream>, tonic::Status>;
+        ) -> CallResult<Self::ApplyStream>;
     }
-    /// Small writes of many clients over one stream. A message costs much more than a small write.
     #[derive(Debug)]
     pub struct WritesServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: MessageLimits,
     }
-    impl<T> WritesServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+    impl<T: Writes> WritesServer<T> {
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: MessageLimits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
+        /// Limits the size of a request, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
+            self.limits.decoding = Some(limit);
             self
         }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
+        /// Limits the size of a response, in bytes. Default: no limit.
         #[must_use]
         pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
+            self.limits.encoding = Some(limit);
             self
         }
+        fn route(&self, request: http::Request<tonic::body::Body>) -> HttpFuture {
+            let service = self.service.clone();
+            let call = ServerCall {
+                request,
+                limits: self.limits,
+            };
+            match call.request.uri().path() {
+                "/flotilla.shard.v1.Writes/Apply" => {
+                    call.streaming(service, |service, request| service.apply(request))
+                }
+                _ => call.reject(),
+            }
+        }
     }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for WritesServer<T>
+    impl<T: Writes, B> Service<http::Request<B>> for WritesServer<T>
     where
-        T: Writes,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes, Error: Into<StdError>> + Send + 'static,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
+        type Future = HttpFuture;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/flotilla.shard.v1.Writes/Apply" => {
-                    #[allow(non_camel_case_types)]
-                    struct ApplySvc<T: Writes>(pub Arc<T>);
-                    impl<T: Writes> tonic::server::StreamingService<super::WriteBatch>
-                    for ApplySvc<T> {
-                        type Response = super::WriteResults;
-                        type ResponseStream = T::ApplyStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<tonic::Streaming<super::WriteBatch>>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Writes>::apply(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ApplySvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
+        fn call(&mut self, request: http::Request<B>) -> HttpFuture {
+            self.route(request.map(tonic::body::Body::new))
         }
     }
     impl<T> Clone for WritesServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "flotilla.shard.v1.Writes";
     impl<T> tonic::server::NamedService for WritesServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "flotilla.shard.v1.Writes";
     }
 }
-/// Generated client implementations.
+/// The client of `flotilla.shard.v1.Meta`.
 pub mod meta_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
     use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// The meta group: the Raft group that owns the placement map. Routers forward calls of flotilla.v1.Cluster and Collections to it.
-    /// Methods without a comment are described there.
+    use tonic::transport::{Channel, Endpoint, Error};
+    use crate::grpc::{CallResult, Connection};
+    ///The meta group: the Raft group that owns the placement map. Routers forward calls of flotilla.v1.Cluster and Collections to it.
+    ///Methods without a comment are described there.
     #[derive(Debug, Clone)]
-    pub struct MetaClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl MetaClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    pub struct MetaClient<T>(Connection<T>);
+    impl MetaClient<Channel> {
+        /// Connects to a server.
+        pub async fn connect(
+            url: impl TryInto<Endpoint, Error: Into<StdError>>,
+        ) -> Result<Self, Error> {
+            Ok(Self::new(Endpoint::new(url)?.connect().await?))
         }
     }
     impl<T> MetaClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+        T::ResponseBody: Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError>,
     {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+        pub fn new(channel: T) -> Self {
+            Self(Connection(tonic::client::Grpc::new(channel)))
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> MetaClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            MetaClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(Connection(self.0.0.max_decoding_message_size(limit)))
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request, in bytes. Default: no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_encoding_message_size(self, limit: usize) -> Self {
+            Self(Connection(self.0.0.max_encoding_message_size(limit)))
         }
         pub async fn plan(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::PlanRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::PlanResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Meta/Plan",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "Plan"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::super::super::v1::PlanResponse> {
+            self.0.unary("/flotilla.shard.v1.Meta/Plan", request.into_request()).await
         }
         pub async fn apply(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::ApplyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::ApplyResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Meta/Apply",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "Apply"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::super::super::v1::ApplyResponse> {
+            self.0.unary("/flotilla.shard.v1.Meta/Apply", request.into_request()).await
         }
         pub async fn moves(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::MovesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::MovesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Meta/Moves",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "Moves"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::super::super::v1::MovesResponse> {
+            self.0.unary("/flotilla.shard.v1.Meta/Moves", request.into_request()).await
         }
         pub async fn control(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::ControlRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::ControlResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Meta/Control",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "Control"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::super::super::v1::ControlResponse> {
+            self.0.unary("/flotilla.shard.v1.Meta/Control", request.into_request()).await
         }
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::StatusRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::StatusResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Meta/Status",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "Status"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::super::super::v1::StatusResponse> {
+            self.0.unary("/flotilla.shard.v1.Meta/Status", request.into_request()).await
         }
         pub async fn scale(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::ScaleRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::ScaleResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Meta/Scale",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "Scale"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::super::super::v1::ScaleResponse> {
+            self.0.unary("/flotilla.shard.v1.Meta/Scale", request.into_request()).await
         }
         pub async fn operate(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::OperateRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::StatusResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Meta/Operate",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "Operate"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::super::super::v1::StatusResponse> {
+            self.0.unary("/flotilla.shard.v1.Meta/Operate", request.into_request()).await
         }
         pub async fn create(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::CreateCollectionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Meta/Create",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "Create"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::super::super::v1::CreateCollectionResponse> {
+            self.0.unary("/flotilla.shard.v1.Meta/Create", request.into_request()).await
         }
         pub async fn update(
             &mut self,
             request: impl tonic::IntoRequest<
                 super::super::super::v1::UpdateCollectionRequest,
             >,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::UpdateCollectionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Meta/Update",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "Update"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::super::super::v1::UpdateCollectionResponse> {
+            self.0.unary("/flotilla.shard.v1.Meta/Update", request.into_request()).await
         }
         pub async fn update_aliases(
             &mut self,
             request: impl tonic::IntoRequest<
                 super::super::super::v1::UpdateAliasesRequest,
             >,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::UpdateAliasesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::super::super::v1::UpdateAliasesResponse> {
+            self.0
+                .unary("/flotilla.shard.v1.Meta/UpdateAliases", request.into_request())
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Meta/UpdateAliases",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "UpdateAliases"));
-            self.inner.unary(req, path, codec).await
         }
         pub async fn delete(
             &mut self,
             request: impl tonic::IntoRequest<
                 super::super::super::v1::DeleteCollectionRequest,
             >,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::DeleteCollectionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Meta/Delete",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "Delete"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::super::super::v1::DeleteCollectionResponse> {
+            self.0.unary("/flotilla.shard.v1.Meta/Delete", request.into_request()).await
         }
-        /// Marks a derived vector as complete. Does nothing if it no longer exists.
+        ///Marks a derived vector as complete. Does nothing if it no longer exists.
         pub async fn complete_fill(
             &mut self,
             request: impl tonic::IntoRequest<super::CompleteFillRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CompleteFillResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::CompleteFillResponse> {
+            self.0
+                .unary("/flotilla.shard.v1.Meta/CompleteFill", request.into_request())
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Meta/CompleteFill",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "CompleteFill"));
-            self.inner.unary(req, path, codec).await
         }
-        /// Opens, commits or closes a replacement.
+        ///Opens, commits or closes a replacement.
         pub async fn replace(
             &mut self,
             request: impl tonic::IntoRequest<super::ReplaceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReplaceResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Meta/Replace",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "Replace"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::ReplaceResponse> {
+            self.0.unary("/flotilla.shard.v1.Meta/Replace", request.into_request()).await
         }
-        /// Reserves requests of a tenant. Only the leader answers. It counts in memory, so a new leader starts at zero.
+        ///Reserves requests of a tenant. Only the leader answers. It counts in memory, so a new leader starts at zero.
         pub async fn lease(
             &mut self,
             request: impl tonic::IntoRequest<super::LeaseRequest>,
-        ) -> std::result::Result<tonic::Response<super::LeaseResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Meta/Lease",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "Lease"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::LeaseResponse> {
+            self.0.unary("/flotilla.shard.v1.Meta/Lease", request.into_request()).await
         }
-        /// Returns the groups that this node leads. Every node answers, also without a quorum.
+        ///Returns the groups that this node leads. Every node answers, also without a quorum.
         pub async fn node(
             &mut self,
             request: impl tonic::IntoRequest<super::NodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::NodeResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Meta/Node",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "Node"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::NodeResponse> {
+            self.0.unary("/flotilla.shard.v1.Meta/Node", request.into_request()).await
         }
-        /// Returns the replicas and the resources of this node. Needs no quorum and wakes no partition.
+        ///Returns the replicas and the resources of this node. Needs no quorum and wakes no partition.
         pub async fn report(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReportResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Meta/Report",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "Report"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::ReportResponse> {
+            self.0.unary("/flotilla.shard.v1.Meta/Report", request.into_request()).await
         }
-        /// Adds the requests of a router to the history in the memory of this node.
+        ///Adds the requests of a router to the history in the memory of this node.
         pub async fn record_traffic(
             &mut self,
             request: impl tonic::IntoRequest<super::RecordTrafficRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RecordTrafficResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::RecordTrafficResponse> {
+            self.0
+                .unary("/flotilla.shard.v1.Meta/RecordTraffic", request.into_request())
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Meta/RecordTraffic",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "RecordTraffic"));
-            self.inner.unary(req, path, codec).await
         }
-        /// Removes deleted data from the files of this node: see flotilla.v1.Collections.Compact.
+        ///Removes deleted data from the files of this node: see flotilla.v1.Collections.Compact.
         pub async fn compact(
             &mut self,
             request: impl tonic::IntoRequest<super::CompactRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::CompactCollectionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Meta/Compact",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "Compact"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::super::super::v1::CompactCollectionResponse> {
+            self.0.unary("/flotilla.shard.v1.Meta/Compact", request.into_request()).await
         }
         pub async fn describe(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::DescribeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::DescribeResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::super::super::v1::DescribeResponse> {
+            self.0
+                .unary("/flotilla.shard.v1.Meta/Describe", request.into_request())
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Meta/Describe",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "Describe"));
-            self.inner.unary(req, path, codec).await
         }
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::WatchRequest>,
-        ) -> std::result::Result<
-            tonic::Response<
-                tonic::codec::Streaming<super::super::super::v1::PlacementMap>,
-            >,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<tonic::Streaming<super::super::super::v1::PlacementMap>> {
+            self.0
+                .server_streaming(
+                    "/flotilla.shard.v1.Meta/Watch",
+                    request.into_request(),
+                )
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Meta/Watch",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Meta", "Watch"));
-            self.inner.server_streaming(req, path, codec).await
         }
     }
 }
-/// Generated server implementations.
+/// The server of `flotilla.shard.v1.Meta`.
 pub mod meta_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
     use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with MetaServer.
+    use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
+    ///The meta group: the Raft group that owns the placement map. Routers forward calls of flotilla.v1.Cluster and Collections to it.
+    ///Methods without a comment are described there.
     #[async_trait]
-    pub trait Meta: std::marker::Send + std::marker::Sync + 'static {
+    pub trait Meta: Send + Sync + 'static {
         async fn plan(
             &self,
             request: tonic::Request<super::super::super::v1::PlanRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::PlanResponse>,
-            tonic::Status,
-        >;
+        ) -> CallResult<super::super::super::v1::PlanResponse>;
         async fn apply(
             &self,
             request: tonic::Request<super::super::super::v1::ApplyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::ApplyResponse>,
-            tonic::Status,
-        >;
+        ) -> CallResult<super::super::super::v1::ApplyResponse>;
         async fn moves(
             &self,
             request: tonic::Request<super::super::super::v1::MovesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::MovesResponse>,
-            tonic::Status,
-        >;
+        ) -> CallResult<super::super::super::v1::MovesResponse>;
         async fn control(
             &self,
             request: tonic::Request<super::super::super::v1::ControlRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::ControlResponse>,
-            tonic::Status,
-        >;
+        ) -> CallResult<super::super::super::v1::ControlResponse>;
         async fn status(
             &self,
             request: tonic::Request<super::super::super::v1::StatusRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::StatusResponse>,
-            tonic::Status,
-        >;
+        ) -> CallResult<super::super::super::v1::StatusResponse>;
         async fn scale(
             &self,
             request: tonic::Request<super::super::super::v1::ScaleRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::ScaleResponse>,
-            tonic::Status,
-        >;
+        ) -> CallResult<super::super::super::v1::ScaleResponse>;
         async fn operate(
             &self,
             request: tonic::Request<super::super::super::v1::OperateRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::StatusResponse>,
-            tonic::Status,
-        >;
+        ) -> CallResult<super::super::super::v1::StatusResponse>;
         async fn create(
             &self,
             request: tonic::Request<super::CreateRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::CreateCollectionResponse>,
-            tonic::Status,
-        >;
+        ) -> CallResult<super::super::super::v1::CreateCollectionResponse>;
         async fn update(
             &self,
             request: tonic::Request<super::super::super::v1::UpdateCollectionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::UpdateCollectionResponse>,
-            tonic::Status,
-        >;
+        ) -> CallResult<super::super::super::v1::UpdateCollectionResponse>;
         async fn update_aliases(
             &self,
             request: tonic::Request<super::super::super::v1::UpdateAliasesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::UpdateAliasesResponse>,
-            tonic::Status,
-        >;
+        ) -> CallResult<super::super::super::v1::UpdateAliasesResponse>;
         async fn delete(
             &self,
             request: tonic::Request<super::super::super::v1::DeleteCollectionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::DeleteCollectionResponse>,
-            tonic::Status,
-        >;
-        /// Marks a derived vector as complete. Does nothing if it no longer exists.
+        ) -> CallResult<super::super::super::v1::DeleteCollectionResponse>;
+        ///Marks a derived vector as complete. Does nothing if it no longer exists.
         async fn complete_fill(
             &self,
             request: tonic::Request<super::CompleteFillRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CompleteFillResponse>,
-            tonic::Status,
-        >;
-        /// Opens, commits or closes a replacement.
+        ) -> CallResult<super::CompleteFillResponse>;
+        ///Opens, commits or closes a replacement.
         async fn replace(
             &self,
             request: tonic::Request<super::ReplaceRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReplaceResponse>, tonic::Status>;
-        /// Reserves requests of a tenant. Only the leader answers. It counts in memory, so a new leader starts at zero.
+        ) -> CallResult<super::ReplaceResponse>;
+        ///Reserves requests of a tenant. Only the leader answers. It counts in memory, so a new leader starts at zero.
         async fn lease(
             &self,
             request: tonic::Request<super::LeaseRequest>,
-        ) -> std::result::Result<tonic::Response<super::LeaseResponse>, tonic::Status>;
-        /// Returns the groups that this node leads. Every node answers, also without a quorum.
+        ) -> CallResult<super::LeaseResponse>;
+        ///Returns the groups that this node leads. Every node answers, also without a quorum.
         async fn node(
             &self,
             request: tonic::Request<super::NodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::NodeResponse>, tonic::Status>;
-        /// Returns the replicas and the resources of this node. Needs no quorum and wakes no partition.
+        ) -> CallResult<super::NodeResponse>;
+        ///Returns the replicas and the resources of this node. Needs no quorum and wakes no partition.
         async fn report(
             &self,
             request: tonic::Request<super::ReportRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReportResponse>, tonic::Status>;
-        /// Adds the requests of a router to the history in the memory of this node.
+        ) -> CallResult<super::ReportResponse>;
+        ///Adds the requests of a router to the history in the memory of this node.
         async fn record_traffic(
             &self,
             request: tonic::Request<super::RecordTrafficRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RecordTrafficResponse>,
-            tonic::Status,
-        >;
-        /// Removes deleted data from the files of this node: see flotilla.v1.Collections.Compact.
+        ) -> CallResult<super::RecordTrafficResponse>;
+        ///Removes deleted data from the files of this node: see flotilla.v1.Collections.Compact.
         async fn compact(
             &self,
             request: tonic::Request<super::CompactRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::CompactCollectionResponse>,
-            tonic::Status,
-        >;
+        ) -> CallResult<super::super::super::v1::CompactCollectionResponse>;
         async fn describe(
             &self,
             request: tonic::Request<super::super::super::v1::DescribeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::DescribeResponse>,
-            tonic::Status,
-        >;
-        /// Server streaming response type for the Watch method.
-        type WatchStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<
-                    super::super::super::v1::PlacementMap,
-                    tonic::Status,
-                >,
+        ) -> CallResult<super::super::super::v1::DescribeResponse>;
+        type WatchStream: tokio_stream::Stream<
+                Item = Result<super::super::super::v1::PlacementMap, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         async fn watch(
             &self,
             request: tonic::Request<super::super::super::v1::WatchRequest>,
-        ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
+        ) -> CallResult<Self::WatchStream>;
     }
-    /// The meta group: the Raft group that owns the placement map. Routers forward calls of flotilla.v1.Cluster and Collections to it.
-    /// Methods without a comment are described there.
     #[derive(Debug)]
     pub struct MetaServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: MessageLimits,
     }
-    impl<T> MetaServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+    impl<T: Meta> MetaServer<T> {
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: MessageLimits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
+        /// Limits the size of a request, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
+            self.limits.decoding = Some(limit);
             self
         }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
+        /// Limits the size of a response, in bytes. Default: no limit.
         #[must_use]
         pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
+            self.limits.encoding = Some(limit);
             self
         }
+        fn route(&self, request: http::Request<tonic::body::Body>) -> HttpFuture {
+            let service = self.service.clone();
+            let call = ServerCall {
+                request,
+                limits: self.limits,
+            };
+            match call.request.uri().path() {
+                "/flotilla.shard.v1.Meta/Plan" => {
+                    call.unary(service, |service, request| service.plan(request))
+                }
+                "/flotilla.shard.v1.Meta/Apply" => {
+                    call.unary(service, |service, request| service.apply(request))
+                }
+                "/flotilla.shard.v1.Meta/Moves" => {
+                    call.unary(service, |service, request| service.moves(request))
+                }
+                "/flotilla.shard.v1.Meta/Control" => {
+                    call.unary(service, |service, request| service.control(request))
+                }
+                "/flotilla.shard.v1.Meta/Status" => {
+                    call.unary(service, |service, request| service.status(request))
+                }
+                "/flotilla.shard.v1.Meta/Scale" => {
+                    call.unary(service, |service, request| service.scale(request))
+                }
+                "/flotilla.shard.v1.Meta/Operate" => {
+                    call.unary(service, |service, request| service.operate(request))
+                }
+                "/flotilla.shard.v1.Meta/Create" => {
+                    call.unary(service, |service, request| service.create(request))
+                }
+                "/flotilla.shard.v1.Meta/Update" => {
+                    call.unary(service, |service, request| service.update(request))
+                }
+                "/flotilla.shard.v1.Meta/UpdateAliases" => {
+                    call.unary(
+                        service,
+                        |service, request| service.update_aliases(request),
+                    )
+                }
+                "/flotilla.shard.v1.Meta/Delete" => {
+                    call.unary(service, |service, request| service.delete(request))
+                }
+                "/flotilla.shard.v1.Meta/CompleteFill" => {
+                    call.unary(
+                        service,
+                        |service, request| service.complete_fill(request),
+                    )
+                }
+                "/flotilla.shard.v1.Meta/Replace" => {
+                    call.unary(service, |service, request| service.replace(request))
+                }
+                "/flotilla.shard.v1.Meta/Lease" => {
+                    call.unary(service, |service, request| service.lease(request))
+                }
+                "/flotilla.shard.v1.Meta/Node" => {
+                    call.unary(service, |service, request| service.node(request))
+                }
+                "/flotilla.shard.v1.Meta/Report" => {
+                    call.unary(service, |service, request| service.report(request))
+                }
+                "/flotilla.shard.v1.Meta/RecordTraffic" => {
+                    call.unary(
+                        service,
+                        |service, request| service.record_traffic(request),
+                    )
+                }
+                "/flotilla.shard.v1.Meta/Compact" => {
+                    call.unary(service, |service, request| service.compact(request))
+                }
+                "/flotilla.shard.v1.Meta/Describe" => {
+                    call.unary(service, |service, request| service.describe(request))
+                }
+                "/flotilla.shard.v1.Meta/Watch" => {
+                    call.server_streaming(
+                        service,
+                        |service, request| service.watch(request),
+                    )
+                }
+                _ => call.reject(),
+            }
+        }
     }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for MetaServer<T>
+    impl<T: Meta, B> Service<http::Request<B>> for MetaServer<T>
     where
-        T: Meta,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes, Error: Into<StdError>> + Send + 'static,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
+        type Future = HttpFuture;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/flotilla.shard.v1.Meta/Plan" => {
-                    #[allow(non_camel_case_types)]
-                    struct PlanSvc<T: Meta>(pub Arc<T>);
-                    impl<
-                        T: Meta,
-                    > tonic::server::UnaryService<super::super::super::v1::PlanRequest>
-                    for PlanSvc<T> {
-                        type Response = super::super::super::v1::PlanResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::super::super::v1::PlanRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Meta>::plan(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PlanSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Meta/Apply" => {
-                    #[allow(non_camel_case_types)]
-                    struct ApplySvc<T: Meta>(pub Arc<T>);
-                    impl<
-                        T: Meta,
-                    > tonic::server::UnaryService<super::super::super::v1::ApplyRequest>
-                    for ApplySvc<T> {
-                        type Response = super::super::super::v1::ApplyResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::super::super::v1::ApplyRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Meta>::apply(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ApplySvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Meta/Moves" => {
-                    #[allow(non_camel_case_types)]
-                    struct MovesSvc<T: Meta>(pub Arc<T>);
-                    impl<
-                        T: Meta,
-                    > tonic::server::UnaryService<super::super::super::v1::MovesRequest>
-                    for MovesSvc<T> {
-                        type Response = super::super::super::v1::MovesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::super::super::v1::MovesRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Meta>::moves(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = MovesSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Meta/Control" => {
-                    #[allow(non_camel_case_types)]
-                    struct ControlSvc<T: Meta>(pub Arc<T>);
-                    impl<
-                        T: Meta,
-                    > tonic::server::UnaryService<
-                        super::super::super::v1::ControlRequest,
-                    > for ControlSvc<T> {
-                        type Response = super::super::super::v1::ControlResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::super::super::v1::ControlRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Meta>::control(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ControlSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Meta/Status" => {
-                    #[allow(non_camel_case_types)]
-                    struct StatusSvc<T: Meta>(pub Arc<T>);
-                    impl<
-                        T: Meta,
-                    > tonic::server::UnaryService<super::super::super::v1::StatusRequest>
-                    for StatusSvc<T> {
-                        type Response = super::super::super::v1::StatusResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::super::super::v1::StatusRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Meta>::status(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StatusSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Meta/Scale" => {
-                    #[allow(non_camel_case_types)]
-                    struct ScaleSvc<T: Meta>(pub Arc<T>);
-                    impl<
-                        T: Meta,
-                    > tonic::server::UnaryService<super::super::super::v1::ScaleRequest>
-                    for ScaleSvc<T> {
-                        type Response = super::super::super::v1::ScaleResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::super::super::v1::ScaleRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Meta>::scale(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ScaleSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Meta/Operate" => {
-                    #[allow(non_camel_case_types)]
-                    struct OperateSvc<T: Meta>(pub Arc<T>);
-                    impl<
-                        T: Meta,
-                    > tonic::server::UnaryService<
-                        super::super::super::v1::OperateRequest,
-                    > for OperateSvc<T> {
-                        type Response = super::super::super::v1::StatusResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::super::super::v1::OperateRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Meta>::operate(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = OperateSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Meta/Create" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateSvc<T: Meta>(pub Arc<T>);
-                    impl<T: Meta> tonic::server::UnaryService<super::CreateRequest>
-                    for CreateSvc<T> {
-                        type Response = super::super::super::v1::CreateCollectionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Meta>::create(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Meta/Update" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateSvc<T: Meta>(pub Arc<T>);
-                    impl<
-                        T: Meta,
-                    > tonic::server::UnaryService<
-                        super::super::super::v1::UpdateCollectionRequest,
-                    > for UpdateSvc<T> {
-                        type Response = super::super::super::v1::UpdateCollectionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::super::super::v1::UpdateCollectionRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Meta>::update(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Meta/UpdateAliases" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateAliasesSvc<T: Meta>(pub Arc<T>);
-                    impl<
-                        T: Meta,
-                    > tonic::server::UnaryService<
-                        super::super::super::v1::UpdateAliasesRequest,
-                    > for UpdateAliasesSvc<T> {
-                        type Response = super::super::super::v1::UpdateAliasesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::super::super::v1::UpdateAliasesRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Meta>::update_aliases(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateAliasesSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Meta/Delete" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteSvc<T: Meta>(pub Arc<T>);
-                    impl<
-                        T: Meta,
-                    > tonic::server::UnaryService<
-                        super::super::super::v1::DeleteCollectionRequest,
-                    > for DeleteSvc<T> {
-                        type Response = super::super::super::v1::DeleteCollectionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::super::super::v1::DeleteCollectionRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Meta>::delete(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Meta/CompleteFill" => {
-                    #[allow(non_camel_case_types)]
-                    struct CompleteFillSvc<T: Meta>(pub Arc<T>);
-                    impl<T: Meta> tonic::server::UnaryService<super::CompleteFillRequest>
-                    for CompleteFillSvc<T> {
-                        type Response = super::CompleteFillResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CompleteFillRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Meta>::complete_fill(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CompleteFillSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Meta/Replace" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReplaceSvc<T: Meta>(pub Arc<T>);
-                    impl<T: Meta> tonic::server::UnaryService<super::ReplaceRequest>
-                    for ReplaceSvc<T> {
-                        type Response = super::ReplaceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReplaceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Meta>::replace(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReplaceSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Meta/Lease" => {
-                    #[allow(non_camel_case_types)]
-                    struct LeaseSvc<T: Meta>(pub Arc<T>);
-                    impl<T: Meta> tonic::server::UnaryService<super::LeaseRequest>
-                    for LeaseSvc<T> {
-                        type Response = super::LeaseResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::LeaseRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Meta>::lease(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LeaseSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Meta/Node" => {
-                    #[allow(non_camel_case_types)]
-                    struct NodeSvc<T: Meta>(pub Arc<T>);
-                    impl<T: Meta> tonic::server::UnaryService<super::NodeRequest>
-                    for NodeSvc<T> {
-                        type Response = super::NodeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::NodeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Meta>::node(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = NodeSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Meta/Report" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReportSvc<T: Meta>(pub Arc<T>);
-                    impl<T: Meta> tonic::server::UnaryService<super::ReportRequest>
-                    for ReportSvc<T> {
-                        type Response = super::ReportResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReportRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Meta>::report(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReportSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Meta/RecordTraffic" => {
-                    #[allow(non_camel_case_types)]
-                    struct RecordTrafficSvc<T: Meta>(pub Arc<T>);
-                    impl<
-                        T: Meta,
-                    > tonic::server::UnaryService<super::RecordTrafficRequest>
-                    for RecordTrafficSvc<T> {
-                        type Response = super::RecordTrafficResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RecordTrafficRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Meta>::record_traffic(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RecordTrafficSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Meta/Compact" => {
-                    #[allow(non_camel_case_types)]
-                    struct CompactSvc<T: Meta>(pub Arc<T>);
-                    impl<T: Meta> tonic::server::UnaryService<super::CompactRequest>
-                    for CompactSvc<T> {
-                        type Response = super::super::super::v1::CompactCollectionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CompactRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Meta>::compact(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CompactSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Meta/Describe" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribeSvc<T: Meta>(pub Arc<T>);
-                    impl<
-                        T: Meta,
-                    > tonic::server::UnaryService<
-                        super::super::super::v1::DescribeRequest,
-                    > for DescribeSvc<T> {
-                        type Response = super::super::super::v1::DescribeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::super::super::v1::DescribeRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Meta>::describe(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribeSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Meta/Watch" => {
-                    #[allow(non_camel_case_types)]
-                    struct WatchSvc<T: Meta>(pub Arc<T>);
-                    impl<
-                        T: Meta,
-                    > tonic::server::ServerStreamingService<
-                        super::super::super::v1::WatchRequest,
-                    > for WatchSvc<T> {
-                        type Response = super::super::super::v1::PlacementMap;
-                        type ResponseStream = T::WatchStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::super::super::v1::WatchRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Meta>::watch(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = WatchSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
+        fn call(&mut self, request: http::Request<B>) -> HttpFuture {
+            self.route(request.map(tonic::body::Body::new))
         }
     }
     impl<T> Clone for MetaServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "flotilla.shard.v1.Meta";
     impl<T> tonic::server::NamedService for MetaServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "flotilla.shard.v1.Meta";
     }
 }
-/// Generated client implementations.
+/// The client of `flotilla.shard.v1.Backups`.
 pub mod backups_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
     use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Backups and restores on one node. Methods without a comment are described in flotilla.v1.Backups.
+    use tonic::transport::{Channel, Endpoint, Error};
+    use crate::grpc::{CallResult, Connection};
+    ///Backups and restores on one node. Methods without a comment are described in flotilla.v1.Backups.
     #[derive(Debug, Clone)]
-    pub struct BackupsClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl BackupsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    pub struct BackupsClient<T>(Connection<T>);
+    impl BackupsClient<Channel> {
+        /// Connects to a server.
+        pub async fn connect(
+            url: impl TryInto<Endpoint, Error: Into<StdError>>,
+        ) -> Result<Self, Error> {
+            Ok(Self::new(Endpoint::new(url)?.connect().await?))
         }
     }
     impl<T> BackupsClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+        T::ResponseBody: Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError>,
     {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+        pub fn new(channel: T) -> Self {
+            Self(Connection(tonic::client::Grpc::new(channel)))
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> BackupsClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            BackupsClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(Connection(self.0.0.max_decoding_message_size(limit)))
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request, in bytes. Default: no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
+        pub fn max_encoding_message_size(self, limit: usize) -> Self {
+            Self(Connection(self.0.0.max_encoding_message_size(limit)))
         }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// First phase of a cut: the leader keeps the present state of the partition.
+        ///First phase of a cut: the leader keeps the present state of the partition.
         pub async fn pin(
             &mut self,
             request: impl tonic::IntoRequest<super::PinRequest>,
-        ) -> std::result::Result<tonic::Response<super::PinResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Backups/Pin",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Backups", "Pin"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::PinResponse> {
+            self.0.unary("/flotilla.shard.v1.Backups/Pin", request.into_request()).await
         }
-        /// Second phase, after all partitions have finished the first: returns whether the partition still has this state.
+        ///Second phase, after all partitions have finished the first: returns whether the partition still has this state.
         pub async fn confirm(
             &mut self,
             request: impl tonic::IntoRequest<super::ConfirmRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ConfirmResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::ConfirmResponse> {
+            self.0
+                .unary("/flotilla.shard.v1.Backups/Confirm", request.into_request())
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Backups/Confirm",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Backups", "Confirm"));
-            self.inner.unary(req, path, codec).await
         }
-        /// Like Pin, for all hibernating partitions of a node. They do not wake, so the node does not confirm that it still leads them.
+        ///Like Pin, for all hibernating partitions of a node. They do not wake, so the node does not confirm that it still leads them.
         pub async fn pin_idle(
             &mut self,
             request: impl tonic::IntoRequest<super::PinIdleRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PinIdleResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::PinIdleResponse> {
+            self.0
+                .unary("/flotilla.shard.v1.Backups/PinIdle", request.into_request())
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Backups/PinIdle",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Backups", "PinIdle"));
-            self.inner.unary(req, path, codec).await
         }
-        /// Replaces Confirm for those partitions: a partition is unchanged if the logs of most voters end with the pinned entry.
+        ///Replaces Confirm for those partitions: a partition is unchanged if the logs of most voters end with the pinned entry.
         pub async fn log_ends(
             &mut self,
             request: impl tonic::IntoRequest<super::LogEndsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::LogEndsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::LogEndsResponse> {
+            self.0
+                .unary("/flotilla.shard.v1.Backups/LogEnds", request.into_request())
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Backups/LogEnds",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Backups", "LogEnds"));
-            self.inner.unary(req, path, codec).await
         }
         pub async fn keep(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::KeepCutRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::KeepCutResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Backups/Keep",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Backups", "Keep"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::super::super::v1::KeepCutResponse> {
+            self.0.unary("/flotilla.shard.v1.Backups/Keep", request.into_request()).await
         }
         pub async fn describe(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::DescribeCutRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::PartitionContent>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::super::super::v1::PartitionContent> {
+            self.0
+                .unary("/flotilla.shard.v1.Backups/Describe", request.into_request())
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Backups/Describe",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Backups", "Describe"));
-            self.inner.unary(req, path, codec).await
         }
         pub async fn read(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::ReadCutRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::ReadCutResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Backups/Read",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Backups", "Read"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::super::super::v1::ReadCutResponse> {
+            self.0.unary("/flotilla.shard.v1.Backups/Read", request.into_request()).await
         }
         pub async fn stage(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::StageRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::StageResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::super::super::v1::StageResponse> {
+            self.0
+                .unary("/flotilla.shard.v1.Backups/Stage", request.into_request())
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Backups/Stage",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Backups", "Stage"));
-            self.inner.unary(req, path, codec).await
         }
         pub async fn commit(
             &mut self,
             request: impl tonic::IntoRequest<
                 super::super::super::v1::CommitRestoreRequest,
             >,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::CommitRestoreResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::super::super::v1::CommitRestoreResponse> {
+            self.0
+                .unary("/flotilla.shard.v1.Backups/Commit", request.into_request())
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Backups/Commit",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Backups", "Commit"));
-            self.inner.unary(req, path, codec).await
         }
-        /// Stores the files in the data folder, for the automatic backups of this node.
+        ///Stores the files in the data folder, for the automatic backups of this node.
         pub async fn store_router_files(
             &mut self,
             request: impl tonic::IntoRequest<super::RouterFilesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RouterFilesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::RouterFilesResponse> {
+            self.0
+                .unary(
+                    "/flotilla.shard.v1.Backups/StoreRouterFiles",
+                    request.into_request(),
+                )
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Backups/StoreRouterFiles",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("flotilla.shard.v1.Backups", "StoreRouterFiles"),
-                );
-            self.inner.unary(req, path, codec).await
         }
         pub async fn list(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::ListBackupsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::ListBackupsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Backups/List",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Backups", "List"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::super::super::v1::ListBackupsResponse> {
+            self.0.unary("/flotilla.shard.v1.Backups/List", request.into_request()).await
         }
         pub async fn start_job(
             &mut self,
             request: impl tonic::IntoRequest<super::StartJobRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::StartBackupJobResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::super::super::v1::StartBackupJobResponse> {
+            self.0
+                .unary("/flotilla.shard.v1.Backups/StartJob", request.into_request())
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Backups/StartJob",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Backups", "StartJob"));
-            self.inner.unary(req, path, codec).await
         }
         pub async fn jobs(
             &mut self,
             request: impl tonic::IntoRequest<super::super::super::v1::BackupJobsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::NodeJobsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.shard.v1.Backups/Jobs",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.shard.v1.Backups", "Jobs"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::NodeJobsResponse> {
+            self.0.unary("/flotilla.shard.v1.Backups/Jobs", request.into_request()).await
         }
     }
 }
-/// Generated server implementations.
+/// The server of `flotilla.shard.v1.Backups`.
 pub mod backups_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
     use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with BackupsServer.
+    use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
+    ///Backups and restores on one node. Methods without a comment are described in flotilla.v1.Backups.
     #[async_trait]
-    pub trait Backups: std::marker::Send + std::marker::Sync + 'static {
-        /// First phase of a cut: the leader keeps the present state of the partition.
+    pub trait Backups: Send + Sync + 'static {
+        ///First phase of a cut: the leader keeps the present state of the partition.
         async fn pin(
             &self,
             request: tonic::Request<super::PinRequest>,
-        ) -> std::result::Result<tonic::Response<super::PinResponse>, tonic::Status>;
-        /// Second phase, after all partitions have finished the first: returns whether the partition still has this state.
+        ) -> CallResult<super::PinResponse>;
+        ///Second phase, after all partitions have finished the first: returns whether the partition still has this state.
         async fn confirm(
             &self,
             request: tonic::Request<super::ConfirmRequest>,
-        ) -> std::result::Result<tonic::Response<super::ConfirmResponse>, tonic::Status>;
-        /// Like Pin, for all hibernating partitions of a node. They do not wake, so the node does not confirm that it still leads them.
+        ) -> CallResult<super::ConfirmResponse>;
+        ///Like Pin, for all hibernating partitions of a node. They do not wake, so the node does not confirm that it still leads them.
         async fn pin_idle(
             &self,
             request: tonic::Request<super::PinIdleRequest>,
-        ) -> std::result::Result<tonic::Response<super::PinIdleResponse>, tonic::Status>;
-        /// Replaces Confirm for those partitions: a partition is unchanged if the logs of most voters end with the pinned entry.
+        ) -> CallResult<super::PinIdleResponse>;
+        ///Replaces Confirm for those partitions: a partition is unchanged if the logs of most voters end with the pinned entry.
         async fn log_ends(
             &self,
             request: tonic::Request<super::LogEndsRequest>,
-        ) -> std::result::Result<tonic::Response<super::LogEndsResponse>, tonic::Status>;
+        ) -> CallResult<super::LogEndsResponse>;
         async fn keep(
             &self,
             request: tonic::Request<super::super::super::v1::KeepCutRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::KeepCutResponse>,
-            tonic::Status,
-        >;
+        ) -> CallResult<super::super::super::v1::KeepCutResponse>;
         async fn describe(
             &self,
             request: tonic::Request<super::super::super::v1::DescribeCutRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::PartitionContent>,
-            tonic::Status,
-        >;
+        ) -> CallResult<super::super::super::v1::PartitionContent>;
         async fn read(
             &self,
             request: tonic::Request<super::super::super::v1::ReadCutRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::ReadCutResponse>,
-            tonic::Status,
-        >;
+        ) -> CallResult<super::super::super::v1::ReadCutResponse>;
         async fn stage(
             &self,
             request: tonic::Request<super::super::super::v1::StageRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::StageResponse>,
-            tonic::Status,
-        >;
+        ) -> CallResult<super::super::super::v1::StageResponse>;
         async fn commit(
             &self,
             request: tonic::Request<super::super::super::v1::CommitRestoreRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::CommitRestoreResponse>,
-            tonic::Status,
-        >;
-        /// Stores the files in the data folder, for the automatic backups of this node.
+        ) -> CallResult<super::super::super::v1::CommitRestoreResponse>;
+        ///Stores the files in the data folder, for the automatic backups of this node.
         async fn store_router_files(
             &self,
             request: tonic::Request<super::RouterFilesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RouterFilesResponse>,
-            tonic::Status,
-        >;
+        ) -> CallResult<super::RouterFilesResponse>;
         async fn list(
             &self,
             request: tonic::Request<super::super::super::v1::ListBackupsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::ListBackupsResponse>,
-            tonic::Status,
-        >;
+        ) -> CallResult<super::super::super::v1::ListBackupsResponse>;
         async fn start_job(
             &self,
             request: tonic::Request<super::StartJobRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::super::super::v1::StartBackupJobResponse>,
-            tonic::Status,
-        >;
+        ) -> CallResult<super::super::super::v1::StartBackupJobResponse>;
         async fn jobs(
             &self,
             request: tonic::Request<super::super::super::v1::BackupJobsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::NodeJobsResponse>,
-            tonic::Status,
-        >;
+        ) -> CallResult<super::NodeJobsResponse>;
     }
-    /// Backups and restores on one node. Methods without a comment are described in flotilla.v1.Backups.
     #[derive(Debug)]
     pub struct BackupsServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: MessageLimits,
     }
-    impl<T> BackupsServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+    impl<T: Backups> BackupsServer<T> {
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: MessageLimits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
+        /// Limits the size of a request, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
+            self.limits.decoding = Some(limit);
             self
         }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
+        /// Limits the size of a response, in bytes. Default: no limit.
         #[must_use]
         pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
+            self.limits.encoding = Some(limit);
             self
         }
+        fn route(&self, request: http::Request<tonic::body::Body>) -> HttpFuture {
+            let service = self.service.clone();
+            let call = ServerCall {
+                request,
+                limits: self.limits,
+            };
+            match call.request.uri().path() {
+                "/flotilla.shard.v1.Backups/Pin" => {
+                    call.unary(service, |service, request| service.pin(request))
+                }
+                "/flotilla.shard.v1.Backups/Confirm" => {
+                    call.unary(service, |service, request| service.confirm(request))
+                }
+                "/flotilla.shard.v1.Backups/PinIdle" => {
+                    call.unary(service, |service, request| service.pin_idle(request))
+                }
+                "/flotilla.shard.v1.Backups/LogEnds" => {
+                    call.unary(service, |service, request| service.log_ends(request))
+                }
+                "/flotilla.shard.v1.Backups/Keep" => {
+                    call.unary(service, |service, request| service.keep(request))
+                }
+                "/flotilla.shard.v1.Backups/Describe" => {
+                    call.unary(service, |service, request| service.describe(request))
+                }
+                "/flotilla.shard.v1.Backups/Read" => {
+                    call.unary(service, |service, request| service.read(request))
+                }
+                "/flotilla.shard.v1.Backups/Stage" => {
+                    call.unary(service, |service, request| service.stage(request))
+                }
+                "/flotilla.shard.v1.Backups/Commit" => {
+                    call.unary(service, |service, request| service.commit(request))
+                }
+                "/flotilla.shard.v1.Backups/StoreRouterFiles" => {
+                    call.unary(
+                        service,
+                        |service, request| service.store_router_files(request),
+                    )
+                }
+                "/flotilla.shard.v1.Backups/List" => {
+                    call.unary(service, |service, request| service.list(request))
+                }
+                "/flotilla.shard.v1.Backups/StartJob" => {
+                    call.unary(service, |service, request| service.start_job(request))
+                }
+                "/flotilla.shard.v1.Backups/Jobs" => {
+                    call.unary(service, |service, request| service.jobs(request))
+                }
+                _ => call.reject(),
+            }
+        }
     }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for BackupsServer<T>
+    impl<T: Backups, B> Service<http::Request<B>> for BackupsServer<T>
     where
-        T: Backups,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes, Error: Into<StdError>> + Send + 'static,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
+        type Future = HttpFuture;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/flotilla.shard.v1.Backups/Pin" => {
-                    #[allow(non_camel_case_types)]
-                    struct PinSvc<T: Backups>(pub Arc<T>);
-                    impl<T: Backups> tonic::server::UnaryService<super::PinRequest>
-                    for PinSvc<T> {
-                        type Response = super::PinResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PinRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::pin(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PinSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Backups/Confirm" => {
-                    #[allow(non_camel_case_types)]
-                    struct ConfirmSvc<T: Backups>(pub Arc<T>);
-                    impl<T: Backups> tonic::server::UnaryService<super::ConfirmRequest>
-                    for ConfirmSvc<T> {
-                        type Response = super::ConfirmResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ConfirmRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::confirm(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ConfirmSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Backups/PinIdle" => {
-                    #[allow(non_camel_case_types)]
-                    struct PinIdleSvc<T: Backups>(pub Arc<T>);
-                    impl<T: Backups> tonic::server::UnaryService<super::PinIdleRequest>
-                    for PinIdleSvc<T> {
-                        type Response = super::PinIdleResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PinIdleRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::pin_idle(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PinIdleSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Backups/LogEnds" => {
-                    #[allow(non_camel_case_types)]
-                    struct LogEndsSvc<T: Backups>(pub Arc<T>);
-                    impl<T: Backups> tonic::server::UnaryService<super::LogEndsRequest>
-                    for LogEndsSvc<T> {
-                        type Response = super::LogEndsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::LogEndsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::log_ends(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LogEndsSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Backups/Keep" => {
-                    #[allow(non_camel_case_types)]
-                    struct KeepSvc<T: Backups>(pub Arc<T>);
-                    impl<
-                        T: Backups,
-                    > tonic::server::UnaryService<
-                        super::super::super::v1::KeepCutRequest,
-                    > for KeepSvc<T> {
-                        type Response = super::super::super::v1::KeepCutResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::super::super::v1::KeepCutRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::keep(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = KeepSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Backups/Describe" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribeSvc<T: Backups>(pub Arc<T>);
-                    impl<
-                        T: Backups,
-                    > tonic::server::UnaryService<
-                        super::super::super::v1::DescribeCutRequest,
-                    > for DescribeSvc<T> {
-                        type Response = super::super::super::v1::PartitionContent;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::super::super::v1::DescribeCutRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::describe(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribeSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Backups/Read" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReadSvc<T: Backups>(pub Arc<T>);
-                    impl<
-                        T: Backups,
-                    > tonic::server::UnaryService<
-                        super::super::super::v1::ReadCutRequest,
-                    > for ReadSvc<T> {
-                        type Response = super::super::super::v1::ReadCutResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::super::super::v1::ReadCutRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::read(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReadSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Backups/Stage" => {
-                    #[allow(non_camel_case_types)]
-                    struct StageSvc<T: Backups>(pub Arc<T>);
-                    impl<
-                        T: Backups,
-                    > tonic::server::UnaryService<super::super::super::v1::StageRequest>
-                    for StageSvc<T> {
-                        type Response = super::super::super::v1::StageResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::super::super::v1::StageRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::stage(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StageSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Backups/Commit" => {
-                    #[allow(non_camel_case_types)]
-                    struct CommitSvc<T: Backups>(pub Arc<T>);
-                    impl<
-                        T: Backups,
-                    > tonic::server::UnaryService<
-                        super::super::super::v1::CommitRestoreRequest,
-                    > for CommitSvc<T> {
-                        type Response = super::super::super::v1::CommitRestoreResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::super::super::v1::CommitRestoreRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::commit(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CommitSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Backups/StoreRouterFiles" => {
-                    #[allow(non_camel_case_types)]
-                    struct StoreRouterFilesSvc<T: Backups>(pub Arc<T>);
-                    impl<
-                        T: Backups,
-                    > tonic::server::UnaryService<super::RouterFilesRequest>
-                    for StoreRouterFilesSvc<T> {
-                        type Response = super::RouterFilesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RouterFilesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::store_router_files(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StoreRouterFilesSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Backups/List" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListSvc<T: Backups>(pub Arc<T>);
-                    impl<
-                        T: Backups,
-                    > tonic::server::UnaryService<
-                        super::super::super::v1::ListBackupsRequest,
-                    > for ListSvc<T> {
-                        type Response = super::super::super::v1::ListBackupsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::super::super::v1::ListBackupsRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::list(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Backups/StartJob" => {
-                    #[allow(non_camel_case_types)]
-                    struct StartJobSvc<T: Backups>(pub Arc<T>);
-                    impl<T: Backups> tonic::server::UnaryService<super::StartJobRequest>
-                    for StartJobSvc<T> {
-                        type Response = super::super::super::v1::StartBackupJobResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::StartJobRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::start_job(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StartJobSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.shard.v1.Backups/Jobs" => {
-                    #[allow(non_camel_case_types)]
-                    struct JobsSvc<T: Backups>(pub Arc<T>);
-                    impl<
-                        T: Backups,
-                    > tonic::server::UnaryService<
-                        super::super::super::v1::BackupJobsRequest,
-                    > for JobsSvc<T> {
-                        type Response = super::NodeJobsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::super::super::v1::BackupJobsRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::jobs(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = JobsSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
+        fn call(&mut self, request: http::Request<B>) -> HttpFuture {
+            self.route(request.map(tonic::body::Body::new))
         }
     }
     impl<T> Clone for BackupsServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "flotilla.shard.v1.Backups";
     impl<T> tonic::server::NamedService for BackupsServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "flotilla.shard.v1.Backups";
     }
 }

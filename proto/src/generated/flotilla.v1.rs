@@ -1606,936 +1606,264 @@ impl Strategy {
         }
     }
 }
-/// Generated client implementations.
+/// The client of `flotilla.v1.Collections`.
 pub mod collections_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
     use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Manages collections. Returns the same errors as the service Records. Changes are visible to later calls to the same router.
+    use tonic::transport::{Channel, Endpoint, Error};
+    use crate::grpc::{CallResult, Connection};
+    ///Manages collections. Returns the same errors as the service Records. Changes are visible to later calls to the same router.
     #[derive(Debug, Clone)]
-    pub struct CollectionsClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl CollectionsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    pub struct CollectionsClient<T>(Connection<T>);
+    impl CollectionsClient<Channel> {
+        /// Connects to a server.
+        pub async fn connect(
+            url: impl TryInto<Endpoint, Error: Into<StdError>>,
+        ) -> Result<Self, Error> {
+            Ok(Self::new(Endpoint::new(url)?.connect().await?))
         }
     }
     impl<T> CollectionsClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+        T::ResponseBody: Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError>,
     {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+        pub fn new(channel: T) -> Self {
+            Self(Connection(tonic::client::Grpc::new(channel)))
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> CollectionsClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            CollectionsClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(Connection(self.0.0.max_decoding_message_size(limit)))
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request, in bytes. Default: no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
+        pub fn max_encoding_message_size(self, limit: usize) -> Self {
+            Self(Connection(self.0.0.max_encoding_message_size(limit)))
         }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Creates an empty collection. Returns ALREADY_EXISTS if the name is in use, and RESOURCE_EXHAUSTED if the cluster has 10,000
-        /// collections or the tenant has reached max_collections.
+        ///Creates an empty collection. Returns ALREADY_EXISTS if the name is in use, and RESOURCE_EXHAUSTED if the cluster has 10,000
+        ///collections or the tenant has reached max_collections.
         pub async fn create(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateCollectionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateCollectionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Collections/Create",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Collections", "Create"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::CreateCollectionResponse> {
+            self.0.unary("/flotilla.v1.Collections/Create", request.into_request()).await
         }
-        /// Returns a collection and its status. The status omits partitions that do not answer within 5 s.
+        ///Returns a collection and its status. The status omits partitions that do not answer within 5 s.
         pub async fn get(
             &mut self,
             request: impl tonic::IntoRequest<super::GetCollectionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetCollectionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Collections/Get",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Collections", "Get"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::GetCollectionResponse> {
+            self.0.unary("/flotilla.v1.Collections/Get", request.into_request()).await
         }
-        /// Returns the collections that the caller may read, sorted by name, and their aliases.
+        ///Returns the collections that the caller may read, sorted by name, and their aliases.
         pub async fn list(
             &mut self,
             request: impl tonic::IntoRequest<super::ListCollectionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListCollectionsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Collections/List",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Collections", "List"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::ListCollectionsResponse> {
+            self.0.unary("/flotilla.v1.Collections/List", request.into_request()).await
         }
-        /// Adds and removes fields and vectors, and changes search defaults. Keeps everything that the request does not contain. Nodes index
-        /// existing records in the background. To change the type of a field, drop and add it.
+        ///Adds and removes fields and vectors, and changes search defaults. Keeps everything that the request does not contain. Nodes index
+        ///existing records in the background. To change the type of a field, drop and add it.
         pub async fn update(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateCollectionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::UpdateCollectionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Collections/Update",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Collections", "Update"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::UpdateCollectionResponse> {
+            self.0.unary("/flotilla.v1.Collections/Update", request.into_request()).await
         }
-        /// Changes aliases atomically. Requires the admin role for each name in the request. Running calls keep their collection.
+        ///Changes aliases atomically. Requires the admin role for each name in the request. Running calls keep their collection.
         pub async fn update_aliases(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateAliasesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::UpdateAliasesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::UpdateAliasesResponse> {
+            self.0
+                .unary("/flotilla.v1.Collections/UpdateAliases", request.into_request())
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Collections/UpdateAliases",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Collections", "UpdateAliases"));
-            self.inner.unary(req, path, codec).await
         }
-        /// Removes all records and vectors that were deleted or replaced before the first call from the files of all nodes. The work
-        /// continues after the response. Repeat the call with the returned log_indexes until pending is empty. Returns UNAVAILABLE with the
-        /// node's id if a node does not respond, and DATA_LOSS if a replica is quarantined.
+        ///Removes all records and vectors that were deleted or replaced before the first call from the files of all nodes. The work
+        ///continues after the response. Repeat the call with the returned log_indexes until pending is empty. Returns UNAVAILABLE with the
+        ///node's id if a node does not respond, and DATA_LOSS if a replica is quarantined.
         pub async fn compact(
             &mut self,
             request: impl tonic::IntoRequest<super::CompactCollectionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CompactCollectionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::CompactCollectionResponse> {
+            self.0
+                .unary("/flotilla.v1.Collections/Compact", request.into_request())
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Collections/Compact",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Collections", "Compact"));
-            self.inner.unary(req, path, codec).await
         }
-        /// Returns the words that a text field indexes for a text. Changes nothing.
+        ///Returns the words that a text field indexes for a text. Changes nothing.
         pub async fn analyze(
             &mut self,
             request: impl tonic::IntoRequest<super::AnalyzeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AnalyzeResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::AnalyzeResponse> {
+            self.0
+                .unary("/flotilla.v1.Collections/Analyze", request.into_request())
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Collections/Analyze",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Collections", "Analyze"));
-            self.inner.unary(req, path, codec).await
         }
-        /// Returns the models that collections and searches may use.
+        ///Returns the models that collections and searches may use.
         pub async fn list_models(
             &mut self,
             request: impl tonic::IntoRequest<super::ListModelsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListModelsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::ListModelsResponse> {
+            self.0
+                .unary("/flotilla.v1.Collections/ListModels", request.into_request())
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Collections/ListModels",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Collections", "ListModels"));
-            self.inner.unary(req, path, codec).await
         }
-        /// Deletes a collection with all its records and aliases.
+        ///Deletes a collection with all its records and aliases.
         pub async fn delete(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteCollectionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteCollectionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Collections/Delete",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Collections", "Delete"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::DeleteCollectionResponse> {
+            self.0.unary("/flotilla.v1.Collections/Delete", request.into_request()).await
         }
     }
 }
-/// Generated server implementations.
+/// The server of `flotilla.v1.Collections`.
 pub mod collections_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
     use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with CollectionsServer.
+    use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
+    ///Manages collections. Returns the same errors as the service Records. Changes are visible to later calls to the same router.
     #[async_trait]
-    pub trait Collections: std::marker::Send + std::marker::Sync + 'static {
-        /// Creates an empty collection. Returns ALREADY_EXISTS if the name is in use, and RESOURCE_EXHAUSTED if the cluster has 10,000
-        /// collections or the tenant has reached max_collections.
+    pub trait Collections: Send + Sync + 'static {
+        ///Creates an empty collection. Returns ALREADY_EXISTS if the name is in use, and RESOURCE_EXHAUSTED if the cluster has 10,000
+        ///collections or the tenant has reached max_collections.
         async fn create(
             &self,
             request: tonic::Request<super::CreateCollectionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateCollectionResponse>,
-            tonic::Status,
-        >;
-        /// Returns a collection and its status. The status omits partitions that do not answer within 5 s.
+        ) -> CallResult<super::CreateCollectionResponse>;
+        ///Returns a collection and its status. The status omits partitions that do not answer within 5 s.
         async fn get(
             &self,
             request: tonic::Request<super::GetCollectionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetCollectionResponse>,
-            tonic::Status,
-        >;
-        /// Returns the collections that the caller may read, sorted by name, and their aliases.
+        ) -> CallResult<super::GetCollectionResponse>;
+        ///Returns the collections that the caller may read, sorted by name, and their aliases.
         async fn list(
             &self,
             request: tonic::Request<super::ListCollectionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListCollectionsResponse>,
-            tonic::Status,
-        >;
-        /// Adds and removes fields and vectors, and changes search defaults. Keeps everything that the request does not contain. Nodes index
-        /// existing records in the background. To change the type of a field, drop and add it.
+        ) -> CallResult<super::ListCollectionsResponse>;
+        ///Adds and removes fields and vectors, and changes search defaults. Keeps everything that the request does not contain. Nodes index
+        ///existing records in the background. To change the type of a field, drop and add it.
         async fn update(
             &self,
             request: tonic::Request<super::UpdateCollectionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::UpdateCollectionResponse>,
-            tonic::Status,
-        >;
-        /// Changes aliases atomically. Requires the admin role for each name in the request. Running calls keep their collection.
+        ) -> CallResult<super::UpdateCollectionResponse>;
+        ///Changes aliases atomically. Requires the admin role for each name in the request. Running calls keep their collection.
         async fn update_aliases(
             &self,
             request: tonic::Request<super::UpdateAliasesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::UpdateAliasesResponse>,
-            tonic::Status,
-        >;
-        /// Removes all records and vectors that were deleted or replaced before the first call from the files of all nodes. The work
-        /// continues after the response. Repeat the call with the returned log_indexes until pending is empty. Returns UNAVAILABLE with the
-        /// node's id if a node does not respond, and DATA_LOSS if a replica is quarantined.
+        ) -> CallResult<super::UpdateAliasesResponse>;
+        ///Removes all records and vectors that were deleted or replaced before the first call from the files of all nodes. The work
+        ///continues after the response. Repeat the call with the returned log_indexes until pending is empty. Returns UNAVAILABLE with the
+        ///node's id if a node does not respond, and DATA_LOSS if a replica is quarantined.
         async fn compact(
             &self,
             request: tonic::Request<super::CompactCollectionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CompactCollectionResponse>,
-            tonic::Status,
-        >;
-        /// Returns the words that a text field indexes for a text. Changes nothing.
+        ) -> CallResult<super::CompactCollectionResponse>;
+        ///Returns the words that a text field indexes for a text. Changes nothing.
         async fn analyze(
             &self,
             request: tonic::Request<super::AnalyzeRequest>,
-        ) -> std::result::Result<tonic::Response<super::AnalyzeResponse>, tonic::Status>;
-        /// Returns the models that collections and searches may use.
+        ) -> CallResult<super::AnalyzeResponse>;
+        ///Returns the models that collections and searches may use.
         async fn list_models(
             &self,
             request: tonic::Request<super::ListModelsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListModelsResponse>,
-            tonic::Status,
-        >;
-        /// Deletes a collection with all its records and aliases.
+        ) -> CallResult<super::ListModelsResponse>;
+        ///Deletes a collection with all its records and aliases.
         async fn delete(
             &self,
             request: tonic::Request<super::DeleteCollectionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteCollectionResponse>,
-            tonic::Status,
-        >;
+        ) -> CallResult<super::DeleteCollectionResponse>;
     }
-    /// Manages collections. Returns the same errors as the service Records. Changes are visible to later calls to the same router.
     #[derive(Debug)]
     pub struct CollectionsServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: MessageLimits,
     }
-    impl<T> CollectionsServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+    impl<T: Collections> CollectionsServer<T> {
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: MessageLimits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
+        /// Limits the size of a request, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
+            self.limits.decoding = Some(limit);
             self
         }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
+        /// Limits the size of a response, in bytes. Default: no limit.
         #[must_use]
         pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
+            self.limits.encoding = Some(limit);
             self
         }
+        fn route(&self, request: http::Request<tonic::body::Body>) -> HttpFuture {
+            let service = self.service.clone();
+            let call = ServerCall {
+                request,
+                limits: self.limits,
+            };
+            match call.request.uri().path() {
+                "/flotilla.v1.Collections/Create" => {
+                    call.unary(service, |service, request| service.create(request))
+                }
+                "/flotilla.v1.Collections/Get" => {
+                    call.unary(service, |service, request| service.get(request))
+                }
+                "/flotilla.v1.Collections/List" => {
+                    call.unary(service, |service, request| service.list(request))
+                }
+                "/flotilla.v1.Collections/Update" => {
+                    call.unary(service, |service, request| service.update(request))
+                }
+                "/flotilla.v1.Collections/UpdateAliases" => {
+                    call.unary(
+                        service,
+                        |service, request| service.update_aliases(request),
+                    )
+                }
+                "/flotilla.v1.Collections/Compact" => {
+                    call.unary(service, |service, request| service.compact(request))
+                }
+                "/flotilla.v1.Collections/Analyze" => {
+                    call.unary(service, |service, request| service.analyze(request))
+                }
+                "/flotilla.v1.Collections/ListModels" => {
+                    call.unary(service, |service, request| service.list_models(request))
+                }
+                "/flotilla.v1.Collections/Delete" => {
+                    call.unary(service, |service, request| service.delete(request))
+                }
+                _ => call.reject(),
+            }
+        }
     }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for CollectionsServer<T>
+    impl<T: Collections, B> Service<http::Request<B>> for CollectionsServer<T>
     where
-        T: Collections,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes, Error: Into<StdError>> + Send + 'static,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
+        type Future = HttpFuture;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/flotilla.v1.Collections/Create" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateSvc<T: Collections>(pub Arc<T>);
-                    impl<
-                        T: Collections,
-                    > tonic::server::UnaryService<super::CreateCollectionRequest>
-                    for CreateSvc<T> {
-                        type Response = super::CreateCollectionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateCollectionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Collections>::create(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Collections/Get" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetSvc<T: Collections>(pub Arc<T>);
-                    impl<
-                        T: Collections,
-                    > tonic::server::UnaryService<super::GetCollectionRequest>
-                    for GetSvc<T> {
-                        type Response = super::GetCollectionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetCollectionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Collections>::get(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Collections/List" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListSvc<T: Collections>(pub Arc<T>);
-                    impl<
-                        T: Collections,
-                    > tonic::server::UnaryService<super::ListCollectionsRequest>
-                    for ListSvc<T> {
-                        type Response = super::ListCollectionsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListCollectionsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Collections>::list(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Collections/Update" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateSvc<T: Collections>(pub Arc<T>);
-                    impl<
-                        T: Collections,
-                    > tonic::server::UnaryService<super::UpdateCollectionRequest>
-                    for UpdateSvc<T> {
-                        type Response = super::UpdateCollectionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateCollectionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Collections>::update(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Collections/UpdateAliases" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateAliasesSvc<T: Collections>(pub Arc<T>);
-                    impl<
-                        T: Collections,
-                    > tonic::server::UnaryService<super::UpdateAliasesRequest>
-                    for UpdateAliasesSvc<T> {
-                        type Response = super::UpdateAliasesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateAliasesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Collections>::update_aliases(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateAliasesSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Collections/Compact" => {
-                    #[allow(non_camel_case_types)]
-                    struct CompactSvc<T: Collections>(pub Arc<T>);
-                    impl<
-                        T: Collections,
-                    > tonic::server::UnaryService<super::CompactCollectionRequest>
-                    for CompactSvc<T> {
-                        type Response = super::CompactCollectionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CompactCollectionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Collections>::compact(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CompactSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Collections/Analyze" => {
-                    #[allow(non_camel_case_types)]
-                    struct AnalyzeSvc<T: Collections>(pub Arc<T>);
-                    impl<
-                        T: Collections,
-                    > tonic::server::UnaryService<super::AnalyzeRequest>
-                    for AnalyzeSvc<T> {
-                        type Response = super::AnalyzeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AnalyzeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Collections>::analyze(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AnalyzeSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Collections/ListModels" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListModelsSvc<T: Collections>(pub Arc<T>);
-                    impl<
-                        T: Collections,
-                    > tonic::server::UnaryService<super::ListModelsRequest>
-                    for ListModelsSvc<T> {
-                        type Response = super::ListModelsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListModelsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Collections>::list_models(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListModelsSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Collections/Delete" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteSvc<T: Collections>(pub Arc<T>);
-                    impl<
-                        T: Collections,
-                    > tonic::server::UnaryService<super::DeleteCollectionRequest>
-                    for DeleteSvc<T> {
-                        type Response = super::DeleteCollectionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteCollectionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Collections>::delete(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
+        fn call(&mut self, request: http::Request<B>) -> HttpFuture {
+            self.route(request.map(tonic::body::Body::new))
         }
     }
     impl<T> Clone for CollectionsServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "flotilla.v1.Collections";
     impl<T> tonic::server::NamedService for CollectionsServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "flotilla.v1.Collections";
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3874,443 +3202,155 @@ impl RecommendStrategy {
         }
     }
 }
-/// Generated client implementations.
+/// The client of `flotilla.v1.Search`.
 pub mod search_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
     use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Returns the same errors as the service Records.
+    use tonic::transport::{Channel, Endpoint, Error};
+    use crate::grpc::{CallResult, Connection};
+    ///Returns the same errors as the service Records.
     #[derive(Debug, Clone)]
-    pub struct SearchClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl SearchClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    pub struct SearchClient<T>(Connection<T>);
+    impl SearchClient<Channel> {
+        /// Connects to a server.
+        pub async fn connect(
+            url: impl TryInto<Endpoint, Error: Into<StdError>>,
+        ) -> Result<Self, Error> {
+            Ok(Self::new(Endpoint::new(url)?.connect().await?))
         }
     }
     impl<T> SearchClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+        T::ResponseBody: Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError>,
     {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+        pub fn new(channel: T) -> Self {
+            Self(Connection(tonic::client::Grpc::new(channel)))
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> SearchClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            SearchClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(Connection(self.0.0.max_decoding_message_size(limit)))
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request, in bytes. Default: no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
+        pub fn max_encoding_message_size(self, limit: usize) -> Self {
+            Self(Connection(self.0.0.max_encoding_message_size(limit)))
         }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Returns the records with the best scores, or groups of them.
+        ///Returns the records with the best scores, or groups of them.
         pub async fn search(
             &mut self,
             request: impl tonic::IntoRequest<super::SearchRequest>,
-        ) -> std::result::Result<tonic::Response<super::SearchResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Search/Search",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Search", "Search"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::SearchResponse> {
+            self.0.unary("/flotilla.v1.Search/Search", request.into_request()).await
         }
-        /// Runs several searches, which costs less than one call for each. If a search fails, the call returns its error.
+        ///Runs several searches, which costs less than one call for each. If a search fails, the call returns its error.
         pub async fn search_batch(
             &mut self,
             request: impl tonic::IntoRequest<super::SearchBatchRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SearchBatchResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Search/SearchBatch",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Search", "SearchBatch"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::SearchBatchResponse> {
+            self.0.unary("/flotilla.v1.Search/SearchBatch", request.into_request()).await
         }
-        /// Runs a query of several stages. All stages read the same state of each partition.
+        ///Runs a query of several stages. All stages read the same state of each partition.
         pub async fn query(
             &mut self,
             request: impl tonic::IntoRequest<super::QueryRequest>,
-        ) -> std::result::Result<tonic::Response<super::SearchResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/flotilla.v1.Search/Query");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Search", "Query"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::SearchResponse> {
+            self.0.unary("/flotilla.v1.Search/Query", request.into_request()).await
         }
     }
 }
-/// Generated server implementations.
+/// The server of `flotilla.v1.Search`.
 pub mod search_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
     use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with SearchServer.
+    use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
+    ///Returns the same errors as the service Records.
     #[async_trait]
-    pub trait Search: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns the records with the best scores, or groups of them.
+    pub trait Search: Send + Sync + 'static {
+        ///Returns the records with the best scores, or groups of them.
         async fn search(
             &self,
             request: tonic::Request<super::SearchRequest>,
-        ) -> std::result::Result<tonic::Response<super::SearchResponse>, tonic::Status>;
-        /// Runs several searches, which costs less than one call for each. If a search fails, the call returns its error.
+        ) -> CallResult<super::SearchResponse>;
+        ///Runs several searches, which costs less than one call for each. If a search fails, the call returns its error.
         async fn search_batch(
             &self,
             request: tonic::Request<super::SearchBatchRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SearchBatchResponse>,
-            tonic::Status,
-        >;
-        /// Runs a query of several stages. All stages read the same state of each partition.
+        ) -> CallResult<super::SearchBatchResponse>;
+        ///Runs a query of several stages. All stages read the same state of each partition.
         async fn query(
             &self,
             request: tonic::Request<super::QueryRequest>,
-        ) -> std::result::Result<tonic::Response<super::SearchResponse>, tonic::Status>;
+        ) -> CallResult<super::SearchResponse>;
     }
-    /// Returns the same errors as the service Records.
     #[derive(Debug)]
     pub struct SearchServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: MessageLimits,
     }
-    impl<T> SearchServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+    impl<T: Search> SearchServer<T> {
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: MessageLimits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
+        /// Limits the size of a request, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
+            self.limits.decoding = Some(limit);
             self
         }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
+        /// Limits the size of a response, in bytes. Default: no limit.
         #[must_use]
         pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
+            self.limits.encoding = Some(limit);
             self
         }
+        fn route(&self, request: http::Request<tonic::body::Body>) -> HttpFuture {
+            let service = self.service.clone();
+            let call = ServerCall {
+                request,
+                limits: self.limits,
+            };
+            match call.request.uri().path() {
+                "/flotilla.v1.Search/Search" => {
+                    call.unary(service, |service, request| service.search(request))
+                }
+                "/flotilla.v1.Search/SearchBatch" => {
+                    call.unary(service, |service, request| service.search_batch(request))
+                }
+                "/flotilla.v1.Search/Query" => {
+                    call.unary(service, |service, request| service.query(request))
+                }
+                _ => call.reject(),
+            }
+        }
     }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for SearchServer<T>
+    impl<T: Search, B> Service<http::Request<B>> for SearchServer<T>
     where
-        T: Search,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes, Error: Into<StdError>> + Send + 'static,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
+        type Future = HttpFuture;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/flotilla.v1.Search/Search" => {
-                    #[allow(non_camel_case_types)]
-                    struct SearchSvc<T: Search>(pub Arc<T>);
-                    impl<T: Search> tonic::server::UnaryService<super::SearchRequest>
-                    for SearchSvc<T> {
-                        type Response = super::SearchResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SearchRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Search>::search(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SearchSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Search/SearchBatch" => {
-                    #[allow(non_camel_case_types)]
-                    struct SearchBatchSvc<T: Search>(pub Arc<T>);
-                    impl<
-                        T: Search,
-                    > tonic::server::UnaryService<super::SearchBatchRequest>
-                    for SearchBatchSvc<T> {
-                        type Response = super::SearchBatchResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SearchBatchRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Search>::search_batch(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SearchBatchSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Search/Query" => {
-                    #[allow(non_camel_case_types)]
-                    struct QuerySvc<T: Search>(pub Arc<T>);
-                    impl<T: Search> tonic::server::UnaryService<super::QueryRequest>
-                    for QuerySvc<T> {
-                        type Response = super::SearchResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::QueryRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Search>::query(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = QuerySvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
+        fn call(&mut self, request: http::Request<B>) -> HttpFuture {
+            self.route(request.map(tonic::body::Body::new))
         }
     }
     impl<T> Clone for SearchServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "flotilla.v1.Search";
     impl<T> tonic::server::NamedService for SearchServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "flotilla.v1.Search";
     }
 }
 /// Identifies a write, so that the server applies it once even if the client sends it several times. The server remembers the
@@ -4806,1088 +3846,362 @@ impl WriteMode {
         }
     }
 }
-/// Generated client implementations.
+/// The client of `flotilla.v1.Records`.
 pub mod records_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
     use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Reads and writes records.
+    use tonic::transport::{Channel, Endpoint, Error};
+    use crate::grpc::{CallResult, Connection};
+    ///Reads and writes records.
     ///
-    /// Every method of every flotilla.v1 service can return:
+    ///Every method of every flotilla.v1 service can return:
     ///
-    /// * INVALID_ARGUMENT: the request is invalid; the message contains the field, the limit and the value.
-    /// * NOT_FOUND: the collection does not exist.
-    /// * UNAUTHENTICATED, PERMISSION_DENIED: the credentials are missing or invalid, or do not grant the call.
-    /// * RESOURCE_EXHAUSTED: a queue is full, memory or disk space is short, or a tenant limit is reached. Retry after the delay in
+    ///* INVALID_ARGUMENT: the request is invalid; the message contains the field, the limit and the value.
+    ///* NOT_FOUND: the collection does not exist.
+    ///* UNAUTHENTICATED, PERMISSION_DENIED: the credentials are missing or invalid, or do not grant the call.
+    ///* RESOURCE_EXHAUSTED: a queue is full, memory or disk space is short, or a tenant limit is reached. Retry after the delay in
     ///  the RetryInfo of the status details.
-    /// * UNAVAILABLE: a node cannot be reached, or a partition has no leader. Retry with backoff.
-    /// * DEADLINE_EXCEEDED: the timeout expired. A write may still be applied; a retry with the same RequestId is safe.
-    /// * DATA_LOSS: a partition has no undamaged replica that can answer.
-    /// * INTERNAL: a defect of the server.
+    ///* UNAVAILABLE: a node cannot be reached, or a partition has no leader. Retry with backoff.
+    ///* DEADLINE_EXCEEDED: the timeout expired. A write may still be applied; a retry with the same RequestId is safe.
+    ///* DATA_LOSS: a partition has no undamaged replica that can answer.
+    ///* INTERNAL: a defect of the server.
     ///
-    /// Writes can also return ABORTED: the collection was deleted and created again during the write, or the server no longer
-    /// remembers the RequestId of a retry.
+    ///Writes can also return ABORTED: the collection was deleted and created again during the write, or the server no longer
+    ///remembers the RequestId of a retry.
     #[derive(Debug, Clone)]
-    pub struct RecordsClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl RecordsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    pub struct RecordsClient<T>(Connection<T>);
+    impl RecordsClient<Channel> {
+        /// Connects to a server.
+        pub async fn connect(
+            url: impl TryInto<Endpoint, Error: Into<StdError>>,
+        ) -> Result<Self, Error> {
+            Ok(Self::new(Endpoint::new(url)?.connect().await?))
         }
     }
     impl<T> RecordsClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+        T::ResponseBody: Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError>,
     {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+        pub fn new(channel: T) -> Self {
+            Self(Connection(tonic::client::Grpc::new(channel)))
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> RecordsClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            RecordsClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(Connection(self.0.0.max_decoding_message_size(limit)))
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request, in bytes. Default: no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
+        pub fn max_encoding_message_size(self, limit: usize) -> Self {
+            Self(Connection(self.0.0.max_encoding_message_size(limit)))
         }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Inserts or replaces up to 1,000 records. If one record is invalid, the server writes none of them.
+        ///Inserts or replaces up to 1,000 records. If one record is invalid, the server writes none of them.
         pub async fn upsert(
             &mut self,
             request: impl tonic::IntoRequest<super::UpsertRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpsertResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Records/Upsert",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Records", "Upsert"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::UpsertResponse> {
+            self.0.unary("/flotilla.v1.Records/Upsert", request.into_request()).await
         }
-        /// Applies a stream of upserts in order. Stops at the first one that fails; the error message contains the number of batches
-        /// and records written before. An alias stands for the collection that it had at the first message.
+        ///Applies a stream of upserts in order. Stops at the first one that fails; the error message contains the number of batches
+        ///and records written before. An alias stands for the collection that it had at the first message.
         pub async fn upsert_stream(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::UpsertRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::UpsertStreamResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::UpsertStreamResponse> {
+            self.0
+                .client_streaming(
+                    "/flotilla.v1.Records/UpsertStream",
+                    request.into_streaming_request(),
+                )
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Records/UpsertStream",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Records", "UpsertStream"));
-            self.inner.client_streaming(req, path, codec).await
         }
-        /// Returns the records with the given keys. Omits keys that do not exist.
+        ///Returns the records with the given keys. Omits keys that do not exist.
         pub async fn get(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/flotilla.v1.Records/Get");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Records", "Get"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::GetResponse> {
+            self.0.unary("/flotilla.v1.Records/Get", request.into_request()).await
         }
-        /// Deletes records by key or by filter.
+        ///Deletes records by key or by filter.
         pub async fn delete(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Records/Delete",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Records", "Delete"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::DeleteResponse> {
+            self.0.unary("/flotilla.v1.Records/Delete", request.into_request()).await
         }
-        /// Changes payload fields and vectors of existing records, by key or by filter. If one patch is invalid, the server applies
-        /// none of them.
+        ///Changes payload fields and vectors of existing records, by key or by filter. If one patch is invalid, the server applies
+        ///none of them.
         pub async fn patch(
             &mut self,
             request: impl tonic::IntoRequest<super::PatchRequest>,
-        ) -> std::result::Result<tonic::Response<super::PatchResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Records/Patch",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Records", "Patch"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::PatchResponse> {
+            self.0.unary("/flotilla.v1.Records/Patch", request.into_request()).await
         }
-        /// Atomically replaces all records that match a filter by the records of the stream, across all partitions. Readers see either
-        /// the old or the new set. If the stream or the call fails, the old set remains. Records that other calls write while the
-        /// stream is open are kept and counted. A record that another call deletes meanwhile reappears if the new set contains it.
-        /// The partitions stage the set on disk, so it can have any size. Returns DEADLINE_EXCEEDED if the client sends nothing for
-        /// 300 s, and ABORTED if the fields or partitions of the collection change, or if another call with the same request id begins.
+        ///Atomically replaces all records that match a filter by the records of the stream, across all partitions. Readers see either
+        ///the old or the new set. If the stream or the call fails, the old set remains. Records that other calls write while the
+        ///stream is open are kept and counted. A record that another call deletes meanwhile reappears if the new set contains it.
+        ///The partitions stage the set on disk, so it can have any size. Returns DEADLINE_EXCEEDED if the client sends nothing for
+        ///300 s, and ABORTED if the fields or partitions of the collection change, or if another call with the same request id begins.
         pub async fn replace(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ReplaceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReplaceResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<super::ReplaceResponse> {
+            self.0
+                .client_streaming(
+                    "/flotilla.v1.Records/Replace",
+                    request.into_streaming_request(),
+                )
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Records/Replace",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Records", "Replace"));
-            self.inner.client_streaming(req, path, codec).await
         }
-        /// Returns one page of records, sorted by key or by a field. Returns INVALID_ARGUMENT if the token `next` belongs to another
-        /// collection, filter, order or key prefix.
+        ///Returns one page of records, sorted by key or by a field. Returns INVALID_ARGUMENT if the token `next` belongs to another
+        ///collection, filter, order or key prefix.
         pub async fn scan(
             &mut self,
             request: impl tonic::IntoRequest<super::ScanRequest>,
-        ) -> std::result::Result<tonic::Response<super::ScanResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/flotilla.v1.Records/Scan");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Records", "Scan"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::ScanResponse> {
+            self.0.unary("/flotilla.v1.Records/Scan", request.into_request()).await
         }
-        /// Returns all pages of a scan as a stream.
+        ///Returns all pages of a scan as a stream.
         pub async fn scan_stream(
             &mut self,
             request: impl tonic::IntoRequest<super::ScanRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::ScanResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<tonic::Streaming<super::ScanResponse>> {
+            self.0
+                .server_streaming(
+                    "/flotilla.v1.Records/ScanStream",
+                    request.into_request(),
+                )
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Records/ScanStream",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Records", "ScanStream"));
-            self.inner.server_streaming(req, path, codec).await
         }
-        /// Counts the records that match a filter.
+        ///Counts the records that match a filter.
         pub async fn count(
             &mut self,
             request: impl tonic::IntoRequest<super::CountRequest>,
-        ) -> std::result::Result<tonic::Response<super::CountResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Records/Count",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Records", "Count"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::CountResponse> {
+            self.0.unary("/flotilla.v1.Records/Count", request.into_request()).await
         }
-        /// Computes metrics and groups over the records that match a filter.
+        ///Computes metrics and groups over the records that match a filter.
         pub async fn aggregate(
             &mut self,
             request: impl tonic::IntoRequest<super::AggregateRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AggregateResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Records/Aggregate",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Records", "Aggregate"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::AggregateResponse> {
+            self.0.unary("/flotilla.v1.Records/Aggregate", request.into_request()).await
         }
-        /// Runs many reads over one stream, which costs less than a call for each. The server runs up to 16 reads of a stream at a time
-        /// and returns the responses in the order of the requests. It ends the stream after 60 s, or when it shuts down: send the reads
-        /// without a response again on a new stream.
+        ///Runs many reads over one stream, which costs less than a call for each. The server runs up to 16 reads of a stream at a time
+        ///and returns the responses in the order of the requests. It ends the stream after 60 s, or when it shuts down: send the reads
+        ///without a response again on a new stream.
         pub async fn pipeline(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::PipelineRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::PipelineResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<tonic::Streaming<super::PipelineResponse>> {
+            self.0
+                .streaming(
+                    "/flotilla.v1.Records/Pipeline",
+                    request.into_streaming_request(),
+                )
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Records/Pipeline",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Records", "Pipeline"));
-            self.inner.streaming(req, path, codec).await
         }
     }
 }
-/// Generated server implementations.
+/// The server of `flotilla.v1.Records`.
 pub mod records_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
     use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with RecordsServer.
+    use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
+    ///Reads and writes records.
+    ///
+    ///Every method of every flotilla.v1 service can return:
+    ///
+    ///* INVALID_ARGUMENT: the request is invalid; the message contains the field, the limit and the value.
+    ///* NOT_FOUND: the collection does not exist.
+    ///* UNAUTHENTICATED, PERMISSION_DENIED: the credentials are missing or invalid, or do not grant the call.
+    ///* RESOURCE_EXHAUSTED: a queue is full, memory or disk space is short, or a tenant limit is reached. Retry after the delay in
+    ///  the RetryInfo of the status details.
+    ///* UNAVAILABLE: a node cannot be reached, or a partition has no leader. Retry with backoff.
+    ///* DEADLINE_EXCEEDED: the timeout expired. A write may still be applied; a retry with the same RequestId is safe.
+    ///* DATA_LOSS: a partition has no undamaged replica that can answer.
+    ///* INTERNAL: a defect of the server.
+    ///
+    ///Writes can also return ABORTED: the collection was deleted and created again during the write, or the server no longer
+    ///remembers the RequestId of a retry.
     #[async_trait]
-    pub trait Records: std::marker::Send + std::marker::Sync + 'static {
-        /// Inserts or replaces up to 1,000 records. If one record is invalid, the server writes none of them.
+    pub trait Records: Send + Sync + 'static {
+        ///Inserts or replaces up to 1,000 records. If one record is invalid, the server writes none of them.
         async fn upsert(
             &self,
             request: tonic::Request<super::UpsertRequest>,
-        ) -> std::result::Result<tonic::Response<super::UpsertResponse>, tonic::Status>;
-        /// Applies a stream of upserts in order. Stops at the first one that fails; the error message contains the number of batches
-        /// and records written before. An alias stands for the collection that it had at the first message.
+        ) -> CallResult<super::UpsertResponse>;
+        ///Applies a stream of upserts in order. Stops at the first one that fails; the error message contains the number of batches
+        ///and records written before. An alias stands for the collection that it had at the first message.
         async fn upsert_stream(
             &self,
             request: tonic::Request<tonic::Streaming<super::UpsertRequest>>,
-        ) -> std::result::Result<
-            tonic::Response<super::UpsertStreamResponse>,
-            tonic::Status,
-        >;
-        /// Returns the records with the given keys. Omits keys that do not exist.
+        ) -> CallResult<super::UpsertStreamResponse>;
+        ///Returns the records with the given keys. Omits keys that do not exist.
         async fn get(
             &self,
             request: tonic::Request<super::GetRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetResponse>, tonic::Status>;
-        /// Deletes records by key or by filter.
+        ) -> CallResult<super::GetResponse>;
+        ///Deletes records by key or by filter.
         async fn delete(
             &self,
             request: tonic::Request<super::DeleteRequest>,
-        ) -> std::result::Result<tonic::Response<super::DeleteResponse>, tonic::Status>;
-        /// Changes payload fields and vectors of existing records, by key or by filter. If one patch is invalid, the server applies
-        /// none of them.
+        ) -> CallResult<super::DeleteResponse>;
+        ///Changes payload fields and vectors of existing records, by key or by filter. If one patch is invalid, the server applies
+        ///none of them.
         async fn patch(
             &self,
             request: tonic::Request<super::PatchRequest>,
-        ) -> std::result::Result<tonic::Response<super::PatchResponse>, tonic::Status>;
-        /// Atomically replaces all records that match a filter by the records of the stream, across all partitions. Readers see either
-        /// the old or the new set. If the stream or the call fails, the old set remains. Records that other calls write while the
-        /// stream is open are kept and counted. A record that another call deletes meanwhile reappears if the new set contains it.
-        /// The partitions stage the set on disk, so it can have any size. Returns DEADLINE_EXCEEDED if the client sends nothing for
-        /// 300 s, and ABORTED if the fields or partitions of the collection change, or if another call with the same request id begins.
+        ) -> CallResult<super::PatchResponse>;
+        ///Atomically replaces all records that match a filter by the records of the stream, across all partitions. Readers see either
+        ///the old or the new set. If the stream or the call fails, the old set remains. Records that other calls write while the
+        ///stream is open are kept and counted. A record that another call deletes meanwhile reappears if the new set contains it.
+        ///The partitions stage the set on disk, so it can have any size. Returns DEADLINE_EXCEEDED if the client sends nothing for
+        ///300 s, and ABORTED if the fields or partitions of the collection change, or if another call with the same request id begins.
         async fn replace(
             &self,
             request: tonic::Request<tonic::Streaming<super::ReplaceRequest>>,
-        ) -> std::result::Result<tonic::Response<super::ReplaceResponse>, tonic::Status>;
-        /// Returns one page of records, sorted by key or by a field. Returns INVALID_ARGUMENT if the token `next` belongs to another
-        /// collection, filter, order or key prefix.
+        ) -> CallResult<super::ReplaceResponse>;
+        ///Returns one page of records, sorted by key or by a field. Returns INVALID_ARGUMENT if the token `next` belongs to another
+        ///collection, filter, order or key prefix.
         async fn scan(
             &self,
             request: tonic::Request<super::ScanRequest>,
-        ) -> std::result::Result<tonic::Response<super::ScanResponse>, tonic::Status>;
-        /// Server streaming response type for the ScanStream method.
-        type ScanStreamStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::ScanResponse, tonic::Status>,
+        ) -> CallResult<super::ScanResponse>;
+        type ScanStreamStream: tokio_stream::Stream<
+                Item = Result<super::ScanResponse, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
-        /// Returns all pages of a scan as a stream.
+        ///Returns all pages of a scan as a stream.
         async fn scan_stream(
             &self,
             request: tonic::Request<super::ScanRequest>,
-        ) -> std::result::Result<tonic::Response<Self::ScanStreamStream>, tonic::Status>;
-        /// Counts the records that match a filter.
+        ) -> CallResult<Self::ScanStreamStream>;
+        ///Counts the records that match a filter.
         async fn count(
             &self,
             request: tonic::Request<super::CountRequest>,
-        ) -> std::result::Result<tonic::Response<super::CountResponse>, tonic::Status>;
-        /// Computes metrics and groups over the records that match a filter.
+        ) -> CallResult<super::CountResponse>;
+        ///Computes metrics and groups over the records that match a filter.
         async fn aggregate(
             &self,
             request: tonic::Request<super::AggregateRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AggregateResponse>,
-            tonic::Status,
-        >;
-        /// Server streaming response type for the Pipeline method.
-        type PipelineStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::PipelineResponse, tonic::Status>,
+        ) -> CallResult<super::AggregateResponse>;
+        type PipelineStream: tokio_stream::Stream<
+                Item = Result<super::PipelineResponse, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
-        /// Runs many reads over one stream, which costs less than a call for each. The server runs up to 16 reads of a stream at a time
-        /// and returns the responses in the order of the requests. It ends the stream after 60 s, or when it shuts down: send the reads
-        /// without a response again on a new stream.
+        ///Runs many reads over one stream, which costs less than a call for each. The server runs up to 16 reads of a stream at a time
+        ///and returns the responses in the order of the requests. It ends the stream after 60 s, or when it shuts down: send the reads
+        ///without a response again on a new stream.
         async fn pipeline(
             &self,
             request: tonic::Request<tonic::Streaming<super::PipelineRequest>>,
-        ) -> std::result::Result<tonic::Response<Self::PipelineStream>, tonic::Status>;
+        ) -> CallResult<Self::PipelineStream>;
     }
-    /// Reads and writes records.
-    ///
-    /// Every method of every flotilla.v1 service can return:
-    ///
-    /// * INVALID_ARGUMENT: the request is invalid; the message contains the field, the limit and the value.
-    /// * NOT_FOUND: the collection does not exist.
-    /// * UNAUTHENTICATED, PERMISSION_DENIED: the credentials are missing or invalid, or do not grant the call.
-    /// * RESOURCE_EXHAUSTED: a queue is full, memory or disk space is short, or a tenant limit is reached. Retry after the delay in
-    ///  the RetryInfo of the status details.
-    /// * UNAVAILABLE: a node cannot be reached, or a partition has no leader. Retry with backoff.
-    /// * DEADLINE_EXCEEDED: the timeout expired. A write may still be applied; a retry with the same RequestId is safe.
-    /// * DATA_LOSS: a partition has no undamaged replica that can answer.
-    /// * INTERNAL: a defect of the server.
-    ///
-    /// Writes can also return ABORTED: the collection was deleted and created again during the write, or the server no longer
-    /// remembers the RequestId of a retry.
     #[derive(Debug)]
     pub struct RecordsServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: MessageLimits,
     }
-    impl<T> RecordsServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+    impl<T: Records> RecordsServer<T> {
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: MessageLimits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
+        /// Limits the size of a request, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
+            self.limits.decoding = Some(limit);
             self
         }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
+        /// Limits the size of a response, in bytes. Default: no limit.
         #[must_use]
         pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
+            self.limits.encoding = Some(limit);
             self
         }
+        fn route(&self, request: http::Request<tonic::body::Body>) -> HttpFuture {
+            let service = self.service.clone();
+            let call = ServerCall {
+                request,
+                limits: self.limits,
+            };
+            match call.request.uri().path() {
+                "/flotilla.v1.Records/Upsert" => {
+                    call.unary(service, |service, request| service.upsert(request))
+                }
+                "/flotilla.v1.Records/UpsertStream" => {
+                    call.client_streaming(
+                        service,
+                        |service, request| service.upsert_stream(request),
+                    )
+                }
+                "/flotilla.v1.Records/Get" => {
+                    call.unary(service, |service, request| service.get(request))
+                }
+                "/flotilla.v1.Records/Delete" => {
+                    call.unary(service, |service, request| service.delete(request))
+                }
+                "/flotilla.v1.Records/Patch" => {
+                    call.unary(service, |service, request| service.patch(request))
+                }
+                "/flotilla.v1.Records/Replace" => {
+                    call.client_streaming(
+                        service,
+                        |service, request| service.replace(request),
+                    )
+                }
+                "/flotilla.v1.Records/Scan" => {
+                    call.unary(service, |service, request| service.scan(request))
+                }
+                "/flotilla.v1.Records/ScanStream" => {
+                    call.server_streaming(
+                        service,
+                        |service, request| service.scan_stream(request),
+                    )
+                }
+                "/flotilla.v1.Records/Count" => {
+                    call.unary(service, |service, request| service.count(request))
+                }
+                "/flotilla.v1.Records/Aggregate" => {
+                    call.unary(service, |service, request| service.aggregate(request))
+                }
+                "/flotilla.v1.Records/Pipeline" => {
+                    call.streaming(service, |service, request| service.pipeline(request))
+                }
+                _ => call.reject(),
+            }
+        }
     }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for RecordsServer<T>
+    impl<T: Records, B> Service<http::Request<B>> for RecordsServer<T>
     where
-        T: Records,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes, Error: Into<StdError>> + Send + 'static,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
+        type Future = HttpFuture;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/flotilla.v1.Records/Upsert" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpsertSvc<T: Records>(pub Arc<T>);
-                    impl<T: Records> tonic::server::UnaryService<super::UpsertRequest>
-                    for UpsertSvc<T> {
-                        type Response = super::UpsertResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpsertRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Records>::upsert(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpsertSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Records/UpsertStream" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpsertStreamSvc<T: Records>(pub Arc<T>);
-                    impl<
-                        T: Records,
-                    > tonic::server::ClientStreamingService<super::UpsertRequest>
-                    for UpsertStreamSvc<T> {
-                        type Response = super::UpsertStreamResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::UpsertRequest>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Records>::upsert_stream(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpsertStreamSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.client_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Records/Get" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetSvc<T: Records>(pub Arc<T>);
-                    impl<T: Records> tonic::server::UnaryService<super::GetRequest>
-                    for GetSvc<T> {
-                        type Response = super::GetResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Records>::get(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Records/Delete" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteSvc<T: Records>(pub Arc<T>);
-                    impl<T: Records> tonic::server::UnaryService<super::DeleteRequest>
-                    for DeleteSvc<T> {
-                        type Response = super::DeleteResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Records>::delete(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Records/Patch" => {
-                    #[allow(non_camel_case_types)]
-                    struct PatchSvc<T: Records>(pub Arc<T>);
-                    impl<T: Records> tonic::server::UnaryService<super::PatchRequest>
-                    for PatchSvc<T> {
-                        type Response = super::PatchResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PatchRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Records>::patch(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PatchSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Records/Replace" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReplaceSvc<T: Records>(pub Arc<T>);
-                    impl<
-                        T: Records,
-                    > tonic::server::ClientStreamingService<super::ReplaceRequest>
-                    for ReplaceSvc<T> {
-                        type Response = super::ReplaceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::ReplaceRequest>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Records>::replace(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReplaceSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.client_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Records/Scan" => {
-                    #[allow(non_camel_case_types)]
-                    struct ScanSvc<T: Records>(pub Arc<T>);
-                    impl<T: Records> tonic::server::UnaryService<super::ScanRequest>
-                    for ScanSvc<T> {
-                        type Response = super::ScanResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ScanRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Records>::scan(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ScanSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Records/ScanStream" => {
-                    #[allow(non_camel_case_types)]
-                    struct ScanStreamSvc<T: Records>(pub Arc<T>);
-                    impl<
-                        T: Records,
-                    > tonic::server::ServerStreamingService<super::ScanRequest>
-                    for ScanStreamSvc<T> {
-                        type Response = super::ScanResponse;
-                        type ResponseStream = T::ScanStreamStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ScanRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Records>::scan_stream(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ScanStreamSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Records/Count" => {
-                    #[allow(non_camel_case_types)]
-                    struct CountSvc<T: Records>(pub Arc<T>);
-                    impl<T: Records> tonic::server::UnaryService<super::CountRequest>
-                    for CountSvc<T> {
-                        type Response = super::CountResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CountRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Records>::count(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CountSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Records/Aggregate" => {
-                    #[allow(non_camel_case_types)]
-                    struct AggregateSvc<T: Records>(pub Arc<T>);
-                    impl<T: Records> tonic::server::UnaryService<super::AggregateRequest>
-                    for AggregateSvc<T> {
-                        type Response = super::AggregateResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AggregateRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Records>::aggregate(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AggregateSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Records/Pipeline" => {
-                    #[allow(non_camel_case_types)]
-                    struct PipelineSvc<T: Records>(pub Arc<T>);
-                    impl<
-                        T: Records,
-                    > tonic::server::StreamingService<super::PipelineRequest>
-                    for PipelineSvc<T> {
-                        type Response = super::PipelineResponse;
-                        type ResponseStream = T::PipelineStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::PipelineRequest>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Records>::pipeline(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PipelineSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
+        fn call(&mut self, request: http::Request<B>) -> HttpFuture {
+            self.route(request.map(tonic::body::Body::new))
         }
     }
     impl<T> Clone for RecordsServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "flotilla.v1.Records";
     impl<T> tonic::server::NamedService for RecordsServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "flotilla.v1.Records";
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7117,1328 +5431,363 @@ impl ReplicaState {
         }
     }
 }
-/// Generated client implementations.
+/// The client of `flotilla.v1.Cluster`.
 pub mod cluster_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
     use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Describes and manages the cluster. Returns the same errors as the service Records. Plan, Apply, Control, Scale and Operate
-    /// require the role admin on all collections.
+    use tonic::transport::{Channel, Endpoint, Error};
+    use crate::grpc::{CallResult, Connection};
+    ///Describes and manages the cluster. Returns the same errors as the service Records. Plan, Apply, Control, Scale and Operate
+    ///require the role admin on all collections.
     #[derive(Debug, Clone)]
-    pub struct ClusterClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl ClusterClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    pub struct ClusterClient<T>(Connection<T>);
+    impl ClusterClient<Channel> {
+        /// Connects to a server.
+        pub async fn connect(
+            url: impl TryInto<Endpoint, Error: Into<StdError>>,
+        ) -> Result<Self, Error> {
+            Ok(Self::new(Endpoint::new(url)?.connect().await?))
         }
     }
     impl<T> ClusterClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+        T::ResponseBody: Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError>,
     {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+        pub fn new(channel: T) -> Self {
+            Self(Connection(tonic::client::Grpc::new(channel)))
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> ClusterClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            ClusterClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(Connection(self.0.0.max_decoding_message_size(limit)))
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request, in bytes. Default: no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
+        pub fn max_encoding_message_size(self, limit: usize) -> Self {
+            Self(Connection(self.0.0.max_encoding_message_size(limit)))
         }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Returns the placement map. It contains only the collections that the caller may read.
+        ///Returns the placement map. It contains only the collections that the caller may read.
         pub async fn describe(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Cluster/Describe",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Cluster", "Describe"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::DescribeResponse> {
+            self.0.unary("/flotilla.v1.Cluster/Describe", request.into_request()).await
         }
-        /// Returns the current placement map, then each newer one. A slow client may miss epochs.
+        ///Returns the current placement map, then each newer one. A slow client may miss epochs.
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::PlacementMap>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<tonic::Streaming<super::PlacementMap>> {
+            self.0
+                .server_streaming("/flotilla.v1.Cluster/Watch", request.into_request())
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Cluster/Watch",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Cluster", "Watch"));
-            self.inner.server_streaming(req, path, codec).await
         }
-        /// Returns the moves that a goal requires. Changes nothing.
+        ///Returns the moves that a goal requires. Changes nothing.
         pub async fn plan(
             &mut self,
             request: impl tonic::IntoRequest<super::PlanRequest>,
-        ) -> std::result::Result<tonic::Response<super::PlanResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/flotilla.v1.Cluster/Plan");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Cluster", "Plan"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::PlanResponse> {
+            self.0.unary("/flotilla.v1.Cluster/Plan", request.into_request()).await
         }
-        /// Plans again and queues the moves. Returns ABORTED if the placement map has changed since the plan was made: plan again.
+        ///Plans again and queues the moves. Returns ABORTED if the placement map has changed since the plan was made: plan again.
         pub async fn apply(
             &mut self,
             request: impl tonic::IntoRequest<super::ApplyRequest>,
-        ) -> std::result::Result<tonic::Response<super::ApplyResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Cluster/Apply",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Cluster", "Apply"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::ApplyResponse> {
+            self.0.unary("/flotilla.v1.Cluster/Apply", request.into_request()).await
         }
-        /// Returns the queued, the running and the most recently finished moves.
+        ///Returns the queued, the running and the most recently finished moves.
         pub async fn moves(
             &mut self,
             request: impl tonic::IntoRequest<super::MovesRequest>,
-        ) -> std::result::Result<tonic::Response<super::MovesResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Cluster/Moves",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Cluster", "Moves"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::MovesResponse> {
+            self.0.unary("/flotilla.v1.Cluster/Moves", request.into_request()).await
         }
-        /// Pauses, resumes or aborts moves, or limits their copy rate. Returns NOT_FOUND if the move does not exist, and ABORTED if it
-        /// has already finished.
+        ///Pauses, resumes or aborts moves, or limits their copy rate. Returns NOT_FOUND if the move does not exist, and ABORTED if it
+        ///has already finished.
         pub async fn control(
             &mut self,
             request: impl tonic::IntoRequest<super::ControlRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ControlResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Cluster/Control",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Cluster", "Control"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::ControlResponse> {
+            self.0.unary("/flotilla.v1.Cluster/Control", request.into_request()).await
         }
-        /// Returns the current, the desired and the minimum number of shard nodes.
+        ///Returns the current, the desired and the minimum number of shard nodes.
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Cluster/Status",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Cluster", "Status"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::StatusResponse> {
+            self.0.unary("/flotilla.v1.Cluster/Status", request.into_request()).await
         }
-        /// Returns which nodes respond, their leaderships, and their replicas that are behind. Also works after the loss of a quorum.
+        ///Returns which nodes respond, their leaderships, and their replicas that are behind. Also works after the loss of a quorum.
         pub async fn nodes(
             &mut self,
             request: impl tonic::IntoRequest<super::NodesRequest>,
-        ) -> std::result::Result<tonic::Response<super::NodesResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Cluster/Nodes",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Cluster", "Nodes"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::NodesResponse> {
+            self.0.unary("/flotilla.v1.Cluster/Nodes", request.into_request()).await
         }
-        /// Returns problems with their remedies, nodes, moves, backups, traffic and slow queries. Needs no quorum.
-        /// The router caches the figures of replicas for 3 s per 1,000 replicas.
+        ///Returns problems with their remedies, nodes, moves, backups, traffic and slow queries. Needs no quorum.
+        ///The router caches the figures of replicas for 3 s per 1,000 replicas.
         pub async fn summary(
             &mut self,
             request: impl tonic::IntoRequest<super::SummaryRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SummaryResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Cluster/Summary",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Cluster", "Summary"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::SummaryResponse> {
+            self.0.unary("/flotilla.v1.Cluster/Summary", request.into_request()).await
         }
-        /// Returns the placement of one collection and the state of its replicas. Needs no quorum and wakes no partition.
+        ///Returns the placement of one collection and the state of its replicas. Needs no quorum and wakes no partition.
         pub async fn partitions(
             &mut self,
             request: impl tonic::IntoRequest<super::PartitionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PartitionsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Cluster/Partitions",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Cluster", "Partitions"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::PartitionsResponse> {
+            self.0.unary("/flotilla.v1.Cluster/Partitions", request.into_request()).await
         }
-        /// Reduces the number of shard nodes: drains the nodes with the highest ordinals until they are released or the request is
-        /// cancelled. Plans failed and aborted moves again. Returns INVALID_ARGUMENT if fewer nodes than replicas would remain.
+        ///Reduces the number of shard nodes: drains the nodes with the highest ordinals until they are released or the request is
+        ///cancelled. Plans failed and aborted moves again. Returns INVALID_ARGUMENT if fewer nodes than replicas would remain.
         pub async fn scale(
             &mut self,
             request: impl tonic::IntoRequest<super::ScaleRequest>,
-        ) -> std::result::Result<tonic::Response<super::ScaleResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Cluster/Scale",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Cluster", "Scale"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::ScaleResponse> {
+            self.0.unary("/flotilla.v1.Cluster/Scale", request.into_request()).await
         }
-        /// Like Status, for an operator that applies the desired number. Returns INVALID_ARGUMENT for contradictory limits.
+        ///Like Status, for an operator that applies the desired number. Returns INVALID_ARGUMENT for contradictory limits.
         pub async fn operate(
             &mut self,
             request: impl tonic::IntoRequest<super::OperateRequest>,
-        ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Cluster/Operate",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Cluster", "Operate"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::StatusResponse> {
+            self.0.unary("/flotilla.v1.Cluster/Operate", request.into_request()).await
         }
-        /// Compares the replicas of each partition at one log index. Returns one response for each collection.
+        ///Compares the replicas of each partition at one log index. Returns one response for each collection.
         pub async fn verify(
             &mut self,
             request: impl tonic::IntoRequest<super::VerifyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::VerifyResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> CallResult<tonic::Streaming<super::VerifyResponse>> {
+            self.0
+                .server_streaming("/flotilla.v1.Cluster/Verify", request.into_request())
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Cluster/Verify",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Cluster", "Verify"));
-            self.inner.server_streaming(req, path, codec).await
         }
-        /// Returns what tenants store and how many requests they make. A tenant gets only its own figures; operators get all.
+        ///Returns what tenants store and how many requests they make. A tenant gets only its own figures; operators get all.
         pub async fn usage(
             &mut self,
             request: impl tonic::IntoRequest<super::UsageRequest>,
-        ) -> std::result::Result<tonic::Response<super::UsageResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Cluster/Usage",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Cluster", "Usage"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::UsageResponse> {
+            self.0.unary("/flotilla.v1.Cluster/Usage", request.into_request()).await
         }
-        /// Returns the caller's name and rights. Each role may call it, and it needs no node.
+        ///Returns the caller's name and rights. Each role may call it, and it needs no node.
         pub async fn identify(
             &mut self,
             request: impl tonic::IntoRequest<super::IdentifyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::IdentifyResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Cluster/Identify",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Cluster", "Identify"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::IdentifyResponse> {
+            self.0.unary("/flotilla.v1.Cluster/Identify", request.into_request()).await
         }
     }
 }
-/// Generated server implementations.
+/// The server of `flotilla.v1.Cluster`.
 pub mod cluster_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
     use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with ClusterServer.
+    use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
+    ///Describes and manages the cluster. Returns the same errors as the service Records. Plan, Apply, Control, Scale and Operate
+    ///require the role admin on all collections.
     #[async_trait]
-    pub trait Cluster: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns the placement map. It contains only the collections that the caller may read.
+    pub trait Cluster: Send + Sync + 'static {
+        ///Returns the placement map. It contains only the collections that the caller may read.
         async fn describe(
             &self,
             request: tonic::Request<super::DescribeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeResponse>,
-            tonic::Status,
-        >;
-        /// Server streaming response type for the Watch method.
-        type WatchStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::PlacementMap, tonic::Status>,
+        ) -> CallResult<super::DescribeResponse>;
+        type WatchStream: tokio_stream::Stream<
+                Item = Result<super::PlacementMap, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
-        /// Returns the current placement map, then each newer one. A slow client may miss epochs.
+        ///Returns the current placement map, then each newer one. A slow client may miss epochs.
         async fn watch(
             &self,
             request: tonic::Request<super::WatchRequest>,
-        ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
-        /// Returns the moves that a goal requires. Changes nothing.
+        ) -> CallResult<Self::WatchStream>;
+        ///Returns the moves that a goal requires. Changes nothing.
         async fn plan(
             &self,
             request: tonic::Request<super::PlanRequest>,
-        ) -> std::result::Result<tonic::Response<super::PlanResponse>, tonic::Status>;
-        /// Plans again and queues the moves. Returns ABORTED if the placement map has changed since the plan was made: plan again.
+        ) -> CallResult<super::PlanResponse>;
+        ///Plans again and queues the moves. Returns ABORTED if the placement map has changed since the plan was made: plan again.
         async fn apply(
             &self,
             request: tonic::Request<super::ApplyRequest>,
-        ) -> std::result::Result<tonic::Response<super::ApplyResponse>, tonic::Status>;
-        /// Returns the queued, the running and the most recently finished moves.
+        ) -> CallResult<super::ApplyResponse>;
+        ///Returns the queued, the running and the most recently finished moves.
         async fn moves(
             &self,
             request: tonic::Request<super::MovesRequest>,
-        ) -> std::result::Result<tonic::Response<super::MovesResponse>, tonic::Status>;
-        /// Pauses, resumes or aborts moves, or limits their copy rate. Returns NOT_FOUND if the move does not exist, and ABORTED if it
-        /// has already finished.
+        ) -> CallResult<super::MovesResponse>;
+        ///Pauses, resumes or aborts moves, or limits their copy rate. Returns NOT_FOUND if the move does not exist, and ABORTED if it
+        ///has already finished.
         async fn control(
             &self,
             request: tonic::Request<super::ControlRequest>,
-        ) -> std::result::Result<tonic::Response<super::ControlResponse>, tonic::Status>;
-        /// Returns the current, the desired and the minimum number of shard nodes.
+        ) -> CallResult<super::ControlResponse>;
+        ///Returns the current, the desired and the minimum number of shard nodes.
         async fn status(
             &self,
             request: tonic::Request<super::StatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status>;
-        /// Returns which nodes respond, their leaderships, and their replicas that are behind. Also works after the loss of a quorum.
+        ) -> CallResult<super::StatusResponse>;
+        ///Returns which nodes respond, their leaderships, and their replicas that are behind. Also works after the loss of a quorum.
         async fn nodes(
             &self,
             request: tonic::Request<super::NodesRequest>,
-        ) -> std::result::Result<tonic::Response<super::NodesResponse>, tonic::Status>;
-        /// Returns problems with their remedies, nodes, moves, backups, traffic and slow queries. Needs no quorum.
-        /// The router caches the figures of replicas for 3 s per 1,000 replicas.
+        ) -> CallResult<super::NodesResponse>;
+        ///Returns problems with their remedies, nodes, moves, backups, traffic and slow queries. Needs no quorum.
+        ///The router caches the figures of replicas for 3 s per 1,000 replicas.
         async fn summary(
             &self,
             request: tonic::Request<super::SummaryRequest>,
-        ) -> std::result::Result<tonic::Response<super::SummaryResponse>, tonic::Status>;
-        /// Returns the placement of one collection and the state of its replicas. Needs no quorum and wakes no partition.
+        ) -> CallResult<super::SummaryResponse>;
+        ///Returns the placement of one collection and the state of its replicas. Needs no quorum and wakes no partition.
         async fn partitions(
             &self,
             request: tonic::Request<super::PartitionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PartitionsResponse>,
-            tonic::Status,
-        >;
-        /// Reduces the number of shard nodes: drains the nodes with the highest ordinals until they are released or the request is
-        /// cancelled. Plans failed and aborted moves again. Returns INVALID_ARGUMENT if fewer nodes than replicas would remain.
+        ) -> CallResult<super::PartitionsResponse>;
+        ///Reduces the number of shard nodes: drains the nodes with the highest ordinals until they are released or the request is
+        ///cancelled. Plans failed and aborted moves again. Returns INVALID_ARGUMENT if fewer nodes than replicas would remain.
         async fn scale(
             &self,
             request: tonic::Request<super::ScaleRequest>,
-        ) -> std::result::Result<tonic::Response<super::ScaleResponse>, tonic::Status>;
-        /// Like Status, for an operator that applies the desired number. Returns INVALID_ARGUMENT for contradictory limits.
+        ) -> CallResult<super::ScaleResponse>;
+        ///Like Status, for an operator that applies the desired number. Returns INVALID_ARGUMENT for contradictory limits.
         async fn operate(
             &self,
             request: tonic::Request<super::OperateRequest>,
-        ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status>;
-        /// Server streaming response type for the Verify method.
-        type VerifyStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::VerifyResponse, tonic::Status>,
+        ) -> CallResult<super::StatusResponse>;
+        type VerifyStream: tokio_stream::Stream<
+                Item = Result<super::VerifyResponse, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
-        /// Compares the replicas of each partition at one log index. Returns one response for each collection.
+        ///Compares the replicas of each partition at one log index. Returns one response for each collection.
         async fn verify(
             &self,
             request: tonic::Request<super::VerifyRequest>,
-        ) -> std::result::Result<tonic::Response<Self::VerifyStream>, tonic::Status>;
-        /// Returns what tenants store and how many requests they make. A tenant gets only its own figures; operators get all.
+        ) -> CallResult<Self::VerifyStream>;
+        ///Returns what tenants store and how many requests they make. A tenant gets only its own figures; operators get all.
         async fn usage(
             &self,
             request: tonic::Request<super::UsageRequest>,
-        ) -> std::result::Result<tonic::Response<super::UsageResponse>, tonic::Status>;
-        /// Returns the caller's name and rights. Each role may call it, and it needs no node.
+        ) -> CallResult<super::UsageResponse>;
+        ///Returns the caller's name and rights. Each role may call it, and it needs no node.
         async fn identify(
             &self,
             request: tonic::Request<super::IdentifyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::IdentifyResponse>,
-            tonic::Status,
-        >;
+        ) -> CallResult<super::IdentifyResponse>;
     }
-    /// Describes and manages the cluster. Returns the same errors as the service Records. Plan, Apply, Control, Scale and Operate
-    /// require the role admin on all collections.
     #[derive(Debug)]
     pub struct ClusterServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: MessageLimits,
     }
-    impl<T> ClusterServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+    impl<T: Cluster> ClusterServer<T> {
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: MessageLimits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
+        /// Limits the size of a request, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
+            self.limits.decoding = Some(limit);
             self
         }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
+        /// Limits the size of a response, in bytes. Default: no limit.
         #[must_use]
         pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
+            self.limits.encoding = Some(limit);
             self
         }
+        fn route(&self, request: http::Request<tonic::body::Body>) -> HttpFuture {
+            let service = self.service.clone();
+            let call = ServerCall {
+                request,
+                limits: self.limits,
+            };
+            match call.request.uri().path() {
+                "/flotilla.v1.Cluster/Describe" => {
+                    call.unary(service, |service, request| service.describe(request))
+                }
+                "/flotilla.v1.Cluster/Watch" => {
+                    call.server_streaming(
+                        service,
+                        |service, request| service.watch(request),
+                    )
+                }
+                "/flotilla.v1.Cluster/Plan" => {
+                    call.unary(service, |service, request| service.plan(request))
+                }
+                "/flotilla.v1.Cluster/Apply" => {
+                    call.unary(service, |service, request| service.apply(request))
+                }
+                "/flotilla.v1.Cluster/Moves" => {
+                    call.unary(service, |service, request| service.moves(request))
+                }
+                "/flotilla.v1.Cluster/Control" => {
+                    call.unary(service, |service, request| service.control(request))
+                }
+                "/flotilla.v1.Cluster/Status" => {
+                    call.unary(service, |service, request| service.status(request))
+                }
+                "/flotilla.v1.Cluster/Nodes" => {
+                    call.unary(service, |service, request| service.nodes(request))
+                }
+                "/flotilla.v1.Cluster/Summary" => {
+                    call.unary(service, |service, request| service.summary(request))
+                }
+                "/flotilla.v1.Cluster/Partitions" => {
+                    call.unary(service, |service, request| service.partitions(request))
+                }
+                "/flotilla.v1.Cluster/Scale" => {
+                    call.unary(service, |service, request| service.scale(request))
+                }
+                "/flotilla.v1.Cluster/Operate" => {
+                    call.unary(service, |service, request| service.operate(request))
+                }
+                "/flotilla.v1.Cluster/Verify" => {
+                    call.server_streaming(
+                        service,
+                        |service, request| service.verify(request),
+                    )
+                }
+                "/flotilla.v1.Cluster/Usage" => {
+                    call.unary(service, |service, request| service.usage(request))
+                }
+                "/flotilla.v1.Cluster/Identify" => {
+                    call.unary(service, |service, request| service.identify(request))
+                }
+                _ => call.reject(),
+            }
+        }
     }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for ClusterServer<T>
+    impl<T: Cluster, B> Service<http::Request<B>> for ClusterServer<T>
     where
-        T: Cluster,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes, Error: Into<StdError>> + Send + 'static,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
+        type Future = HttpFuture;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/flotilla.v1.Cluster/Describe" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribeSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::DescribeRequest>
-                    for DescribeSvc<T> {
-                        type Response = super::DescribeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DescribeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::describe(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribeSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Cluster/Watch" => {
-                    #[allow(non_camel_case_types)]
-                    struct WatchSvc<T: Cluster>(pub Arc<T>);
-                    impl<
-                        T: Cluster,
-                    > tonic::server::ServerStreamingService<super::WatchRequest>
-                    for WatchSvc<T> {
-                        type Response = super::PlacementMap;
-                        type ResponseStream = T::WatchStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::WatchRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::watch(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = WatchSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Cluster/Plan" => {
-                    #[allow(non_camel_case_types)]
-                    struct PlanSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::PlanRequest>
-                    for PlanSvc<T> {
-                        type Response = super::PlanResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PlanRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::plan(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PlanSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Cluster/Apply" => {
-                    #[allow(non_camel_case_types)]
-                    struct ApplySvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::ApplyRequest>
-                    for ApplySvc<T> {
-                        type Response = super::ApplyResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ApplyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::apply(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ApplySvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Cluster/Moves" => {
-                    #[allow(non_camel_case_types)]
-                    struct MovesSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::MovesRequest>
-                    for MovesSvc<T> {
-                        type Response = super::MovesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::MovesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::moves(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = MovesSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Cluster/Control" => {
-                    #[allow(non_camel_case_types)]
-                    struct ControlSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::ControlRequest>
-                    for ControlSvc<T> {
-                        type Response = super::ControlResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ControlRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::control(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ControlSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Cluster/Status" => {
-                    #[allow(non_camel_case_types)]
-                    struct StatusSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::StatusRequest>
-                    for StatusSvc<T> {
-                        type Response = super::StatusResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::StatusRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::status(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StatusSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Cluster/Nodes" => {
-                    #[allow(non_camel_case_types)]
-                    struct NodesSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::NodesRequest>
-                    for NodesSvc<T> {
-                        type Response = super::NodesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::NodesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::nodes(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = NodesSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Cluster/Summary" => {
-                    #[allow(non_camel_case_types)]
-                    struct SummarySvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::SummaryRequest>
-                    for SummarySvc<T> {
-                        type Response = super::SummaryResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SummaryRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::summary(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SummarySvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Cluster/Partitions" => {
-                    #[allow(non_camel_case_types)]
-                    struct PartitionsSvc<T: Cluster>(pub Arc<T>);
-                    impl<
-                        T: Cluster,
-                    > tonic::server::UnaryService<super::PartitionsRequest>
-                    for PartitionsSvc<T> {
-                        type Response = super::PartitionsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PartitionsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::partitions(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PartitionsSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Cluster/Scale" => {
-                    #[allow(non_camel_case_types)]
-                    struct ScaleSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::ScaleRequest>
-                    for ScaleSvc<T> {
-                        type Response = super::ScaleResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ScaleRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::scale(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ScaleSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Cluster/Operate" => {
-                    #[allow(non_camel_case_types)]
-                    struct OperateSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::OperateRequest>
-                    for OperateSvc<T> {
-                        type Response = super::StatusResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::OperateRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::operate(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = OperateSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Cluster/Verify" => {
-                    #[allow(non_camel_case_types)]
-                    struct VerifySvc<T: Cluster>(pub Arc<T>);
-                    impl<
-                        T: Cluster,
-                    > tonic::server::ServerStreamingService<super::VerifyRequest>
-                    for VerifySvc<T> {
-                        type Response = super::VerifyResponse;
-                        type ResponseStream = T::VerifyStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::VerifyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::verify(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = VerifySvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Cluster/Usage" => {
-                    #[allow(non_camel_case_types)]
-                    struct UsageSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::UsageRequest>
-                    for UsageSvc<T> {
-                        type Response = super::UsageResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UsageRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::usage(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UsageSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Cluster/Identify" => {
-                    #[allow(non_camel_case_types)]
-                    struct IdentifySvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::IdentifyRequest>
-                    for IdentifySvc<T> {
-                        type Response = super::IdentifyResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::IdentifyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Cluster>::identify(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = IdentifySvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
+        fn call(&mut self, request: http::Request<B>) -> HttpFuture {
+            self.route(request.map(tonic::body::Body::new))
         }
     }
     impl<T> Clone for ClusterServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "flotilla.v1.Cluster";
     impl<T> tonic::server::NamedService for ClusterServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "flotilla.v1.Cluster";
     }
 }
 /// A vector that a collection has or had. Stored rows refer to it by its position.
@@ -9047,980 +6396,273 @@ pub struct BackupJobsResponse {
     #[prost(uint64, repeated, tag = "2")]
     pub silent_nodes: ::prost::alloc::vec::Vec<u64>,
 }
-/// Generated client implementations.
+/// The client of `flotilla.v1.Backups`.
 pub mod backups_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
     use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// All methods require the role `backup` or `admin` on all collections.
+    use tonic::transport::{Channel, Endpoint, Error};
+    use crate::grpc::{CallResult, Connection};
+    ///All methods require the role `backup` or `admin` on all collections.
     #[derive(Debug, Clone)]
-    pub struct BackupsClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl BackupsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
+    pub struct BackupsClient<T>(Connection<T>);
+    impl BackupsClient<Channel> {
+        /// Connects to a server.
+        pub async fn connect(
+            url: impl TryInto<Endpoint, Error: Into<StdError>>,
+        ) -> Result<Self, Error> {
+            Ok(Self::new(Endpoint::new(url)?.connect().await?))
         }
     }
     impl<T> BackupsClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+        T::ResponseBody: Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError>,
     {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+        pub fn new(channel: T) -> Self {
+            Self(Connection(tonic::client::Grpc::new(channel)))
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> BackupsClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            BackupsClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response, in bytes. Default: 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, limit: usize) -> Self {
+            Self(Connection(self.0.0.max_decoding_message_size(limit)))
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request, in bytes. Default: no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
+        pub fn max_encoding_message_size(self, limit: usize) -> Self {
+            Self(Connection(self.0.0.max_encoding_message_size(limit)))
         }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Returns the configured repository and its backups. Each call reads the repository.
+        ///Returns the configured repository and its backups. Each call reads the repository.
         pub async fn list(
             &mut self,
             request: impl tonic::IntoRequest<super::ListBackupsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListBackupsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/flotilla.v1.Backups/List");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Backups", "List"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::ListBackupsResponse> {
+            self.0.unary("/flotilla.v1.Backups/List", request.into_request()).await
         }
-        /// Plans or starts a backup into the configured repository. The job continues without the caller. Errors:
-        /// INVALID_ARGUMENT without a usable repository, NOT_FOUND for an unknown collection, ALREADY_EXISTS while
-        /// another job runs.
+        ///Plans or starts a backup into the configured repository. The job continues without the caller. Errors:
+        ///INVALID_ARGUMENT without a usable repository, NOT_FOUND for an unknown collection, ALREADY_EXISTS while
+        ///another job runs.
         pub async fn create(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateBackupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::StartBackupJobResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Backups/Create",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Backups", "Create"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::StartBackupJobResponse> {
+            self.0.unary("/flotilla.v1.Backups/Create", request.into_request()).await
         }
-        /// Plans or starts a restore from the configured repository. Never changes an existing collection. Errors:
-        /// as for Create, and INVALID_ARGUMENT if a name is in use or the backup lacks a collection.
+        ///Plans or starts a restore from the configured repository. Never changes an existing collection. Errors:
+        ///as for Create, and INVALID_ARGUMENT if a name is in use or the backup lacks a collection.
         pub async fn restore(
             &mut self,
             request: impl tonic::IntoRequest<super::RestoreBackupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::StartBackupJobResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Backups/Restore",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Backups", "Restore"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::StartBackupJobResponse> {
+            self.0.unary("/flotilla.v1.Backups/Restore", request.into_request()).await
         }
-        /// Returns the running and the recent jobs of all nodes.
+        ///Returns the running and the recent jobs of all nodes.
         pub async fn jobs(
             &mut self,
             request: impl tonic::IntoRequest<super::BackupJobsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BackupJobsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/flotilla.v1.Backups/Jobs");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Backups", "Jobs"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::BackupJobsResponse> {
+            self.0.unary("/flotilla.v1.Backups/Jobs", request.into_request()).await
         }
-        /// Takes a consistent cut over all partitions of the collections. Writes wait for a moment if they prevent it. Errors: NOT_FOUND
-        /// for an unknown collection, UNAVAILABLE if a partition has no leader and the cut cannot omit its collection.
+        ///Takes a consistent cut over all partitions of the collections. Writes wait for a moment if they prevent it. Errors: NOT_FOUND
+        ///for an unknown collection, UNAVAILABLE if a partition has no leader and the cut cannot omit its collection.
         pub async fn cut(
             &mut self,
             request: impl tonic::IntoRequest<super::CutRequest>,
-        ) -> std::result::Result<tonic::Response<super::ConsistentCut>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/flotilla.v1.Backups/Cut");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Backups", "Cut"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::ConsistentCut> {
+            self.0.unary("/flotilla.v1.Backups/Cut", request.into_request()).await
         }
-        /// Renews or releases a cut on a node.
+        ///Renews or releases a cut on a node.
         pub async fn keep(
             &mut self,
             request: impl tonic::IntoRequest<super::KeepCutRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::KeepCutResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/flotilla.v1.Backups/Keep");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Backups", "Keep"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::KeepCutResponse> {
+            self.0.unary("/flotilla.v1.Backups/Keep", request.into_request()).await
         }
-        /// Lists the blobs of a partition. Errors: ABORTED if the node does not have the cut any more, INVALID_ARGUMENT if the log of the
-        /// partition does not contain `base_state`.
+        ///Lists the blobs of a partition. Errors: ABORTED if the node does not have the cut any more, INVALID_ARGUMENT if the log of the
+        ///partition does not contain `base_state`.
         pub async fn describe(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeCutRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PartitionContent>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Backups/Describe",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Backups", "Describe"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::PartitionContent> {
+            self.0.unary("/flotilla.v1.Backups/Describe", request.into_request()).await
         }
-        /// Returns a part of a blob. Errors: as for Describe.
+        ///Returns a part of a blob. Errors: as for Describe.
         pub async fn read(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadCutRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReadCutResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/flotilla.v1.Backups/Read");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Backups", "Read"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::ReadCutResponse> {
+            self.0.unary("/flotilla.v1.Backups/Read", request.into_request()).await
         }
-        /// Applies a step of a restore on a node. The node deletes the data 24 hours after the last step. Errors: ABORTED if the node has
-        /// restarted since the step `begin`, RESOURCE_EXHAUSTED if its disk is full.
+        ///Applies a step of a restore on a node. The node deletes the data 24 hours after the last step. Errors: ABORTED if the node has
+        ///restarted since the step `begin`, RESOURCE_EXHAUSTED if its disk is full.
         pub async fn stage(
             &mut self,
             request: impl tonic::IntoRequest<super::StageRequest>,
-        ) -> std::result::Result<tonic::Response<super::StageResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Backups/Stage",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Backups", "Stage"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::StageResponse> {
+            self.0.unary("/flotilla.v1.Backups/Stage", request.into_request()).await
         }
-        /// Creates the collection from finished partitions, each with one replica. The cluster then adds the other replicas. Errors:
-        /// ALREADY_EXISTS if another collection has the name.
+        ///Creates the collection from finished partitions, each with one replica. The cluster then adds the other replicas. Errors:
+        ///ALREADY_EXISTS if another collection has the name.
         pub async fn commit(
             &mut self,
             request: impl tonic::IntoRequest<super::CommitRestoreRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CommitRestoreResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::SizedCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/flotilla.v1.Backups/Commit",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("flotilla.v1.Backups", "Commit"));
-            self.inner.unary(req, path, codec).await
+        ) -> CallResult<super::CommitRestoreResponse> {
+            self.0.unary("/flotilla.v1.Backups/Commit", request.into_request()).await
         }
     }
 }
-/// Generated server implementations.
+/// The server of `flotilla.v1.Backups`.
 pub mod backups_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
     use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with BackupsServer.
+    use crate::grpc::{CallResult, HttpFuture, MessageLimits, ServerCall};
+    ///All methods require the role `backup` or `admin` on all collections.
     #[async_trait]
-    pub trait Backups: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns the configured repository and its backups. Each call reads the repository.
+    pub trait Backups: Send + Sync + 'static {
+        ///Returns the configured repository and its backups. Each call reads the repository.
         async fn list(
             &self,
             request: tonic::Request<super::ListBackupsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListBackupsResponse>,
-            tonic::Status,
-        >;
-        /// Plans or starts a backup into the configured repository. The job continues without the caller. Errors:
-        /// INVALID_ARGUMENT without a usable repository, NOT_FOUND for an unknown collection, ALREADY_EXISTS while
-        /// another job runs.
+        ) -> CallResult<super::ListBackupsResponse>;
+        ///Plans or starts a backup into the configured repository. The job continues without the caller. Errors:
+        ///INVALID_ARGUMENT without a usable repository, NOT_FOUND for an unknown collection, ALREADY_EXISTS while
+        ///another job runs.
         async fn create(
             &self,
             request: tonic::Request<super::CreateBackupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::StartBackupJobResponse>,
-            tonic::Status,
-        >;
-        /// Plans or starts a restore from the configured repository. Never changes an existing collection. Errors:
-        /// as for Create, and INVALID_ARGUMENT if a name is in use or the backup lacks a collection.
+        ) -> CallResult<super::StartBackupJobResponse>;
+        ///Plans or starts a restore from the configured repository. Never changes an existing collection. Errors:
+        ///as for Create, and INVALID_ARGUMENT if a name is in use or the backup lacks a collection.
         async fn restore(
             &self,
             request: tonic::Request<super::RestoreBackupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::StartBackupJobResponse>,
-            tonic::Status,
-        >;
-        /// Returns the running and the recent jobs of all nodes.
+        ) -> CallResult<super::StartBackupJobResponse>;
+        ///Returns the running and the recent jobs of all nodes.
         async fn jobs(
             &self,
             request: tonic::Request<super::BackupJobsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BackupJobsResponse>,
-            tonic::Status,
-        >;
-        /// Takes a consistent cut over all partitions of the collections. Writes wait for a moment if they prevent it. Errors: NOT_FOUND
-        /// for an unknown collection, UNAVAILABLE if a partition has no leader and the cut cannot omit its collection.
+        ) -> CallResult<super::BackupJobsResponse>;
+        ///Takes a consistent cut over all partitions of the collections. Writes wait for a moment if they prevent it. Errors: NOT_FOUND
+        ///for an unknown collection, UNAVAILABLE if a partition has no leader and the cut cannot omit its collection.
         async fn cut(
             &self,
             request: tonic::Request<super::CutRequest>,
-        ) -> std::result::Result<tonic::Response<super::ConsistentCut>, tonic::Status>;
-        /// Renews or releases a cut on a node.
+        ) -> CallResult<super::ConsistentCut>;
+        ///Renews or releases a cut on a node.
         async fn keep(
             &self,
             request: tonic::Request<super::KeepCutRequest>,
-        ) -> std::result::Result<tonic::Response<super::KeepCutResponse>, tonic::Status>;
-        /// Lists the blobs of a partition. Errors: ABORTED if the node does not have the cut any more, INVALID_ARGUMENT if the log of the
-        /// partition does not contain `base_state`.
+        ) -> CallResult<super::KeepCutResponse>;
+        ///Lists the blobs of a partition. Errors: ABORTED if the node does not have the cut any more, INVALID_ARGUMENT if the log of the
+        ///partition does not contain `base_state`.
         async fn describe(
             &self,
             request: tonic::Request<super::DescribeCutRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PartitionContent>,
-            tonic::Status,
-        >;
-        /// Returns a part of a blob. Errors: as for Describe.
+        ) -> CallResult<super::PartitionContent>;
+        ///Returns a part of a blob. Errors: as for Describe.
         async fn read(
             &self,
             request: tonic::Request<super::ReadCutRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReadCutResponse>, tonic::Status>;
-        /// Applies a step of a restore on a node. The node deletes the data 24 hours after the last step. Errors: ABORTED if the node has
-        /// restarted since the step `begin`, RESOURCE_EXHAUSTED if its disk is full.
+        ) -> CallResult<super::ReadCutResponse>;
+        ///Applies a step of a restore on a node. The node deletes the data 24 hours after the last step. Errors: ABORTED if the node has
+        ///restarted since the step `begin`, RESOURCE_EXHAUSTED if its disk is full.
         async fn stage(
             &self,
             request: tonic::Request<super::StageRequest>,
-        ) -> std::result::Result<tonic::Response<super::StageResponse>, tonic::Status>;
-        /// Creates the collection from finished partitions, each with one replica. The cluster then adds the other replicas. Errors:
-        /// ALREADY_EXISTS if another collection has the name.
+        ) -> CallResult<super::StageResponse>;
+        ///Creates the collection from finished partitions, each with one replica. The cluster then adds the other replicas. Errors:
+        ///ALREADY_EXISTS if another collection has the name.
         async fn commit(
             &self,
             request: tonic::Request<super::CommitRestoreRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CommitRestoreResponse>,
-            tonic::Status,
-        >;
+        ) -> CallResult<super::CommitRestoreResponse>;
     }
-    /// All methods require the role `backup` or `admin` on all collections.
     #[derive(Debug)]
     pub struct BackupsServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: MessageLimits,
     }
-    impl<T> BackupsServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+    impl<T: Backups> BackupsServer<T> {
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: MessageLimits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
+        /// Limits the size of a request, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
+            self.limits.decoding = Some(limit);
             self
         }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
+        /// Limits the size of a response, in bytes. Default: no limit.
         #[must_use]
         pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
+            self.limits.encoding = Some(limit);
             self
         }
+        fn route(&self, request: http::Request<tonic::body::Body>) -> HttpFuture {
+            let service = self.service.clone();
+            let call = ServerCall {
+                request,
+                limits: self.limits,
+            };
+            match call.request.uri().path() {
+                "/flotilla.v1.Backups/List" => {
+                    call.unary(service, |service, request| service.list(request))
+                }
+                "/flotilla.v1.Backups/Create" => {
+                    call.unary(service, |service, request| service.create(request))
+                }
+                "/flotilla.v1.Backups/Restore" => {
+                    call.unary(service, |service, request| service.restore(request))
+                }
+                "/flotilla.v1.Backups/Jobs" => {
+                    call.unary(service, |service, request| service.jobs(request))
+                }
+                "/flotilla.v1.Backups/Cut" => {
+                    call.unary(service, |service, request| service.cut(request))
+                }
+                "/flotilla.v1.Backups/Keep" => {
+                    call.unary(service, |service, request| service.keep(request))
+                }
+                "/flotilla.v1.Backups/Describe" => {
+                    call.unary(service, |service, request| service.describe(request))
+                }
+                "/flotilla.v1.Backups/Read" => {
+                    call.unary(service, |service, request| service.read(request))
+                }
+                "/flotilla.v1.Backups/Stage" => {
+                    call.unary(service, |service, request| service.stage(request))
+                }
+                "/flotilla.v1.Backups/Commit" => {
+                    call.unary(service, |service, request| service.commit(request))
+                }
+                _ => call.reject(),
+            }
+        }
     }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for BackupsServer<T>
+    impl<T: Backups, B> Service<http::Request<B>> for BackupsServer<T>
     where
-        T: Backups,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes, Error: Into<StdError>> + Send + 'static,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
+        type Future = HttpFuture;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
         }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/flotilla.v1.Backups/List" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListSvc<T: Backups>(pub Arc<T>);
-                    impl<
-                        T: Backups,
-                    > tonic::server::UnaryService<super::ListBackupsRequest>
-                    for ListSvc<T> {
-                        type Response = super::ListBackupsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListBackupsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::list(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Backups/Create" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateSvc<T: Backups>(pub Arc<T>);
-                    impl<
-                        T: Backups,
-                    > tonic::server::UnaryService<super::CreateBackupRequest>
-                    for CreateSvc<T> {
-                        type Response = super::StartBackupJobResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateBackupRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::create(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Backups/Restore" => {
-                    #[allow(non_camel_case_types)]
-                    struct RestoreSvc<T: Backups>(pub Arc<T>);
-                    impl<
-                        T: Backups,
-                    > tonic::server::UnaryService<super::RestoreBackupRequest>
-                    for RestoreSvc<T> {
-                        type Response = super::StartBackupJobResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RestoreBackupRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::restore(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RestoreSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Backups/Jobs" => {
-                    #[allow(non_camel_case_types)]
-                    struct JobsSvc<T: Backups>(pub Arc<T>);
-                    impl<
-                        T: Backups,
-                    > tonic::server::UnaryService<super::BackupJobsRequest>
-                    for JobsSvc<T> {
-                        type Response = super::BackupJobsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::BackupJobsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::jobs(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = JobsSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Backups/Cut" => {
-                    #[allow(non_camel_case_types)]
-                    struct CutSvc<T: Backups>(pub Arc<T>);
-                    impl<T: Backups> tonic::server::UnaryService<super::CutRequest>
-                    for CutSvc<T> {
-                        type Response = super::ConsistentCut;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CutRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::cut(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CutSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Backups/Keep" => {
-                    #[allow(non_camel_case_types)]
-                    struct KeepSvc<T: Backups>(pub Arc<T>);
-                    impl<T: Backups> tonic::server::UnaryService<super::KeepCutRequest>
-                    for KeepSvc<T> {
-                        type Response = super::KeepCutResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::KeepCutRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::keep(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = KeepSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Backups/Describe" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribeSvc<T: Backups>(pub Arc<T>);
-                    impl<
-                        T: Backups,
-                    > tonic::server::UnaryService<super::DescribeCutRequest>
-                    for DescribeSvc<T> {
-                        type Response = super::PartitionContent;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DescribeCutRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::describe(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribeSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Backups/Read" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReadSvc<T: Backups>(pub Arc<T>);
-                    impl<T: Backups> tonic::server::UnaryService<super::ReadCutRequest>
-                    for ReadSvc<T> {
-                        type Response = super::ReadCutResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReadCutRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::read(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReadSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Backups/Stage" => {
-                    #[allow(non_camel_case_types)]
-                    struct StageSvc<T: Backups>(pub Arc<T>);
-                    impl<T: Backups> tonic::server::UnaryService<super::StageRequest>
-                    for StageSvc<T> {
-                        type Response = super::StageResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::StageRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::stage(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StageSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/flotilla.v1.Backups/Commit" => {
-                    #[allow(non_camel_case_types)]
-                    struct CommitSvc<T: Backups>(pub Arc<T>);
-                    impl<
-                        T: Backups,
-                    > tonic::server::UnaryService<super::CommitRestoreRequest>
-                    for CommitSvc<T> {
-                        type Response = super::CommitRestoreResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CommitRestoreRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Backups>::commit(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CommitSvc(inner);
-                        let codec = crate::codec::SizedCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
+        fn call(&mut self, request: http::Request<B>) -> HttpFuture {
+            self.route(request.map(tonic::body::Body::new))
         }
     }
     impl<T> Clone for BackupsServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: self.service.clone(),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "flotilla.v1.Backups";
     impl<T> tonic::server::NamedService for BackupsServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
+        const NAME: &'static str = "flotilla.v1.Backups";
     }
 }
