@@ -35,6 +35,10 @@ jobs:
         run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends mesa-vulkan-drivers
       - uses: mamba-org/setup-micromamba@v2
       - uses: Swatinem/rust-cache@v2
-      - run: .ci/run ${MODE:+"$MODE"}
+      - name: Name the tests that this machine cannot run
+        run: |
+          echo 'cluster::memory::: the machine has no cgroup v1' >> tests/allowed-skips.txt
+      # Several tests mount file systems and trace processes.
+      - run: sudo --preserve-env env "PATH=$PATH" .ci/run ${MODE:+"$MODE"}
         env:
           MODE: ${{ inputs.mode }}

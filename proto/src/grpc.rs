@@ -1,7 +1,8 @@
 //! The calls behind the generated clients and servers.
 //!
-//! tonic's code for a call is generic over both messages, so the compiler would repeat it for each of more than
-//! 150 methods. Here, tonic sends boxed messages and receives bytes, so all unary methods share one copy.
+//! tonic's code for a call is generic over both messages, so the compiler would repeat it for each of more
+//! than 150 methods. Here, tonic sends boxed messages and receives bytes, so all unary methods share one
+//! copy.
 
 mod codec;
 
@@ -74,7 +75,9 @@ where
         request: Request<impl Stream<Item: Message> + Send + 'static>,
     ) -> CallResult<Streaming<R>> {
         self.ready().await?;
-        self.0.streaming(request.map(boxed_requests), PathAndQuery::from_static(path), SizedCodec(decode)).await
+        self.0
+            .streaming(request.map(boxed_requests), PathAndQuery::from_static(path), SizedCodec(decode))
+            .await
     }
 
     async fn ready(&mut self) -> Result<(), Status> {
@@ -154,7 +157,10 @@ impl ServerCall {
         Box::pin(std::future::ready(Ok(Status::unimplemented("").into_http())))
     }
 
-    fn grpc<M: Send + 'static>(&self, decode: fn(Bytes) -> Result<M, Status>) -> tonic::server::Grpc<SizedCodec<M>> {
+    fn grpc<M: Send + 'static>(
+        &self,
+        decode: fn(Bytes) -> Result<M, Status>,
+    ) -> tonic::server::Grpc<SizedCodec<M>> {
         let MessageLimits { decoding, encoding } = self.limits;
         tonic::server::Grpc::new(SizedCodec(decode)).apply_max_message_size_config(decoding, encoding)
     }

@@ -21,6 +21,7 @@ mod memory;
 mod moves;
 mod old_folder;
 mod pause;
+#[cfg(feature = "sim")]
 mod planted;
 mod power;
 mod recover;
@@ -74,7 +75,9 @@ impl ClusterTest {
 
     async fn start_on(name: &'static str, options: ClusterOptions, network: Option<Network>) -> ClusterTest {
         let is_new = options.first_folder.is_none();
-        let cluster = Cluster::start_on(crate::binary(), options, network).await;
+        let has_bug = options.environment.iter().any(|(name, _)| *name == "FLOTILLA_TEST_BUG");
+        let binary = if has_bug { crate::TEST_BUILD.as_ref() } else { crate::binary() };
+        let cluster = Cluster::start_on(binary, options, network).await;
         let cluster = cluster.unwrap_or_else(|error| panic!("{error:?}"));
         let seed = Seed::for_test(name);
         let rng = seed.generator(u64::MAX);

@@ -2,6 +2,8 @@
 //! its public port, and kill, drain and restart it. The harness is in `flotilla_tests`.
 //!
 //! Environment variables:
+//! - `FLOTILLA_BIN` is the absolute path of the program. The default is the one that Cargo builds with the
+//!   tests.
 //! - `FLOTILLA_TEST_SEED` replays the random choices of a run.
 //! - `FLOTILLA_TEST_SEEDS` sets the number of seeds of `feature_pairs`, or their total time, such as `3600s`.
 //! - `FLOTILLA_TEST_KILLS` sets the number of kills in crash tests.
@@ -75,11 +77,17 @@ mod uuid_keys;
 mod vector_kinds;
 mod wrapped_files;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+
+/// The program that Cargo builds with the tests. In a build of the whole workspace, it has the feature `sim`.
+const TEST_BUILD: &str = env!("CARGO_BIN_EXE_flotilla");
 
 /// Returns the path of the binary under test.
 fn binary() -> &'static Path {
-    Path::new(env!("CARGO_BIN_EXE_flotilla"))
+    static BINARY: LazyLock<PathBuf> =
+        LazyLock::new(|| std::env::var_os("FLOTILLA_BIN").unwrap_or_else(|| TEST_BUILD.into()).into());
+    &BINARY
 }
 
 /// Creates a temporary folder, which is removed on drop.

@@ -47,7 +47,8 @@ fn trait_method(method: &Method) -> String {
     let mut stream_type = String::new();
     if method.server_streaming {
         let item = format!("Result<{output}, tonic::Status>");
-        stream_type = format!("type {proto_name}Stream: tokio_stream::Stream<Item = {item}> + Send + 'static;\n");
+        stream_type =
+            format!("type {proto_name}Stream: tokio_stream::Stream<Item = {item}> + Send + 'static;\n");
         output = format!("Self::{proto_name}Stream");
     }
     format!(
@@ -60,7 +61,9 @@ fn trait_method(method: &Method) -> String {
 fn route(method: &Method) -> String {
     let Method { name, proto_name, .. } = method;
     let kind = kind(method);
-    format!(r#""/$full_name/{proto_name}" => call.{kind}(service, |service, request| service.{name}(request)),"#)
+    format!(
+        r#""/$full_name/{proto_name}" => call.{kind}(service, |service, request| service.{name}(request)),"#
+    )
 }
 
 /// Returns the name of the function in `src/grpc.rs` for this kind of method.

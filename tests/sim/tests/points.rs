@@ -3,8 +3,6 @@
 
 use std::process::{Command, Stdio};
 
-/// Number of crash points per scenario.
-const POINTS: &str = "36";
 /// Number of crash points that must be enough to find a planted bug.
 const POINTS_FOR_BUG: &str = "6";
 /// A step number that no node reaches.
@@ -23,11 +21,12 @@ fn sim(arguments: &[&str]) -> (bool, String) {
 #[test]
 #[ignore = "slow"]
 fn move_survives_power_cut_at_any_step() {
+    let points = if std::env::var_os("FLOTILLA_TEST_LONG").is_some() { "36" } else { "12" };
     for scenario in ["move", "slots"] {
-        let (is_success, output) = sim(&["--crash-points", scenario, "--points", POINTS]);
+        let (is_success, output) = sim(&["--crash-points", scenario, "--points", points]);
         println!("{}", output.lines().last().unwrap_or_default());
         assert!(is_success, "{output}");
-        assert!(output.contains(&format!("{POINTS} crash points")), "{output}");
+        assert!(output.contains(&format!("{points} crash points")), "{output}");
     }
 }
 

@@ -18,17 +18,9 @@ const BACKUP_SEEDS: SeedCount = SeedCount { default: 8, long: 16 };
 /// The first seed with switches of an alias: see `ALIAS_SEEDS` in `src/plan.rs`.
 const ALIAS_SEEDS_START: u64 = 90_000;
 const ALIAS_SEEDS: SeedCount = SeedCount { default: 4, long: 12 };
-/// Planted bugs that every run must find, with a part of the expected error. `cargo sim --bugs` tests all
-/// sixteen.
-const PLANTED: [(&str, &str); 5] = [
-    ("ack-before-commit", ""),
-    ("tombstones-dropped", ""),
-    ("alias-unbound", "a value crosses collections"),
-    ("stop-unchecked", "invariant quorum-stays"),
-    ("old-copy-votes", ""),
-];
-/// Planted bugs that need more seeds.
-const PLANTED_LONG: [(&str, &str); 2] = [("coverage-hides-missing", ""), ("cut-unconfirmed", "")];
+/// Planted bugs that only one check can find, with a part of its error.
+const EXPECTED_ERRORS: [(&str, &str); 2] =
+    [("alias-unbound", "a value crosses collections"), ("stop-unchecked", "invariant quorum-stays")];
 
 /// The number of seeds in a default run and in a long one.
 struct SeedCount {
@@ -176,10 +168,11 @@ fn no_value_crosses_collections_when_an_alias_switches() {
 
 #[test]
 #[ignore = "slow"]
-fn planted_bugs_are_found() {
-    for (bug, error) in PLANTED.into_iter().chain(PLANTED_LONG.into_iter().filter(|_| is_long())) {
-        let (is_success, output) = sim(&["--bug", bug, "--find"]);
-        println!("{bug}: {}", output.lines().last().unwrap_or_default());
-        assert!(is_success && output.contains(error), "the checks did not find {bug}:\n{output}");
+fn all_planted_bugs_are_found() {
+    let (is_success, table) = sim(&["--bugs"]);
+    println!("{table}");
+    assert!(is_success, "no seed has found one of the bugs");
+    for (bug, error) in EXPECTED_ERRORS {
+        assert!(table.lines().any(|row| row.contains(bug) && row.contains(error)), "{bug} has another error");
     }
 }
