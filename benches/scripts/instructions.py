@@ -90,8 +90,12 @@ def uuid_key(n):
     return {"text": str(uuid.uuid5(uuid.NAMESPACE_OID, str(n)))}
 
 
-def search(server, n):
-    server.call("Search/Search", "SearchRequest", collection="c", vector={"values": vector(RECORDS + n)}, limit=10)
+def search(server, n, **fields):
+    server.call("Search/Search", "SearchRequest", collection="c", vector={"values": vector(RECORDS + n)}, limit=10, **fields)
+
+
+def qdrant_filtered_search(server, n):
+    server.rest("POST", "/points/query", {"query": vector(25_000 + n), "filter": {"must_not": [{"has_id": [n, n + 1]}]}})
 
 
 def qdrant_upsert(server, n):
@@ -102,6 +106,8 @@ def qdrant_upsert(server, n):
 WORKLOADS = [
     ("search", 500, search),
     ("search, Qdrant REST", 500, lambda server, n: server.rest("POST", "/points/query", {"query": vector(20_000 + n)})),
+    ("with a filter", 200, lambda server, n: search(server, 5_000 + n, filter={"expression": "n >= 100 and n != 500"})),
+    ("with a filter, Qdrant REST", 200, qdrant_filtered_search),
     ("upsert of 1", 400, lambda server, n: upsert(server, 20_000 + n, 1)),
     ("upsert of 1, Qdrant REST", 400, qdrant_upsert),
     ("upsert of 100", 10, lambda server, n: upsert(server, 40_000 + 100 * n, 100)),
