@@ -56,6 +56,8 @@ const LINES_MAX: usize = 700;
 const LINES_LONG: usize = 600;
 /// Long files and their maximum number of lines.
 const LONG_FILES: &[(&str, usize)] = &[];
+/// Maximum width of a comment. The formatter has the same limit for code, but does not wrap comments.
+const COLUMNS_MAX: usize = 110;
 /// Maximum number of lines of a documentation page.
 const PAGE_LINES_MAX: usize = 360;
 
@@ -164,6 +166,25 @@ fn files_do_not_exceed_line_limit() {
 }
 
 #[test]
+fn comments_have_the_width_of_the_code() {
+    let mut findings = Vec::new();
+    for file in tree().rust() {
+        for (number, line) in (1..).zip(file.text.lines()) {
+            if line.trim_start().starts_with("//") && line.chars().count() > COLUMNS_MAX {
+                findings.push(format!("{}:{number}", file.path));
+            }
+        }
+    }
+    assert_no_findings(findings, "comments that are too wide");
+}
+
+#[test]
+fn tests_do_not_skip_themselves() {
+    let found = tree().rust().filter(|file| !is_this_test(file)).flat_map(|file| file.code_with("SKIPPED"));
+    assert_no_findings(found.collect(), "a test that cannot run must fail: see tests/allowed-skips.txt");
+}
+
+#[test]
 fn modules_start_with_doc_comment() {
     let has_no_doc = |file: &&File| !file.text.starts_with("//!") && !file.path.ends_with("/tests.rs");
     assert_no_findings(
@@ -213,6 +234,7 @@ fn node_uses_env_for_files_time_and_randomness() {
     let banned = [
         "std::fs",
         "tokio::fs",
+        "Mmap",
         "SystemTime::now",
         "Instant::now",
         "getrandom",
@@ -263,38 +285,25 @@ fn modules_have_no_import_cycles() {
 }
 
 #[test]
-fn files_do_not_import_each_other() {
-    assert_no_findings(imports::mutual_imports(tree().rust()), "files that import each other");
+fn files_have_no_import_cycles() {
+    assert_no_findings(imports::cycles(tree().rust()), "import cycles between files");
 }
 
-/// Returns the imports between top-level modules of `folder` that are part of a cycle or connect two cycles,
-/// as `file:line: from -> to`.
+/// Returns the imports between top-level modules of `folder` that are part of a cycle or connect two cycles.
 fn import_cycles(folder: &str) -> Vec<String> {
-    let mut imports = Vec::new();
+    let mut imports = BTreeSet::new();
     for file in tree().rust() {
         let Some(relative) = file.path.strip_prefix(folder).and_then(|path| path.strip_prefix('/')) else {
             continue;
         };
         let module = relative.split(['/', '.']).next().unwrap_or_default();
-        for (number, line) in file.product_code() {
+        for (_, line) in file.product_code() {
             let used = source::crate_names(line).into_iter().filter(|used| *used != module);
-            imports.extend(used.map(|used| (module, used, format!("{}:{number}", file.path))));
+            imports.extend(used.map(|used| (module, used)));
         }
     }
-    // Repeatedly removes imports that cannot be part of a cycle. In the end, each remaining module imports
-    // another one and is imported.
-    loop {
-        let importing: BTreeSet<&str> = imports.iter().map(|(from, ..)| *from).collect();
-        let imported: BTreeSet<&str> = imports.iter().map(|(_, to, _)| *to).collect();
-        let before = imports.len();
-        imports.retain(|(from, to, _)| imported.contains(from) && importing.contains(to));
-        if imports.len() == before {
-            return imports
-                .iter()
-                .map(|(from, to, location)| format!("{location}: {from} -> {to}"))
-                .collect();
-        }
-    }
+    imports::keep_cycles(&mut imports);
+    imports.iter().map(|(from, to)| format!("{folder}: {from} -> {to}")).collect()
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Finds files that import each other. A module and its submodules form one unit, so they may import each
+//! Finds import cycles between files. A module and its submodules form one unit, so they may import each
 //! other.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,8 +9,8 @@ use crate::source::File;
 /// `["node", "machine", "dedup"]`.
 type ModulePath<'a> = Vec<&'a str>;
 
-/// Returns the pairs of files whose product code imports each other.
-pub fn mutual_imports<'a>(files: impl Iterator<Item = &'a File>) -> Vec<String> {
+/// Returns the imports of product code that are part of a cycle or connect two cycles.
+pub fn cycles<'a>(files: impl Iterator<Item = &'a File>) -> Vec<String> {
     let modules: BTreeMap<ModulePath, &File> =
         files.filter_map(|file| Some((module_path(&file.path)?, file))).collect();
     let mut imports = BTreeSet::new();
@@ -29,8 +29,20 @@ pub fn mutual_imports<'a>(files: impl Iterator<Item = &'a File>) -> Vec<String> 
             }
         }
     }
-    let mutual = imports.iter().filter(|(from, to)| from < to && imports.contains(&(to, from)));
-    mutual.map(|(from, to)| format!("{from} and {to}")).collect()
+    keep_cycles(&mut imports);
+    imports.iter().map(|(from, to)| format!("{from} -> {to}")).collect()
+}
+
+/// Removes imports until each remaining module both imports another one and is imported.
+pub fn keep_cycles<T: Copy + Ord>(imports: &mut BTreeSet<(T, T)>) {
+    loop {
+        let (importing, imported): (BTreeSet<T>, BTreeSet<T>) = imports.iter().copied().unzip();
+        let before = imports.len();
+        imports.retain(|(from, to)| imported.contains(from) && importing.contains(to));
+        if imports.len() == before {
+            return;
+        }
+    }
 }
 
 /// Returns the module of a file, or `None` for a file outside a source folder.
@@ -87,5 +99,8 @@ fn siblings_that_import_each_other_are_found() {
         File::new("a/src/write.rs", "use crate::read::json::Json;"),
         File::new("b/src/read/row.rs", "use super::json::Json;"),
     ];
-    assert_eq!(mutual_imports(files.iter()), ["a/src/read/csv.rs and a/src/read/row.rs"]);
+    assert_eq!(
+        cycles(files.iter()),
+        ["a/src/read/csv.rs -> a/src/read/row.rs", "a/src/read/row.rs -> a/src/read/csv.rs"]
+    );
 }
