@@ -194,7 +194,8 @@ impl Aggregation {
     /// use flotilla_client::Aggregation;
     ///
     /// let revenue = Aggregation::sum("price");
-    /// let best_shops = Aggregation::terms("shop").with("revenue", revenue).order_by_largest("revenue").size(5);
+    /// let best_shops =
+    ///     Aggregation::terms("shop").with("revenue", revenue).order_by_largest("revenue").size(5);
     /// ```
     pub fn order_by_largest(self, metric: &str) -> Aggregation {
         self.order_by(metric, false)

@@ -3,9 +3,9 @@
 //! Layers only call downwards. The lower half are separate crates, so that Cargo enforces the order:
 //!
 //! ```text
-//! server -> service -> partition -> worker -> machine -> resources                              modules of this crate
+//! server -> service -> partition -> worker -> machine -> resources                              modules
 //!
-//! query -> storage -> index     meta -> raft -> log     env (clock, files, randomness, tasks)   crates in this folder
+//! query -> storage -> index     meta -> raft -> log     env (clock, files, randomness, tasks)   crates
 //! ```
 //!
 //! The crate `gpu` implements a trait of `index`. The program passes it in, so no layer depends on it.

@@ -1,7 +1,8 @@
 //! A repository: the objects of one cluster's backups.
 //!
 //! ```text
-//! FORMAT                          format version, and a hash that identifies the key; the only object without an envelope
+//! FORMAT                          format version, and a hash that identifies the key; the only object
+//!                                 without an envelope
 //! backups/<id>                    manifest of a backup
 //! data/<hash>                     up to 8 MiB of a blob; all backups share these objects
 //! markers/<time>-<cut>-<parent>   manifest of the changes from the cut <parent> to <cut>

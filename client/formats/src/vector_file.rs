@@ -3,7 +3,7 @@
 //! | extension | content |
 //! |---|---|
 //! | `.npy` | a NumPy array with one or two dimensions ([`npy`]) |
-//! | `.fvecs`, `.bvecs`, `.ivecs` | 32-bit floats, bytes or 32-bit integers; each row starts with its length |
+//! | `.fvecs`, `.bvecs`, `.ivecs` | 32-bit floats, bytes or 32-bit integers; a length precedes each row |
 //! | `.fbin`, `.u8bin`, `.i8bin`, `.ibin` | the numbers of rows and columns, then the values |
 //! | `.hdf5`, `.h5` | a dataset of an HDF5 file ([`hdf5`]); `base.hdf5:test` selects the dataset `test` |
 //!

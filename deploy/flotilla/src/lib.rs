@@ -18,7 +18,8 @@
 //!     ..Default::default()
 //! };
 //! client.create_collection(&spec).await?;
-//! client.upsert("vms", vec![Record::new("vm-1").field("cpu", 4).vector("default", vec![0.1, 0.7, 0.2])]).await?;
+//! let record = Record::new("vm-1").field("cpu", 4).vector("default", vec![0.1, 0.7, 0.2]);
+//! client.upsert("vms", vec![record]).await?;
 //! let found = client.search("vms", Search::new(vec![0.1, 0.6, 0.3]).limit(5)).await?;
 //! assert_eq!(found.hits[0].record.key, "vm-1".into());
 //! client.close().await?;

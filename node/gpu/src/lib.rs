@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! start:  driver (select, compile)  ->  self_test  ->  calibration
-//! scan:   residency (upload once)  ->  distances.wgsl  ->  select.wgsl  ->  the processor scores the finalists
+//! scan:   residency (upload once)  ->  distances.wgsl  ->  select.wgsl  ->  the CPU scores the finalists
 //! ```
 //!
 //! Invariants:

@@ -29,11 +29,12 @@
 //! and `Product` only product codes (56 bytes).
 //!
 //! ```text
-//! 64 bytes   magic (8), version u32, dims u32, rows u64, seed u64, distance u32, blocks per vertex u32, kind u32, zeros, CRC-32
+//! 64 bytes   magic (8), version u32, dims u32, rows u64, seed u64, distance u32, blocks per vertex u32, kind
+//!            u32, zeros, CRC-32
 //! centre     dims x f32, padded with zeros to a multiple of 64 bytes
 //! codebooks  a codebook per subvector, see [`codebooks`]
-//! rows       per row: a byte per value, padded with zeros to a multiple of 32, or a byte per subvector; then `add` and `unit`,
-//!            f32 each; the section is padded to a multiple of 64
+//! rows       per row: a byte per value, padded with zeros to a multiple of 32, or a byte per subvector; then
+//!            `add` and `unit`, f32 each; the section is padded to a multiple of 64
 //! sketches   per row, see [`sketch`]; the section is padded to a multiple of 64
 //! links      per row: the sketches of its links, see [`link_sketches`]
 //! ```

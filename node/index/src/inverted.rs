@@ -2,7 +2,8 @@
 //! that contain it, with their values.
 //!
 //! ```text
-//! 64 bytes   magic (8), version u32, zeros u32, lists u64, indices u64, postings u64, zeros, CRC-32 of all before
+//! 64 bytes   magic (8), version u32, zeros u32, lists u64, indices u64, postings u64, zeros, CRC-32 of all
+//!            before
 //! indices    u32 each, ascending
 //! starts     u32 each: the first posting of each index; then the number of postings
 //! postings   after zeros up to a multiple of 8: list u32, value f32; sorted by list within an index

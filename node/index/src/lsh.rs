@@ -15,7 +15,8 @@
 //!
 //! ```text
 //! 64 bytes  magic (8), version u32, dims u32, rows u32, coarse u32, fine u32, buckets u32, seed u64, a
-//!           [`Calibration`], 1 if there are duplicates or 0 as u16, CRC-32 of everything after the header, CRC-32 of all before
+//!           [`Calibration`], 1 if there are duplicates or 0 as u16, CRC-32 of everything after the header,
+//!           CRC-32 of all before
 //! centre    dims x f32
 //! buckets   u32 each, ascending: the numbers of the buckets that contain rows
 //! starts    u32 each: the position of the first row of each bucket

@@ -1,8 +1,8 @@
 //! A graph with optional quantized codes, as stored in a segment.
 //!
 //! ```text
-//! 64 bytes   magic (8), version u32, kind u32, length of the graph u64, length of the codes u64, a [`Calibration`], zeros,
-//!            CRC-32 of all before
+//! 64 bytes   magic (8), version u32, kind u32, length of the graph u64, length of the codes u64, a
+//!            [`Calibration`], zeros, CRC-32 of all before
 //! graph      see [`Graph`]; then zeros up to the next multiple of 64
 //! codes      see [`Codes`]; none for kind 0
 //! ```

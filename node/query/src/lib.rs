@@ -4,7 +4,7 @@
 //! the network protocol. A **search** has three phases, each in its own file:
 //!
 //! ```text
-//! plan (per segment: exact, codes, graph, filtered graph, clusters)  ->  execute  ->  merge (distance, then key)
+//! plan (per segment: exact, codes, graph, filtered graph, clusters) -> execute -> merge (distance, then key)
 //! ```
 //!
 //! A **text search** ([`text`]) always uses the same plan; its distance is the negated score. A **grouped

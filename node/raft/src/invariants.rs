@@ -11,7 +11,7 @@
 //! | `purge-behind-state` | the log is purged only up to the durable state | by each replica |
 //! | `one-lease` | at most one replica of a group has a valid leader lease | by the simulator |
 //! | `synced-stays` | synced votes and committed, synced entries survive a restart | by the simulator |
-//! | `damage-has-cause` | a replica is discarded only after a disk error, never after a crash | by the simulator |
+//! | `damage-has-cause` | only a disk error discards a replica, never a crash | by the simulator |
 
 use std::cmp::Ordering;
 use std::{fmt, io};

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! source A: Begin ─> (Shipped)* ─> Freeze ─> HandOver ─> meta commits ─> End{committed} ─> Drop* ─> settled
-//! target B: BeginImport ─> Import* ─> (the last: complete) ─> meta commits ─> EndImport{committed} ─> settled
+//! target B: BeginImport ─> Import* ─> (last: complete) ─> meta commits ─> EndImport{committed} ─> settled
 //! ```
 //!
 //! Every step is a command in the log, so all replicas have the same state, and a restart loses nothing. A

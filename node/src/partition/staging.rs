@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! <data>/restores/<collection id>-<ordinal>          receives files and pages
-//! <data>/restores/<collection id>-<ordinal>.ready    finished: a replica's folder, with this node as the only voter
+//! <data>/restores/<collection id>-<ordinal>.ready    finished: a replica's folder, with this node as the
+//!                                                    only voter
 //! ```
 //!
 //! When the placement map gets the collection, the registry renames the finished folder to that of the

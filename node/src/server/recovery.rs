@@ -1,7 +1,8 @@
 //! Recovery from a lost quorum: the cluster continues without nodes that are lost for good.
 //!
 //! ```text
-//! on each stopped survivor:  record the lost nodes in the file LOST -> force the membership of each group without a quorum
+//! on each stopped survivor:  record the lost nodes in the file LOST
+//!                            -> force the membership of each group without a quorum
 //! at each start:             reject the lost nodes -> remove them from the catalogue
 //! ```
 //!

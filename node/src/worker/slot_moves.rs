@@ -7,7 +7,7 @@
 //! from the stored state.
 //!
 //! ```text
-//! Begin (fence) -> BeginImport (returns the cursor) -> copy -> tail, in rounds -> Freeze -> last round, replies
+//! Begin (fence) -> BeginImport (returns the cursor) -> copy -> tail rounds -> Freeze -> last round, replies
 //!   -> HandOver -> the meta group commits -> End -> Drop
 //! ```
 //!

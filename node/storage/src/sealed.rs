@@ -6,15 +6,18 @@
 //!   keys  bloom           keys by row and in key order; Bloom filter of the keys
 //!   versions              write index of each row, u64
 //!   record_versions       version of each row, u64; only if any differs from the write index
-//!   expiries              expiry time of each row, u64, milliseconds since 1970 or 0; only if any row expires
+//!   expiries              expiry time of each row, u64, milliseconds since 1970 or 0; only if any row
+//!                         expires
 //!   vectors.<o>.<type>    values of the vector with ordinal <o>, slot by slot; <type> is f32, f16, i8 or bit
 //!   vectors.<o>.<type>.<n>  further parts of these values, from 1 on; merges share parts through hard links
 //!   ends.<o>              end of each slot's values, for sparse vectors and multi-vectors
 //!   inverted.<o>          inverted index of a sparse vector
-//!   rows.<o>  norms.<o>   row of each slot, if some rows lack the vector; original lengths, if any vector was normalized
+//!   rows.<o>  norms.<o>   row of each slot, if some rows lack the vector; original lengths, if any vector
+//!                         was normalized
 //!   sums.<o>              checksum of each slot's values and length
 //!   payload/              payload index
-//!   graph.<o>             graph over the slots, with codes if the vector is quantized; added after the segment is sealed
+//!   graph.<o>             graph over the slots, with codes if the vector is quantized; added after the
+//!                         segment is sealed
 //! ```
 //!
 //! **Graphs are built later.** A segment is durable and searchable (by scanning) before it has graphs. A

@@ -1,8 +1,9 @@
 //! The file of a cluster index.
 //!
 //! ```text
-//! 128 bytes    magic (8), then u32: version, distance, words per row, rows, lists, blocks, rows with duplicates (0 or all);
-//!              query length f32, seed u64, length of the row codes u64, a [`Calibration`], zeros, CRC-32 of all before
+//! 128 bytes    magic (8), then u32: version, distance, words per row, rows, lists, blocks, rows with
+//!              duplicates (0 or all); query length f32, seed u64, length of the row codes u64, a
+//!              [`Calibration`], zeros, CRC-32 of all before
 //! centre       width x f32
 //! lists        per list: first block u32, end of its blocks u32, term, stretch and squared length f32 each,
 //!              1 if it is far and else 0, u32; padded to 64 bytes

@@ -7,7 +7,8 @@
 //! without training. A code represents the direction of a row; its length is part of the row's `unit`.
 //!
 //! ```text
-//! codebook of a subvector     ceil(centroids / 8) blocks of eight interleaved centroids (8 x 8 f32); missing centroids are zeros
+//! codebook of a subvector     ceil(centroids / 8) blocks of eight interleaved centroids (8 x 8 f32); missing
+//!                             centroids are zeros
 //! ```
 //!
 //! The last subvector is padded with zeros. The centroids are trained with k-means on a sample of the rows.

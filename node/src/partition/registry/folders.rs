@@ -3,7 +3,8 @@
 //! ```text
 //! <data>/partitions/17         a partition
 //! <data>/tenants/acme/18       a partition of a tenant with separate storage
-//! <data>/tenants/acme/18.old   temporary states have a suffix: see `snapshot_receiver`, and `.dropped` for a folder that is being removed
+//! <data>/tenants/acme/18.old   temporary states have a suffix: see `snapshot_receiver`, and `.dropped` for a
+//!                              folder that is being removed
 //! ```
 //!
 //! The collection's tenant determines where a new folder is created. An existing folder stays where it is,

@@ -6,7 +6,7 @@
 //! | integer, datetime (microseconds) | column of i64; larger integers are unindexed | equality, in, range |
 //! | float | column of f64, -0 stored as 0 | equality, in, range |
 //! | bool | column of bool | equality |
-//! | text | a [word index](super::word_index) in its own file | match, phrase; candidates for prefix and pattern |
+//! | text | a [word index](super::word_index) file | match, phrase; candidates for prefix and pattern |
 //! | uuid | canonical text, indexed like a keyword | same as keyword |
 //! | geo | columns of f64: latitudes, longitudes | within, if the row has one point; else candidates |
 //!

@@ -6,9 +6,10 @@
 //! several    a posting list of the rows with more than one text
 //! hidden     a posting list of the rows with letters that are not a part of any form
 //! forms      a dictionary: for each word before stemming, a posting list with positions
-//! terms      a dictionary, if the field has a stemmer: for each stem, the number of its forms and their ordinals as varints;
-//!            with several forms, also a posting list without positions
-//! footer     u64 each: the ends of these sections, three for a dictionary; the rows with a word; the sum of their lengths
+//! terms      a dictionary, if the field has a stemmer: for each stem, the number of its forms and their
+//!            ordinals as varints; with several forms, also a posting list without positions
+//! footer     u64 each: the ends of these sections, three for a dictionary; the rows with a word; the sum of
+//!            their lengths
 //! ```
 //!
 //! So each position is stored once. Ranking reads one list per term, phrases read the lists of its forms, and

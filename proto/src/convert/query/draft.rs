@@ -1,4 +1,4 @@
-//! A query whose filters are decoded, before the check against its collection.
+//! A query with decoded filters, before the check against its collection.
 //!
 //! The meaning of the other options depends on the schema, for example on the default vector, and the schema
 //! can change between two attempts of a query. So they keep the form of the request until

@@ -19,8 +19,8 @@ const GROUP_LEVELS_MAX: usize = 2;
 /// Counts all records that match a filter, and computes metrics over them, in total and for groups. Use it
 /// for "how many", "which has the most", sums, averages, and the values of a field. Example: `{"collection":
 /// "orders", "filter": "state = \"open\"", "group_by": ["customer"], "metrics":
-/// ["sum(price)"]}`. `count` is a number of records. `without_value` counts the records that lack the field of the groups, and `in_other_groups`
-/// those beyond the limit.
+/// ["sum(price)"]}`. `count` is a number of records. `without_value` counts the records that lack the field
+/// of the groups, and `in_other_groups` those beyond the limit.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Aggregate {
