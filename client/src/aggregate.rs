@@ -56,14 +56,10 @@ impl Aggregate {
 }
 
 /// A metric or a grouping. `flotilla/v1/aggregate.proto` contains the exact definitions.
-#[derive(Clone, Debug)]
-pub struct Aggregation(v1::Aggregation);
+#[derive(Clone, Debug, PartialEq)]
+pub struct Aggregation(pub(crate) v1::Aggregation);
 
 impl Aggregation {
-    pub(crate) fn into_wire(self) -> v1::Aggregation {
-        self.0
-    }
-
     fn new(field: &str, kind: Kind) -> Aggregation {
         Aggregation(v1::Aggregation { field: field.to_owned(), kind: Some(kind), ..Default::default() })
     }
@@ -221,21 +217,18 @@ impl Aggregation {
     /// let large_shops = shops.having("revenue", Value::from(1_000)..);
     /// ```
     pub fn having(mut self, metric: &str, range: impl RangeBounds<Value>) -> Aggregation {
-        let mut gt = None;
-        let mut gte = None;
-        let mut lt = None;
-        let mut lte = None;
+        let mut having = Having { metric: metric.to_owned(), ..Having::default() };
         match range.start_bound() {
-            Bound::Included(value) => gte = Some(value_to_wire(value)),
-            Bound::Excluded(value) => gt = Some(value_to_wire(value)),
+            Bound::Included(value) => having.gte = Some(value_to_wire(value)),
+            Bound::Excluded(value) => having.gt = Some(value_to_wire(value)),
             Bound::Unbounded => {}
         }
         match range.end_bound() {
-            Bound::Included(value) => lte = Some(value_to_wire(value)),
-            Bound::Excluded(value) => lt = Some(value_to_wire(value)),
+            Bound::Included(value) => having.lte = Some(value_to_wire(value)),
+            Bound::Excluded(value) => having.lt = Some(value_to_wire(value)),
             Bound::Unbounded => {}
         }
-        self.0.having.push(Having { metric: metric.to_owned(), gt, gte, lt, lte });
+        self.0.having.push(having);
         self
     }
 

@@ -1,51 +1,31 @@
 //! The [`Client`] type: its connections, options and retries.
 
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_model::placement::PlacementMap;
-use flotilla_proto::api_error::is_not_sent;
 use flotilla_proto::convert::map_from_wire;
-use flotilla_proto::passed::records_client::RecordsClient as PassingClient;
 use flotilla_proto::v1;
-use flotilla_proto::v1::cluster_client::ClusterClient;
-use flotilla_proto::v1::collections_client::CollectionsClient;
-use flotilla_proto::v1::records_client::RecordsClient;
-use flotilla_proto::v1::search_client::SearchClient;
 use flotilla_security::AuthenticatedChannel;
 use flotilla_trace::Hop;
-use futures::future::Either;
 use futures::stream::BoxStream;
-use futures::{Stream, StreamExt as _, TryStreamExt as _};
-use tokio::time::Instant;
+use futures::{Stream, StreamExt as _};
 use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
+use crate::attempts::CallAttempts;
 use crate::credentials::Credentials;
-use crate::error::is_unknown;
 use crate::hosts::{HostChannels, Hosts};
 use crate::pipeline::{PipelinedRead, ReadPipelines};
-use crate::request_id::{RequestIdPool, ReservedRequestId};
+use crate::request_id::RequestIdPool;
+use crate::services::{self, Rpc, rpc};
 use crate::session::Session;
 use crate::{Error, ErrorKind, ReadOptions, ReadPreference, Result, Tokens};
-
-const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
-
-/// Creates the `send` argument of a call: a closure that calls `$method` on the gRPC client
-/// `$service(channel)`.
-macro_rules! rpc {
-    ($service:path, $method:ident) => {
-        |channel, request| async move { $service(channel).$method(request).await }
-    };
-}
-pub(crate) use rpc;
 
 /// Options of a [`Client`].
 #[derive(Clone, Debug)]
@@ -75,7 +55,7 @@ impl Default for Options {
 pub struct Client {
     channels: Arc<HostChannels>,
     pub(crate) options: Options,
-    request_ids: Arc<RequestIdPool>,
+    pub(crate) request_ids: Arc<RequestIdPool>,
     session: Option<Arc<Session>>,
     owned_server: Option<Arc<dyn OwnedServer>>,
     /// Streams for pipelined reads; `None` sends each read as a separate call.
@@ -229,14 +209,6 @@ impl Client {
         Ok(self)
     }
 
-    /// Runs a call within the parent trace, if one is set.
-    fn with_trace<F: Future>(&self, call: F) -> impl Future<Output = F::Output> + use<F> {
-        match &self.trace {
-            Some(trace) => Either::Left(trace.clone().instrument(call)),
-            None => Either::Right(call),
-        }
-    }
-
     /// Returns a client that remembers the commit tokens of its writes. Reads by it and its clones see these
     /// writes on any replica. The original client is unchanged.
     pub fn session(&self) -> Client {
@@ -258,36 +230,6 @@ impl Client {
         self.channels.channel(hosts.first().copied().unwrap_or_default())
     }
 
-    pub(crate) fn collections(channel: AuthenticatedChannel) -> CollectionsClient<AuthenticatedChannel> {
-        CollectionsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
-    }
-
-    pub(crate) fn records(channel: AuthenticatedChannel) -> RecordsClient<AuthenticatedChannel> {
-        RecordsClient::new(channel)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX)
-    }
-
-    /// Like `records`, but for records that are already encoded.
-    pub(crate) fn encoded_records(channel: AuthenticatedChannel) -> PassingClient<AuthenticatedChannel> {
-        PassingClient::new(channel)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX)
-    }
-
-    pub(crate) fn searching(channel: AuthenticatedChannel) -> SearchClient<AuthenticatedChannel> {
-        SearchClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
-    }
-
-    pub(crate) fn cluster(channel: AuthenticatedChannel) -> ClusterClient<AuthenticatedChannel> {
-        ClusterClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
-    }
-
-    /// Reserves the request id of the next write until the returned guard is dropped.
-    pub(crate) fn reserve_request_id(&self) -> ReservedRequestId<'_> {
-        self.request_ids.reserve()
-    }
-
     /// Completes the options of a read with the client's defaults and, in a session, the commit tokens of
     /// `collection`.
     pub(crate) fn resolve_read(&self, collection: &str, read: ReadOptions) -> ReadOptions {
@@ -298,107 +240,84 @@ impl Client {
         }
     }
 
-    /// Stores the commit tokens of an acknowledged write in the session.
-    pub(crate) fn record_write(&self, collection: &str, tokens: &Tokens) {
+    /// Returns the warnings and the commit tokens of an acknowledged write, and stores the tokens in the
+    /// session.
+    pub(crate) fn finish_write(
+        &self,
+        collection: &str,
+        coverage: Option<v1::Coverage>,
+    ) -> (Vec<String>, Tokens) {
+        let coverage = coverage.unwrap_or_default();
+        let tokens = Tokens::from(&coverage);
         if let Some(session) = &self.session {
-            session.record_write(collection, tokens);
+            session.record_write(collection, &tokens);
         }
+        (coverage.warnings, tokens)
     }
 
     /// Sends a call with the whole timeout. Tries another host only if the call never left this process.
-    pub(crate) async fn call_once<M, T, F>(
-        &self,
-        message: M,
-        send: impl Fn(AuthenticatedChannel, Request<M>) -> F,
-    ) -> Result<T>
-    where
-        M: Clone,
-        F: Future<Output = std::result::Result<Response<T>, Status>>,
-    {
-        let mut request = Request::new(message);
-        request.set_timeout(self.options.timeout);
-        let (metadata, extensions, message) = request.into_parts();
-        let call = self.call_first_reachable(ReadPreference::Master, |channel| {
-            send(channel, Request::from_parts(metadata.clone(), extensions.clone(), message.clone()))
-        });
-        Ok(call.await?.into_inner())
+    pub(crate) async fn call_once<M: Clone, T>(&self, message: M, send: Rpc<M, T>) -> Result<T> {
+        self.call_first_reachable(message, ReadPreference::Master, Some(self.options.timeout), send).await
     }
 
     /// Sends a stream of messages to the first reachable host.
-    pub(crate) async fn call_with_stream<M: 'static, T, F>(
+    pub(crate) async fn call_with_stream<M: Clone + 'static, T>(
         &self,
         messages: impl Stream<Item = M> + Send + 'static,
-        send: impl Fn(AuthenticatedChannel, MessageStream<M>) -> F,
-    ) -> Result<T>
-    where
-        F: Future<Output = std::result::Result<Response<T>, Status>>,
-    {
-        let messages = Arc::new(Mutex::new(messages.boxed()));
-        let call = self.call_first_reachable(ReadPreference::Master, |channel| {
-            send(channel, MessageStream(messages.clone()))
-        });
-        Ok(call.await?.into_inner())
+        send: Rpc<MessageStream<M>, T>,
+    ) -> Result<T> {
+        let messages = MessageStream(Arc::new(Mutex::new(messages.boxed())));
+        self.call_first_reachable(messages, ReadPreference::Master, None, send).await
     }
 
     /// Starts a call, usually a stream, at the first reachable host.
-    pub(crate) async fn call_first_reachable<T, F>(
+    pub(crate) async fn call_first_reachable<M: Clone, T>(
         &self,
+        message: M,
         preference: ReadPreference,
-        send: impl Fn(AuthenticatedChannel) -> F,
-    ) -> Result<T>
-    where
-        F: Future<Output = std::result::Result<T, Status>>,
-    {
-        let order = self.channels.order(preference);
-        for host in &order {
-            match self.with_trace(send(self.channels.channel(*host))).await {
-                Err(status) if is_not_sent(&status) && Some(host) != order.last() => {
-                    self.channels.record_failure(*host);
-                }
+        timeout: Option<Duration>,
+        send: Rpc<M, T>,
+    ) -> Result<T> {
+        let mut attempts = self.attempts(preference);
+        loop {
+            match self.send_to(attempts.host(), message.clone(), timeout, send).await {
                 Ok(response) => return Ok(response),
-                Err(status) => {
-                    return Err(self.channels.rejection(&status).await.unwrap_or_else(|| status.into()));
-                }
+                Err(status) => attempts.skip_unreachable(status).await?,
             }
         }
-        Err(Error::new(ErrorKind::FixRequest, "no router address given: add one to `hosts`"))
     }
 
     /// Sends `message` and retries while the outcome is unknown and time remains. Only for idempotent calls.
-    pub(crate) async fn call_with_retries<M, T, F>(
-        &self,
-        message: M,
-        preference: ReadPreference,
-        send: impl Fn(AuthenticatedChannel, Request<M>) -> F,
-    ) -> Result<T>
-    where
-        M: Clone,
-        F: Future<Output = std::result::Result<Response<T>, Status>>,
-    {
-        self.call_despite_overload(message, preference, |_| false, send).await
+    pub(crate) async fn call<M: Clone, T>(&self, message: M, send: Rpc<M, T>) -> Result<T> {
+        self.call_preferred(&message, ReadPreference::Master, send).await
     }
 
-    /// Like `call_with_retries`, but also repeats the call while the server is overloaded and `waits` returns
+    /// Like `call`, but tries the hosts in the order of `preference`.
+    pub(crate) async fn call_preferred<M: Clone, T>(
+        &self,
+        message: &M,
+        preference: ReadPreference,
+        send: Rpc<M, T>,
+    ) -> Result<T> {
+        let mut attempts = self.attempts(preference);
+        loop {
+            match self.send_to(attempts.host(), message.clone(), Some(attempts.timeout()), send).await {
+                Ok(response) => return Ok(attempts.succeed(response)),
+                Err(status) => attempts.retry(status).await?,
+            }
+        }
+    }
+
+    /// Like `call`, but also repeats the call while the server is overloaded and `waits` returns
     /// true for its error.
-    pub(crate) async fn call_despite_overload<M, T, F>(
+    pub(crate) async fn call_despite_overload<M: Clone, T>(
         &self,
         message: M,
-        preference: ReadPreference,
         waits: impl Fn(&Error) -> bool,
-        send: impl Fn(AuthenticatedChannel, Request<M>) -> F,
-    ) -> Result<T>
-    where
-        M: Clone,
-        F: Future<Output = std::result::Result<Response<T>, Status>>,
-    {
+        send: Rpc<M, T>,
+    ) -> Result<T> {
         loop {
-            let call = self.retry_hosts(preference, |host, time| {
-                let mut request = Request::new(message.clone());
-                request.set_timeout(time);
-                let response = self.with_trace(send(self.channels.channel(host), request));
-                async move { response.await.map(Response::into_inner) }
-            });
-            let error = match call.await {
+            let error = match self.call_preferred(&message, ReadPreference::Master, send).await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
@@ -409,7 +328,7 @@ impl Client {
         }
     }
 
-    /// Like `call_with_retries`, for reads. Uses the shared stream if the client is pipelined and the call is
+    /// Like `call`, for reads. Uses the shared stream if the client is pipelined and the call is
     /// not traced.
     pub(crate) async fn call_read<Q: PipelinedRead>(
         &self,
@@ -418,70 +337,47 @@ impl Client {
     ) -> Result<Q::Response> {
         let is_traced = self.trace.is_some() || flotilla_trace::is_traced();
         let Some(pipelines) = self.pipelines.as_ref().filter(|_| !is_traced) else {
-            return self
-                .call_with_retries(read, preference, |channel, request| Q::call(request, channel))
-                .await;
+            return self.call_preferred(&read, preference, Q::SEND).await;
         };
-        self.retry_hosts(preference, |host, time| {
-            pipelines.send_read(host, self.channels.channel(host), read.clone(), time)
-        })
-        .await
+        let mut attempts = self.attempts(preference);
+        loop {
+            let host = attempts.host();
+            let channel = self.channels.channel(host);
+            match pipelines.send_read(host, channel, read.clone(), attempts.timeout()).await {
+                Ok(response) => return Ok(attempts.succeed(response)),
+                Err(status) => attempts.retry(status).await?,
+            }
+        }
     }
 
-    /// Tries all hosts in the order of `preference`, with backoff between rounds, until one responds or the
-    /// timeout expires.
-    async fn retry_hosts<T, F>(
+    fn attempts(&self, preference: ReadPreference) -> CallAttempts<'_> {
+        CallAttempts::new(&self.channels, preference, self.options.timeout, self.options.try_timeout)
+    }
+
+    /// Sends a call once, within the parent trace if one is set.
+    async fn send_to<M, T>(
         &self,
-        preference: ReadPreference,
-        call_host: impl Fn(usize, Duration) -> F,
-    ) -> Result<T>
-    where
-        F: Future<Output = std::result::Result<T, Status>>,
-    {
-        let deadline = Instant::now() + self.options.timeout;
-        let mut backoff = RETRY_BACKOFF.0;
-        loop {
-            let mut last = None;
-            for host in self.channels.order(preference) {
-                let started = Instant::now();
-                let remaining = deadline.saturating_duration_since(started);
-                if remaining.is_zero() && last.is_some() {
-                    break;
-                }
-                let time_limit = if self.channels.len() > 1 { remaining / 2 } else { remaining };
-                match call_host(host, time_limit.min(self.options.try_timeout)).await {
-                    Ok(response) => {
-                        self.channels.record_success(host, started.elapsed());
-                        return Ok(response);
-                    }
-                    Err(status) if is_unknown(&status) => {
-                        self.channels.record_failure(host);
-                        last = Some(status);
-                    }
-                    Err(status) => return Err(status.into()),
-                }
-            }
-            let Some(status) = last else {
-                return Err(Error::new(ErrorKind::FixRequest, "no router address given: add one to `hosts`"));
-            };
-            if let Ok(Some(error)) = tokio::time::timeout_at(deadline, self.channels.rejection(&status)).await
-            {
-                return Err(error);
-            }
-            let delay = jitter(backoff);
-            if deadline.saturating_duration_since(Instant::now()) <= delay {
-                return Err(status.into());
-            }
-            tokio::time::sleep(delay).await;
-            backoff = (backoff * 2).min(RETRY_BACKOFF.1);
+        host: usize,
+        message: M,
+        timeout: Option<Duration>,
+        send: Rpc<M, T>,
+    ) -> tonic::Result<T> {
+        let mut request = Request::new(message);
+        if let Some(timeout) = timeout {
+            request.set_timeout(timeout);
         }
+        let call = send(self.channels.channel(host), request);
+        let response = match &self.trace {
+            Some(trace) => trace.clone().instrument(call).await,
+            None => call.await,
+        };
+        response.map(Response::into_inner)
     }
 
     /// Returns the placement map and the server version.
     pub async fn describe(&self) -> Result<(PlacementMap, String)> {
         let message = v1::DescribeRequest {};
-        let response =
-            self.call_with_retries(message, ReadPreference::Master, rpc!(Client::cluster, describe)).await?;
+        let response = self.call(message, rpc!(services::cluster, describe)).await?;
         let map =
             response.placement.ok_or_else(|| Error::invalid_response("the placement map is missing"))?;
         Ok((map_from_wire(map).map_err(Error::invalid_response)?, response.version))
@@ -492,13 +388,11 @@ impl Client {
         &self,
         after_epoch: u64,
     ) -> Result<impl Stream<Item = Result<PlacementMap>> + Send + 'static + use<>> {
-        let call = self.call_first_reachable(ReadPreference::Master, |channel| async move {
-            Client::cluster(channel).watch(v1::WatchRequest { after_epoch }).await
-        });
-        let maps = call.await?.into_inner();
-        Ok(maps
-            .map_err(Error::from)
-            .and_then(|map| std::future::ready(map_from_wire(map).map_err(Error::invalid_response))))
+        let message = v1::WatchRequest { after_epoch };
+        let maps = self
+            .call_first_reachable(message, ReadPreference::Master, None, rpc!(services::cluster, watch))
+            .await?;
+        Ok(maps.map(|map| map_from_wire(map?).map_err(Error::invalid_response)))
     }
 
     /// Returns whether the server is ready to serve.
@@ -510,6 +404,7 @@ impl Client {
 
 /// The messages of a call, shared by its attempts. An attempt without a connection reads none, so the next
 /// host receives all.
+#[derive(Clone)]
 pub(crate) struct MessageStream<M>(Arc<Mutex<BoxStream<'static, M>>>);
 
 impl<M> Stream for MessageStream<M> {
@@ -518,11 +413,4 @@ impl<M> Stream for MessageStream<M> {
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<M>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).poll_next_unpin(context)
     }
-}
-
-/// Returns a random duration between half of `backoff` and `backoff`, so that clients do not retry all at
-/// once.
-fn jitter(backoff: Duration) -> Duration {
-    let random = getrandom::u32().unwrap_or(u32::MAX);
-    backoff / 2 + (backoff / 2).mul_f64(f64::from(random) / f64::from(u32::MAX))
 }

@@ -10,8 +10,8 @@ use flotilla_proto::convert::{
 };
 use flotilla_proto::v1;
 
-use crate::client::rpc;
-use crate::{Client, Error, ReadPreference, Result};
+use crate::services::{self, rpc};
+use crate::{Client, Error, Result};
 
 /// An existing collection.
 #[derive(Clone, Debug, PartialEq)]
@@ -55,15 +55,14 @@ impl Client {
     /// the partitioning.
     pub async fn create_collection(&self, spec: &CollectionSpec) -> Result<Collection> {
         let message = v1::CreateCollectionRequest { spec: Some(spec_to_wire(spec)) };
-        let response = self.call_once(message, rpc!(Client::collections, create)).await?;
+        let response = self.call_once(message, rpc!(services::collections, create)).await?;
         Ok(Collection { warnings: response.warnings, ..Collection::from_wire(response.collection)? })
     }
 
     /// Returns a collection and its status, summed over the partitions that responded (see its coverage).
     pub async fn get_collection(&self, name: &str) -> Result<(Collection, v1::CollectionStatus)> {
         let message = v1::GetCollectionRequest { name: name.to_owned() };
-        let response =
-            self.call_with_retries(message, ReadPreference::Master, rpc!(Client::collections, get)).await?;
+        let response = self.call(message, rpc!(services::collections, get)).await?;
         Ok((Collection::from_wire(response.collection)?, response.status.unwrap_or_default()))
     }
 
@@ -75,7 +74,7 @@ impl Client {
     /// Returns a page of the collections with a text in their names, optionally with their sizes.
     pub async fn find_collections(&self, message: v1::ListCollectionsRequest) -> Result<CollectionPage> {
         let v1::ListCollectionsResponse { collections, total, sizes, .. } =
-            self.call_with_retries(message, ReadPreference::Master, rpc!(Client::collections, list)).await?;
+            self.call(message, rpc!(services::collections, list)).await?;
         let collections = collections.into_iter().map(|c| Collection::from_wire(Some(c)));
         Ok(CollectionPage { collections: collections.collect::<Result<_>>()?, total, sizes })
     }
@@ -83,8 +82,7 @@ impl Client {
     /// Returns the name of the collection of each alias.
     pub async fn list_aliases(&self) -> Result<BTreeMap<String, String>> {
         let message = v1::ListCollectionsRequest::default();
-        let call = self.call_with_retries(message, ReadPreference::Master, rpc!(Client::collections, list));
-        Ok(call.await?.aliases)
+        Ok(self.call(message, rpc!(services::collections, list)).await?.aliases)
     }
 
     /// Changes aliases in order, all or none. Each later call uses either the old or the new collection of an
@@ -92,14 +90,14 @@ impl Client {
     pub async fn update_aliases(&self, changes: impl IntoIterator<Item = AliasChange>) -> Result<()> {
         let message =
             v1::UpdateAliasesRequest { changes: changes.into_iter().map(alias_change_to_wire).collect() };
-        self.call_once(message, rpc!(Client::collections, update_aliases)).await.map(drop)
+        self.call_once(message, rpc!(services::collections, update_aliases)).await.map(drop)
     }
 
     /// Adds and drops fields and vectors, and changes search defaults and the replication factor. Keeps
     /// everything else.
     pub async fn update_collection(&self, name: &str, change: &CollectionChange) -> Result<Collection> {
         let message = collection_change_to_wire(name, change);
-        let response = self.call_once(message, rpc!(Client::collections, update)).await?;
+        let response = self.call_once(message, rpc!(services::collections, update)).await?;
         Collection::from_wire(response.collection)
     }
 
@@ -113,7 +111,7 @@ impl Client {
     ) -> Result<v1::CompactCollectionResponse> {
         let log_indexes = progress.unwrap_or_default().log_indexes;
         let message = v1::CompactCollectionRequest { name: name.unwrap_or_default().to_owned(), log_indexes };
-        self.call_once(message, rpc!(Client::collections, compact)).await
+        self.call_once(message, rpc!(services::collections, compact)).await
     }
 
     /// Splits a text into tokens, with the rules and the stop words of a text field.
@@ -124,26 +122,25 @@ impl Client {
             text: text.to_owned(),
             ..Default::default()
         };
-        self.call_with_retries(message, ReadPreference::Master, rpc!(Client::collections, analyze)).await
+        self.call(message, rpc!(services::collections, analyze)).await
     }
 
     /// Like [`Client::analyze`], for a new field of this text type.
     pub async fn analyze_as(&self, field_type: &FieldType, text: &str) -> Result<v1::AnalyzeResponse> {
         let message =
             v1::AnalyzeRequest { field_type: field_type.name(), text: text.to_owned(), ..Default::default() };
-        self.call_with_retries(message, ReadPreference::Master, rpc!(Client::collections, analyze)).await
+        self.call(message, rpc!(services::collections, analyze)).await
     }
 
     /// Returns the models that derived vectors and rerankers may use, ordered by name.
     pub async fn list_models(&self) -> Result<Vec<v1::ModelInfo>> {
-        let send = rpc!(Client::collections, list_models);
-        Ok(self.call_with_retries(v1::ListModelsRequest {}, ReadPreference::Master, send).await?.models)
+        Ok(self.call(v1::ListModelsRequest {}, rpc!(services::collections, list_models)).await?.models)
     }
 
     /// Deletes a collection and all its records.
     pub async fn delete_collection(&self, name: &str) -> Result<()> {
         let message = v1::DeleteCollectionRequest { name: name.to_owned() };
-        self.call_once(message, rpc!(Client::collections, delete)).await?;
+        self.call_once(message, rpc!(services::collections, delete)).await?;
         Ok(())
     }
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use flotilla_security::tls::{CertificatePair, TlsClient, TlsClientOptions};
 use flotilla_security::{AuthenticatedChannel, Secret};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use crate::{Error, ErrorKind, Result};
 
@@ -74,23 +74,5 @@ impl LoadedCredentials {
             Some(key) => AuthenticatedChannel::with_key(channel, key).map_err(invalid),
             None => Ok(channel.into()),
         }
-    }
-}
-
-pub(crate) async fn connect_now(
-    endpoint: &Endpoint,
-    dialer: Option<TlsClient>,
-) -> std::result::Result<Channel, tonic::transport::Error> {
-    match dialer {
-        Some(dialer) => endpoint.connect_with_connector(dialer).await,
-        None => endpoint.connect().await,
-    }
-}
-
-/// Connects on first use.
-pub(crate) fn connect_lazily(endpoint: &Endpoint, dialer: Option<TlsClient>) -> Channel {
-    match dialer {
-        Some(dialer) => endpoint.connect_with_connector_lazy(dialer),
-        None => endpoint.connect_lazy(),
     }
 }

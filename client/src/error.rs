@@ -29,7 +29,8 @@ pub enum ErrorKind {
 }
 
 /// An error of a client call.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{message}")]
 pub struct Error {
     kind: ErrorKind,
     message: String,
@@ -63,14 +64,6 @@ impl Error {
         Error::new(ErrorKind::Internal, format!("invalid response from the server: {violation}"))
     }
 }
-
-impl std::fmt::Display for Error {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for Error {}
 
 /// Wait time if the server does not send one.
 const WAIT_DEFAULT: Duration = Duration::from_millis(500);

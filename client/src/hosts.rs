@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Endpoint;
 
-use crate::credentials::{LoadedCredentials, connect_lazily, connect_now};
+use crate::credentials::LoadedCredentials;
 use crate::error::is_connection_error;
 use crate::{Error, ErrorKind, ReadPreference, Result};
 
@@ -86,23 +86,23 @@ impl HostChannels {
         }
         let mut result =
             Err(Error::new(ErrorKind::FixRequest, "no router address given: add one to `hosts`"));
-        let mut connected = None;
         for (index, (url, endpoint, dialer, _)) in endpoints.iter().enumerate() {
-            result = connect_now(endpoint, dialer.clone()).await.map_err(|e| connect_error(url, &e)).map(
-                |channel| {
-                    connected = Some((index, channel));
-                },
-            );
+            let channel = match dialer.clone() {
+                Some(dialer) => endpoint.connect_with_connector(dialer).await,
+                None => endpoint.connect().await,
+            };
+            result = channel.map(|channel| (index, channel)).map_err(|error| connect_error(url, &error));
             if result.is_ok() {
                 break;
             }
         }
-        result?;
+        let (connected_index, connected) = result?;
         let mut opened = Vec::with_capacity(endpoints.len());
         for (index, (url, endpoint, dialer, is_master)) in endpoints.iter().enumerate() {
-            let channel = match connected.iter().find(|(n, _)| *n == index) {
-                Some((_, channel)) => channel.clone(),
-                None => connect_lazily(endpoint, dialer.clone()),
+            let channel = match dialer.clone() {
+                _ if index == connected_index => connected.clone(),
+                Some(dialer) => endpoint.connect_with_connector_lazy(dialer),
+                None => endpoint.connect_lazy(),
             };
             let probe = Some(ConnectionProbe::new(url, dialer.clone()));
             opened.push(Host { probe, ..Host::new(credentials.authenticated(channel)?, *is_master) });

@@ -43,6 +43,7 @@
 pub mod filter;
 
 mod aggregate;
+mod attempts;
 mod backups;
 mod client;
 mod cluster;
@@ -57,6 +58,7 @@ mod records;
 mod replace;
 mod request_id;
 mod search;
+mod services;
 mod session;
 mod write;
 

@@ -1,7 +1,6 @@
 //! Pipelined reads: one shared stream per host instead of a call per read.
 
 use std::collections::{HashMap, VecDeque};
-use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -12,9 +11,9 @@ use flotilla_proto::v1::pipeline_response::Response as StreamResponse;
 use flotilla_security::AuthenticatedChannel;
 use futures::{StreamExt as _, stream};
 use tokio::sync::{mpsc, oneshot};
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
-use crate::Client;
+use crate::services::{self, Rpc, rpc};
 
 /// Maximum number of reads per host that wait to be sent.
 const PENDING_READS_MAX: usize = 64;
@@ -24,10 +23,7 @@ pub(crate) trait PipelinedRead: Clone + Sized {
     type Response;
 
     /// Sends the read as a separate call.
-    fn call(
-        request: Request<Self>,
-        channel: AuthenticatedChannel,
-    ) -> impl Future<Output = Result<Response<Self::Response>, Status>> + Send;
+    const SEND: Rpc<Self, Self::Response>;
 
     /// Converts the read to a stream message.
     fn into_stream_request(self) -> StreamRequest;
@@ -41,9 +37,7 @@ macro_rules! pipelined_reads {
         $(impl PipelinedRead for v1::$request {
             type Response = v1::$response;
 
-            async fn call(request: Request<Self>, channel: AuthenticatedChannel) -> Result<Response<v1::$response>, Status> {
-                Client::$service(channel).$verb(request).await
-            }
+            const SEND: Rpc<Self, v1::$response> = rpc!(services::$service, $verb);
 
             fn into_stream_request(self) -> StreamRequest {
                 StreamRequest::$kind(self)
@@ -143,7 +137,7 @@ async fn run(channel: AuthenticatedChannel, reads: mpsc::Receiver<PendingRead>) 
     let (end, ended) = oneshot::channel::<()>();
     let requests = requests.take_until(ended);
     let responses = async {
-        let mut responses = Client::records(channel).pipeline(requests).await?.into_inner();
+        let mut responses = services::records(channel).pipeline(requests).await?.into_inner();
         while let Some(v1::PipelineResponse { response }) = responses.message().await? {
             let Some(response_tx) = pop_front(&waiting) else {
                 return Err(Status::internal("unexpected response"));

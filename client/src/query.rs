@@ -6,7 +6,7 @@ use flotilla_proto::v1;
 use flotilla_proto::v1::query_stage::Kind;
 use flotilla_proto::v1::source::Kind as SourceKind;
 
-use crate::client::rpc;
+use crate::services::{self, rpc};
 use crate::{
     Aggregation, Client, Filter, Highlight, Key, ReadOptions, RecommendQuery, RecordParts, Reranker, Result,
     SearchResult, TextQuery, Value,
@@ -22,11 +22,8 @@ impl Source {
     /// By the distance to `vector`.
     pub fn nearest(vector_name: &str, vector: impl Into<Vector>) -> Source {
         let vector = Some(vector_to_wire(vector.into()));
-        Source(SourceKind::Nearest(v1::Nearest {
-            vector_name: vector_name.to_owned(),
-            vector,
-            ..Default::default()
-        }))
+        let vector_name = vector_name.to_owned();
+        Source(SourceKind::Nearest(v1::Nearest { vector_name, vector, ..Default::default() }))
     }
 
     /// By the distance to the embedding of `text`. An empty `vector_name` selects the derived vector of the
@@ -229,7 +226,7 @@ impl Query {
     pub fn new(stage: Stage) -> Query {
         Query {
             wire: v1::QueryRequest { stage: Some(stage.0), ..Default::default() },
-            read: ReadOptions::default(),
+            read: ReadOptions::new(),
         }
     }
 
@@ -276,7 +273,7 @@ impl Query {
 
     /// Adds an aggregation over all matches; see [`SearchResult::results`].
     pub fn aggregate(mut self, name: &str, aggregation: Aggregation) -> Query {
-        self.wire.aggregations.insert(name.to_owned(), aggregation.into_wire());
+        self.wire.aggregations.insert(name.to_owned(), aggregation.0);
         self
     }
 
@@ -311,9 +308,8 @@ impl Client {
         let read = self.resolve_read(collection, query.read);
         let message =
             v1::QueryRequest { collection: collection.to_owned(), read: Some(read.to_wire()), ..query.wire };
-        SearchResult::from_response(
-            self.call_with_retries(message, read.preference_or_default(), rpc!(Client::searching, query))
-                .await?,
-        )
+        let call =
+            self.call_preferred(&message, read.preference_or_default(), rpc!(services::searching, query));
+        SearchResult::from_response(call.await?)
     }
 }

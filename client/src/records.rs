@@ -7,8 +7,8 @@ use flotilla_proto::v1;
 use flotilla_proto::v1::delete_request::Target;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 
-use crate::client::rpc;
-use crate::write::{Conflict, take_warnings, upsert_request};
+use crate::services::{self, rpc};
+use crate::write::{Conflict, upsert_request};
 use crate::{Client, Error, ErrorKind, ReadOptions, ReadPreference, Result, Tokens, WriteMode, request_id};
 
 /// The error if a scan cannot continue in the state of its first page.
@@ -174,27 +174,26 @@ impl ScanPage {
 /// A read by key.
 #[derive(Clone, Debug, Default)]
 pub struct Get {
-    keys: Vec<v1::Key>,
-    with: RecordParts,
-    fields: Vec<String>,
+    wire: v1::GetRequest,
     read: ReadOptions,
 }
 
 impl Get {
     /// Reads the records with these keys, at most 1,000. Returns only keys by default.
     pub fn new<K: Into<Key>>(keys: impl IntoIterator<Item = K>) -> Get {
-        Get { keys: keys_to_wire(keys), ..Get::default() }
+        Get { wire: v1::GetRequest { keys: keys_to_wire(keys), ..Default::default() }, ..Get::default() }
     }
 
     /// Limits the payload to these fields.
     pub fn fields<S: Into<String>>(mut self, fields: impl IntoIterator<Item = S>) -> Get {
-        self.fields = fields.into_iter().map(Into::into).collect();
+        self.wire.fields = fields.into_iter().map(Into::into).collect();
         self
     }
 
     /// Sets which parts of the records to return.
     pub fn with(mut self, with: RecordParts) -> Get {
-        self.with = with;
+        self.wire.with_payload = with.payload;
+        self.wire.with_vectors = with.vectors;
         self
     }
 
@@ -300,17 +299,11 @@ impl Client {
             id.serial += 1;
             upsert_request(&collection_name, &records, id)
         });
-        let mut response =
-            self.call_with_stream(messages, rpc!(Client::encoded_records, upsert_stream)).await?;
-        let warnings = take_warnings(&mut response.coverage);
-        let tokens = self.finish_write(collection, response.coverage);
-        Ok(UpsertResult {
-            upserted: response.upserted,
-            inserted: response.inserted,
-            conflicts: Vec::new(),
-            warnings,
-            tokens,
-        })
+        let response =
+            self.call_with_stream(messages, rpc!(services::encoded_records, upsert_stream)).await?;
+        let (warnings, tokens) = self.finish_write(collection, response.coverage);
+        let v1::UpsertStreamResponse { upserted, inserted, .. } = response;
+        Ok(UpsertResult { upserted, inserted, conflicts: Vec::new(), warnings, tokens })
     }
 
     /// Returns the records with the given keys; missing ones are omitted.
@@ -325,14 +318,8 @@ impl Client {
     /// ```
     pub async fn get(&self, collection: &str, get: Get) -> Result<GetResult> {
         let read = self.resolve_read(collection, get.read);
-        let message = v1::GetRequest {
-            collection: collection.to_owned(),
-            keys: get.keys,
-            with_payload: get.with.payload,
-            with_vectors: get.with.vectors,
-            read: Some(read.to_wire()),
-            fields: get.fields,
-        };
+        let message =
+            v1::GetRequest { collection: collection.to_owned(), read: Some(read.to_wire()), ..get.wire };
         let response = self.call_read(message, read.preference_or_default()).await?;
         Ok(GetResult {
             records: records_from_response(response.records)?,
@@ -355,23 +342,15 @@ impl Client {
     }
 
     async fn delete(&self, collection: &str, target: Target) -> Result<DeleteResult> {
-        let reserved = self.reserve_request_id();
+        let reserved = self.request_ids.reserve();
         let message = v1::DeleteRequest {
             collection: collection.to_owned(),
             target: Some(target),
             request: Some(reserved.id),
         };
-        let mut response =
-            self.call_with_retries(message, ReadPreference::Master, rpc!(Client::records, delete)).await?;
-        let warnings = take_warnings(&mut response.coverage);
-        let tokens = self.finish_write(collection, response.coverage);
+        let response = self.call(message, rpc!(services::records, delete)).await?;
+        let (warnings, tokens) = self.finish_write(collection, response.coverage);
         Ok(DeleteResult { deleted: response.deleted, warnings, tokens })
-    }
-
-    pub(crate) fn finish_write(&self, collection: &str, coverage: Option<v1::Coverage>) -> Tokens {
-        let tokens = Tokens::from(&coverage.unwrap_or_default());
-        self.record_write(collection, &tokens);
-        tokens
     }
 
     /// Returns one page. For the following page, pass [`ScanPage::next`] to [`Scan::after`].
@@ -414,12 +393,10 @@ impl Client {
         scan: Scan,
     ) -> Result<impl Stream<Item = Result<ScanPage>> + Send + 'static + use<>> {
         let (message, preference) = scan.into_request(self, collection);
-        let call = self.call_first_reachable(preference, |channel| {
-            let message = message.clone();
-            async move { Client::records(channel).scan_stream(message).await }
-        });
-        let pages = call.await?.into_inner();
-        Ok(pages.map_err(Error::from).and_then(|page| std::future::ready(ScanPage::from_response(page))))
+        let pages = self
+            .call_first_reachable(message, preference, None, rpc!(services::records, scan_stream))
+            .await?;
+        Ok(pages.map(|page| ScanPage::from_response(page?)))
     }
 
     /// Counts the records that match a filter, or all records: `client.count("vms", None)`.

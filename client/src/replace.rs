@@ -6,8 +6,7 @@ use flotilla_proto::convert::{filter_to_wire, record_to_encoded};
 use flotilla_proto::{passed, v1};
 use futures::{Stream, StreamExt as _, stream};
 
-use crate::client::rpc;
-use crate::write::take_warnings;
+use crate::services::{self, rpc};
 use crate::{Client, Result, Tokens, request_id};
 
 /// Response of an acknowledged replacement.
@@ -63,17 +62,9 @@ impl Client {
             let records = records.iter().map(|record| record_to_encoded(record).into()).collect();
             passed::ReplaceRequest { records, ..Default::default() }
         }));
-        let mut response = self.call_with_stream(messages, rpc!(Client::encoded_records, replace)).await?;
-        let warnings = take_warnings(&mut response.coverage);
-        let tokens = self.finish_write(collection, response.coverage);
-        Ok(ReplaceResult {
-            written: response.written,
-            inserted: response.inserted,
-            removed: response.removed,
-            unchanged: response.unchanged,
-            kept: response.kept,
-            warnings,
-            tokens,
-        })
+        let response = self.call_with_stream(messages, rpc!(services::encoded_records, replace)).await?;
+        let (warnings, tokens) = self.finish_write(collection, response.coverage);
+        let v1::ReplaceResponse { written, inserted, removed, unchanged, kept, .. } = response;
+        Ok(ReplaceResult { written, inserted, removed, unchanged, kept, warnings, tokens })
     }
 }

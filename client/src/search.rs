@@ -266,44 +266,36 @@ pub struct Search {
 }
 
 impl Search {
+    fn of(wire: v1::SearchRequest) -> Search {
+        Search { wire, read: ReadOptions::default() }
+    }
+
     /// Finds the ten records nearest to `vector`. Hits contain only keys and scores by default.
     pub fn new(vector: impl Into<Vector>) -> Search {
         let vector = Some(vector_to_wire(vector.into()));
-        Search { wire: v1::SearchRequest { vector, ..Default::default() }, read: ReadOptions::default() }
+        Search::of(v1::SearchRequest { vector, ..Default::default() })
     }
 
     /// Finds the ten records nearest in meaning to `text`. The collection needs a vector with an
     /// [`Embedding`](crate::Embedding).
     pub fn near_text(text: &str) -> Search {
-        Search {
-            wire: v1::SearchRequest { near_text: text.to_owned(), ..Default::default() },
-            read: ReadOptions::default(),
-        }
+        Search::of(v1::SearchRequest { near_text: text.to_owned(), ..Default::default() })
     }
 
     /// Finds the ten records nearest to the mean of the positive examples, shifted away from the mean of the
     /// negative ones.
     pub fn recommend(examples: RecommendQuery) -> Search {
-        Search {
-            wire: v1::SearchRequest { recommend: Some(examples.wire), ..Default::default() },
-            read: ReadOptions::default(),
-        }
+        Search::of(v1::SearchRequest { recommend: Some(examples.wire), ..Default::default() })
     }
 
     /// Finds the ten records with the best BM25 score for `text`.
     pub fn text(text: TextQuery) -> Search {
-        Search {
-            wire: v1::SearchRequest { text: Some(text.wire), ..Default::default() },
-            read: ReadOptions::default(),
-        }
+        Search::of(v1::SearchRequest { text: Some(text.wire), ..Default::default() })
     }
 
     /// Returns ten random records. The same seed selects the same records.
     pub fn sample(seed: u64) -> Search {
-        Search {
-            wire: v1::SearchRequest { sample_seed: Some(seed), ..Default::default() },
-            read: ReadOptions::default(),
-        }
+        Search::of(v1::SearchRequest { sample_seed: Some(seed), ..Default::default() })
     }
 
     /// Adds a full-text query (hybrid search) and combines the hits of both searches.
@@ -327,7 +319,7 @@ impl Search {
 
     /// Adds an aggregation over all matches; see [`SearchResult::results`].
     pub fn aggregate(mut self, name: &str, aggregation: Aggregation) -> Search {
-        self.wire.aggregations.insert(name.to_owned(), aggregation.into_wire());
+        self.wire.aggregations.insert(name.to_owned(), aggregation.0);
         self
     }
 
@@ -551,12 +543,8 @@ impl SearchResult {
 
 fn hit_from_response(hit: v1::Hit) -> Result<Hit> {
     let record = hit.record.ok_or_else(|| Error::invalid_response("a hit contains no record"))?;
-    Ok(Hit {
-        record: record_from_response(record)?,
-        score: hit.score,
-        highlights: hit.highlights,
-        highlight_fields: hit.highlight_fields,
-    })
+    let v1::Hit { score, highlights, highlight_fields, .. } = hit;
+    Ok(Hit { record: record_from_response(record)?, score, highlights, highlight_fields })
 }
 
 fn group_from_response(group: v1::Group) -> Result<Group> {

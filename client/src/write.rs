@@ -11,8 +11,8 @@ pub use flotilla_proto::v1::WriteMode;
 use flotilla_proto::v1::patch_request::Target;
 use flotilla_proto::{passed, v1};
 
-use crate::client::rpc;
-use crate::{Client, Error, Patch, PayloadEdit, ReadPreference, Result, Tokens, UpsertResult};
+use crate::services::{self, rpc};
+use crate::{Client, Error, Patch, PayloadEdit, Result, Tokens, UpsertResult};
 
 /// A record that a write left unchanged.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,19 +94,19 @@ impl Client {
         ttl: Duration,
         waits: impl Fn(&Error) -> bool,
     ) -> Result<UpsertResult> {
-        let reserved = self.reserve_request_id();
+        let reserved = self.request_ids.reserve();
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         let request = upsert_request(collection, records.as_ref(), reserved.id);
         drop(records);
         let message = passed::UpsertRequest { mode: mode.into(), ttl_ms, ..request };
-        let send = rpc!(Client::encoded_records, upsert);
-        let mut response = self.call_despite_overload(message, ReadPreference::Master, waits, send).await?;
-        let warnings = take_warnings(&mut response.coverage);
-        let tokens = self.finish_write(collection, response.coverage);
+        let response =
+            self.call_despite_overload(message, waits, rpc!(services::encoded_records, upsert)).await?;
+        let (warnings, tokens) = self.finish_write(collection, response.coverage);
+        let conflicts = conflicts_from_response(response.conflicts)?;
         Ok(UpsertResult {
             upserted: response.upserted,
             inserted: response.inserted,
-            conflicts: conflicts_from_response(response.conflicts)?,
+            conflicts,
             warnings,
             tokens,
         })
@@ -161,22 +161,17 @@ impl Client {
         target: Target,
         waits: impl Fn(&Error) -> bool,
     ) -> Result<PatchResult> {
-        let reserved = self.reserve_request_id();
+        let reserved = self.request_ids.reserve();
         let message = v1::PatchRequest {
             collection: collection.to_owned(),
             target: Some(target),
             request: Some(reserved.id),
         };
-        let mut response = self
-            .call_despite_overload(message, ReadPreference::Master, waits, rpc!(Client::records, patch))
-            .await?;
-        Ok(PatchResult {
-            patched: response.patched,
-            conflicts: conflicts_from_response(response.conflicts)?,
-            conflict_count: response.conflict_count,
-            warnings: take_warnings(&mut response.coverage),
-            tokens: self.finish_write(collection, response.coverage),
-        })
+        let response = self.call_despite_overload(message, waits, rpc!(services::records, patch)).await?;
+        let v1::PatchResponse { patched, conflicts, conflict_count, coverage, .. } = response;
+        let conflicts = conflicts_from_response(conflicts)?;
+        let (warnings, tokens) = self.finish_write(collection, coverage);
+        Ok(PatchResult { patched, conflicts, conflict_count, warnings, tokens })
     }
 }
 
@@ -198,8 +193,4 @@ pub(crate) fn conflicts_from_response(conflicts: Vec<v1::Conflict>) -> Result<Ve
         Ok(Conflict { key, version, reason, index: index as usize })
     });
     conflicts.collect()
-}
-
-pub(crate) fn take_warnings(coverage: &mut Option<v1::Coverage>) -> Vec<String> {
-    coverage.as_mut().map(|coverage| std::mem::take(&mut coverage.warnings)).unwrap_or_default()
 }

@@ -1,0 +1,97 @@
+//! Selects the host and the timeout of each attempt of a call.
+//!
+//! These decisions do not depend on the type of the call, so they are not compiled again for each RPC.
+
+use std::time::Duration;
+
+use flotilla_proto::api_error::is_not_sent;
+use tokio::time::{Instant, sleep, timeout_at};
+use tonic::Status;
+
+use crate::error::is_unknown;
+use crate::hosts::HostChannels;
+use crate::{ReadPreference, Result};
+
+const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+
+/// Tries all hosts in the order of a preference, with backoff between rounds, until one responds or the
+/// timeout expires.
+pub(crate) struct CallAttempts<'a> {
+    channels: &'a HostChannels,
+    preference: ReadPreference,
+    deadline: Instant,
+    try_timeout: Duration,
+    backoff: Duration,
+    /// The remaining hosts of this round, starting with the current one. Never empty.
+    hosts: Vec<usize>,
+    /// Start of the current attempt.
+    started: Instant,
+}
+
+impl<'a> CallAttempts<'a> {
+    pub fn new(
+        channels: &'a HostChannels,
+        preference: ReadPreference,
+        timeout: Duration,
+        try_timeout: Duration,
+    ) -> Self {
+        let started = Instant::now();
+        let deadline = started + timeout;
+        let hosts = channels.order(preference);
+        CallAttempts { channels, preference, deadline, try_timeout, backoff: RETRY_BACKOFF.0, hosts, started }
+    }
+
+    pub fn host(&self) -> usize {
+        self.hosts[0]
+    }
+
+    /// Returns the timeout of the current attempt, which leaves time for another host.
+    pub fn timeout(&self) -> Duration {
+        let remaining = self.deadline.saturating_duration_since(self.started);
+        self.try_timeout.min(if self.channels.len() > 1 { remaining / 2 } else { remaining })
+    }
+
+    /// Records the latency of the current host, and returns its response.
+    pub fn succeed<T>(self, response: T) -> T {
+        self.channels.record_success(self.host(), self.started.elapsed());
+        response
+    }
+
+    /// Selects the next host if the call never left this process. Otherwise returns the error of the call.
+    pub async fn skip_unreachable(&mut self, status: Status) -> Result<()> {
+        if !is_not_sent(&status) || self.hosts.len() == 1 {
+            return Err(self.channels.rejection(&status).await.unwrap_or_else(|| status.into()));
+        }
+        self.channels.record_failure(self.hosts.remove(0));
+        Ok(())
+    }
+
+    /// Selects the next host if the outcome is unknown and time remains. Otherwise returns the error.
+    pub async fn retry(&mut self, status: Status) -> Result<()> {
+        if !is_unknown(&status) {
+            return Err(status.into());
+        }
+        self.channels.record_failure(self.hosts.remove(0));
+        if self.hosts.is_empty() || Instant::now() >= self.deadline {
+            if let Ok(Some(error)) = timeout_at(self.deadline, self.channels.rejection(&status)).await {
+                return Err(error);
+            }
+            let delay = jitter(self.backoff);
+            if self.deadline.saturating_duration_since(Instant::now()) <= delay {
+                return Err(status.into());
+            }
+            sleep(delay).await;
+            self.backoff = (self.backoff * 2).min(RETRY_BACKOFF.1);
+            self.hosts = self.channels.order(self.preference);
+        }
+        self.started = Instant::now();
+        Ok(())
+    }
+}
+
+/// Returns a random duration between half of `backoff` and `backoff`, so that clients do not retry all at
+/// once.
+fn jitter(backoff: Duration) -> Duration {
+    let random = getrandom::u32().unwrap_or(u32::MAX);
+    backoff / 2 + (backoff / 2).mul_f64(f64::from(random) / f64::from(u32::MAX))
+}
