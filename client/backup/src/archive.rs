@@ -21,7 +21,6 @@ use std::time::SystemTime;
 
 use anyhow::ensure;
 use bytes::Bytes;
-use flotilla_client::ErrorKind;
 use flotilla_env::{fs, task};
 use flotilla_model::Violation;
 use flotilla_model::schema::{check_max, check_name};
@@ -31,6 +30,7 @@ use futures::stream::BoxStream;
 use tokio::sync::{Mutex, Semaphore};
 
 use self::scratch::ScratchSpace;
+use crate::connection::call_error;
 use crate::restore::NameInUse;
 use crate::restore::replace::replace;
 use crate::{Connection, wait_for_replicas};
@@ -236,13 +236,8 @@ fn api_error(error: anyhow::Error) -> ApiError {
         return Violation::new("name", format!("`{name}` is an alias: use the name of its collection"))
             .into();
     }
-    let text = format!("{error:#}");
     if error.is::<io::Error>() {
-        return ApiError::Internal(format!("cannot read or write a snapshot: {text}"));
+        return ApiError::Internal(format!("cannot read or write a snapshot: {error:#}"));
     }
-    match error.downcast_ref().map(flotilla_client::Error::kind) {
-        Some(ErrorKind::Retry | ErrorKind::Wait(_)) => ApiError::Unavailable(text),
-        Some(ErrorKind::Internal) => ApiError::Internal(text),
-        _ => Violation::new("snapshot", text).into(),
-    }
+    call_error("snapshot", &error)
 }

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use flotilla_client::{Client, ErrorKind, Options};
 use flotilla_env::{clock, task};
+use flotilla_model::Violation;
+use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1;
 use futures::future::{join_all, try_join_all};
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -180,4 +182,14 @@ async fn release(server: &Connection, nodes: &BTreeSet<u64>, cut: u64) {
     let calls =
         nodes.iter().map(|&node| server.short.keep_cut(v1::KeepCutRequest { node, cut, release: true }));
     let _ = tokio::time::timeout(RELEASE_TIMEOUT, join_all(calls)).await;
+}
+
+/// Converts the error of a failed call. Other errors become a violation of `field`.
+pub(crate) fn call_error(field: &str, error: &anyhow::Error) -> ApiError {
+    let text = format!("{error:#}");
+    match error.downcast_ref().map(flotilla_client::Error::kind) {
+        Some(ErrorKind::Retry | ErrorKind::Wait(_)) => ApiError::Unavailable(text),
+        Some(ErrorKind::Internal) => ApiError::Internal(text),
+        _ => Violation::new(field, text).into(),
+    }
 }

@@ -13,7 +13,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_client::ErrorKind;
 use flotilla_model::Violation;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::{shard, v1};
@@ -23,6 +22,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use self::history::JobHistory;
 use self::work::JobWork;
+use crate::connection::call_error;
 use crate::restore::NameInUse;
 use crate::{Repository, RepositoryOptions, Schedule, ScheduleHost, TransferProgress};
 
@@ -153,10 +153,5 @@ fn api_error(error: anyhow::Error) -> ApiError {
         let reason = format!("`{name}` already exists: restore it under another name, or delete it first");
         return Violation::new("name", reason).into();
     }
-    let text = format!("{error:#}");
-    match error.downcast_ref().map(flotilla_client::Error::kind) {
-        Some(ErrorKind::Retry | ErrorKind::Wait(_)) => ApiError::Unavailable(text),
-        Some(ErrorKind::Internal) => ApiError::Internal(text),
-        _ => Violation::new("backup", text).into(),
-    }
+    call_error("backup", &error)
 }

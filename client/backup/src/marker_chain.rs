@@ -37,12 +37,7 @@ pub struct MarkerChain {
 
 /// Returns the request for a cut after one with these omissions.
 pub(crate) fn whole_server(before: &Omissions) -> v1::CutRequest {
-    v1::CutRequest {
-        collections: Vec::new(),
-        with_server_files: true,
-        allows_omissions: true,
-        omitted_before: before.ids(),
-    }
+    v1::CutRequest { omitted_before: before.ids(), ..CreateOptions::default().cut_request() }
 }
 
 impl MarkerChain {

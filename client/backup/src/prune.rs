@@ -193,14 +193,8 @@ async fn remove_unused(
         is_old(object, lock) && cut_in(object, '/').is_some_and(|cut| !kept.contains(&cut))
     }));
     // The folder can also contain files of the user.
-    unused.extend(
-        repository
-            .objects
-            .list("data")
-            .await?
-            .into_iter()
-            .filter(|object| is_chunk_name(&object.name) && !needed.contains(&object.name)),
-    );
+    let chunks = repository.objects.list("data").await?.into_iter();
+    unused.extend(chunks.filter(|object| is_chunk_name(&object.name) && !needed.contains(&object.name)));
     for objects in unused.chunks(DELETIONS_AT_ONCE) {
         lock.check()?;
         repository.objects.remove(objects.iter().map(|object| object.name.clone()).collect()).await?;

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use flotilla_env::task;
 use object_store::ObjectStore;
 use object_store::path::Path;
+use smart_default::SmartDefault;
 
 use crate::envelope::{EncryptionKey, Envelope};
 use crate::location;
@@ -32,7 +33,7 @@ const FORMAT_VERSION: u32 = 1;
 const READS_MAX: usize = 3;
 
 /// Settings for the access to a repository.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, SmartDefault)]
 pub struct RepositoryOptions {
     /// Encrypts all objects. It must be the same for the whole life of the repository. Default: none.
     pub key: Option<EncryptionKey>,
@@ -42,25 +43,13 @@ pub struct RepositoryOptions {
     /// limit.
     pub bytes_per_second: u64,
     /// Number of objects in transit at once. Each takes up to 24 MiB of memory. Default 4.
+    #[default(4)]
     pub parallelism: usize,
     /// Time for which a failed request is retried. Default 30 s.
+    #[default(Duration::from_secs(30))]
     pub retry_time: Duration,
     /// Whether to create the repository if it does not exist. Default false.
     pub may_create: bool,
-}
-
-impl Default for RepositoryOptions {
-    fn default() -> RepositoryOptions {
-        let retry_time = Duration::from_secs(30);
-        RepositoryOptions {
-            key: None,
-            ca: StoreCa::default(),
-            bytes_per_second: 0,
-            parallelism: 4,
-            retry_time,
-            may_create: false,
-        }
-    }
 }
 
 /// An open repository. Clones share the connections and the rate limit.
@@ -197,13 +186,6 @@ impl Repository {
 }
 
 /// The store responds, but an object is missing or damaged.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub(crate) struct BadObject(String);
-
-impl std::fmt::Display for BadObject {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl std::error::Error for BadObject {}

@@ -18,6 +18,7 @@ use flotilla_model::Violation;
 use flotilla_model::ids::KeyRule;
 use flotilla_model::limits::REPLICATION_FACTOR_DEFAULT;
 use flotilla_model::placement::{PlacementMap, initial_slots};
+use flotilla_model::schema::CollectionSpec;
 use flotilla_model::tenant::{qualified_name, split_qualified_name};
 use flotilla_proto::convert::{schema_from_wire, schema_to_wire};
 use flotilla_proto::v1::blob::Kind;
@@ -75,14 +76,9 @@ pub struct Restored {
 }
 
 /// Another collection or an alias has the name of a collection to restore.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("`{0}` already exists: restore it under another name with --as, or delete it first")]
 pub(crate) struct NameInUse(pub String);
-
-impl std::fmt::Display for NameInUse {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "`{}` already exists: restore it under another name with --as, or delete it first", self.0)
-    }
-}
 
 /// Restores the collections of `point`. Call it again with the same arguments to continue after an
 /// interruption.
@@ -159,12 +155,9 @@ fn select<'a>(
             format!("the backup has no collection `{name}` at this time; it has: {}", names.join(", "));
         bail!(Violation::new("collections", reason));
     }
-    let selected: Vec<_> = all
-        .iter()
-        .filter(|c| {
-            options.collections.is_empty() || options.collections.iter().any(|name| has_name(c, name))
-        })
-        .collect();
+    let names = &options.collections;
+    let selected: Vec<_> =
+        all.iter().filter(|c| names.is_empty() || names.iter().any(|name| has_name(c, name))).collect();
     ensure!(
         options.name.is_none() || selected.len() == 1,
         "--as requires one collection, got {}: select it with --collection",
@@ -236,19 +229,9 @@ fn plan(
     let has_existed = existing.is_some();
     let omitted = cut.omitted.iter().find(|omitted| omitted.id == source.id);
     let earlier_state_ms = omitted.map(|omitted| omitted.state_ms);
-    let restored = Restored {
-        name,
-        records,
-        digest: digest.clone(),
-        partitions,
-        has_existed,
-        earlier_state_ms,
-        warnings,
-    };
-    Ok((
-        RestoreTarget { id, source: source.clone(), schema, spec, nodes, expected: (records, digest) },
-        restored,
-    ))
+    let expected = (records, digest.clone());
+    let restored = Restored { name, records, digest, partitions, has_existed, earlier_state_ms, warnings };
+    Ok((RestoreTarget { id, source: source.clone(), schema, spec, nodes, expected }, restored))
 }
 
 struct RestoreRun<'a> {
@@ -402,11 +385,7 @@ pub async fn wait_for_replicas(
         let mut present = 0;
         let mut wanted = 0;
         for collection in restored.iter().filter_map(|restored| map.collection(&restored.name)) {
-            let factor = u64::from(
-                Some(collection.spec.replication_factor)
-                    .filter(|f| *f > 0)
-                    .unwrap_or(REPLICATION_FACTOR_DEFAULT),
-            );
+            let factor = u64::from(replica_count(&collection.spec));
             for partition in collection.partitions.iter().filter(|_| factor <= nodes) {
                 present += factor.min(partition.replicas.len() as u64);
                 wanted += factor;
@@ -437,4 +416,8 @@ pub async fn wait_for_replicas(
         report(present, wanted);
         clock::sleep(REPLICA_POLL_INTERVAL).await;
     }
+}
+
+fn replica_count(spec: &CollectionSpec) -> u32 {
+    if spec.replication_factor == 0 { REPLICATION_FACTOR_DEFAULT } else { spec.replication_factor }
 }

@@ -57,6 +57,10 @@ pub struct RestorePoint {
 }
 
 impl RestorePoint {
+    pub(crate) fn without_markers(backup: &str, time_ms: u64) -> RestorePoint {
+        RestorePoint { backup: backup.to_owned(), time_ms, markers: Vec::new() }
+    }
+
     /// Returns the number of markers.
     pub fn marker_count(&self) -> usize {
         self.markers.len()
@@ -102,12 +106,8 @@ impl Timeline {
                 Err(error) => unreadable.push((id, error.to_string())),
             }
         }
-        let markers = repository
-            .objects
-            .list("markers")
-            .await?
-            .into_iter()
-            .filter_map(|object| MarkerName::parse(&object.name));
+        let listed = repository.objects.list("markers").await?;
+        let markers = listed.iter().filter_map(|object| MarkerName::parse(&object.name));
         Ok(Timeline { unreadable, ..Timeline::new(backups, markers.collect()) })
     }
 
@@ -154,7 +154,7 @@ impl Timeline {
         let backup = self.backups.iter().find(|backup| backup.id == id);
         let backup = backup
             .with_context(|| format!("the repository has no backup `{id}`; see `flotilla backup list`"))?;
-        Ok(RestorePoint { backup: backup.id.clone(), time_ms: backup.time_ms, markers: Vec::new() })
+        Ok(RestorePoint::without_markers(id, backup.time_ms))
     }
 
     /// Returns the last state at or before `time_ms`. A backup of selected collections counts only if it

@@ -108,11 +108,7 @@ impl JobWork {
             }
             JobWork::Restore { backup, options } => {
                 let manifest = repository.backup(backup).await?;
-                let point = RestorePoint {
-                    backup: backup.clone(),
-                    time_ms: manifest.cut.time_ms,
-                    markers: Vec::new(),
-                };
+                let point = RestorePoint::without_markers(backup, manifest.cut.time_ms);
                 let results = restore(server, repository, &point, options, progress).await?;
                 let created = results.iter().filter(|restored| !restored.has_existed);
                 job.records = created.map(|restored| restored.records).sum();

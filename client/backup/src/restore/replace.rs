@@ -6,14 +6,13 @@ use std::collections::BTreeSet;
 use anyhow::{Context as _, ensure};
 use flotilla_client::ErrorKind;
 use flotilla_env::random;
-use flotilla_model::limits;
 use flotilla_model::placement::PlacementMap;
 use flotilla_model::schema::CollectionSpec;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::tenancy_to_wire;
 
 use super::staged_collection::StagedCollection;
-use super::{NameInUse, RestoreOptions, RestoreRun, Restored, plan, responding_nodes};
+use super::{NameInUse, RestoreOptions, RestoreRun, Restored, plan, replica_count, responding_nodes};
 use crate::{Connection, Manifest, Repository, RestorePoint, TransferProgress};
 
 /// Restores the first collection of a backup as `name`. An existing collection passes on its aliases, its
@@ -45,7 +44,7 @@ pub(crate) async fn replace(
     if existing.is_some() {
         check_nodes(&target.spec, &map, &responding)?;
     }
-    let point = &RestorePoint { backup: String::new(), time_ms: manifest.cut.time_ms, markers: Vec::new() };
+    let point = &RestorePoint::without_markers("", manifest.cut.time_ms);
     let progress = &TransferProgress::default();
     let run = RestoreRun { server, repository, point, base: &manifest, options, progress };
     let nodes = target.nodes.iter().copied().collect();
@@ -75,8 +74,7 @@ fn check_nodes(
     responding: &BTreeSet<u64>,
 ) -> Result<(), ApiError> {
     let nodes = map.nodes.iter().filter(|node| node.accepts_replicas());
-    let factor = Some(spec.replication_factor).filter(|factor| *factor > 0);
-    let needed = nodes.clone().count().min(factor.unwrap_or(limits::REPLICATION_FACTOR_DEFAULT) as usize);
+    let needed = nodes.clone().count().min(replica_count(spec) as usize);
     let available = nodes.filter(|node| responding.contains(&node.id.0)).count();
     if available < needed {
         return Err(ApiError::Unavailable(format!(
