@@ -13,18 +13,18 @@ use flotilla_model::limits::LIMIT_MAX;
 
 use crate::read_args::{self, ReadArgs};
 use crate::table::{Align, Table};
-use crate::target::{self, Target};
 use crate::{field_arg, filter_arg, output};
 
 mod csv_output;
 pub(crate) mod facets;
 mod group_metric;
-mod json_output;
+pub(crate) mod json_output;
 mod omitted_records;
 mod result_cell;
 mod similar_field;
 
 use group_metric::{GroupOrder, Having};
+use itertools::Itertools as _;
 use json_output::document;
 use omitted_records::OmittedRecords;
 use result_cell::{ResultCell, metric_cells};
@@ -57,8 +57,6 @@ creates groups within each group. Metrics are computed for each group or, withou
 --order and --having take a metric as METRIC:FIELD. METRIC is count, sum, avg, min, max, distinct, or a percentile such as p95.
 --order applies to each --by, and --having to the last one.")]
 pub struct AggregateArgs {
-    #[command(flatten)]
-    target: Target,
     #[command(flatten)]
     read: ReadArgs,
     /// Collection to read
@@ -205,17 +203,13 @@ fn parse_grouping_kind(word: &str) -> anyhow::Result<GroupingKind> {
 
 impl AggregateArgs {
     /// Runs the aggregation and prints the result.
-    pub fn run(self) -> anyhow::Result<()> {
-        target::run(0, self.aggregate())
-    }
-
-    async fn aggregate(mut self) -> anyhow::Result<()> {
+    pub async fn run(mut self) -> anyhow::Result<()> {
         if output::is_redirected() {
             self.aggregations.limit.get_or_insert(LIMIT_MAX);
         }
         let aggregations = &self.aggregations;
         aggregations.check()?;
-        let client = self.read.client(&self.target).await?;
+        let client = self.read.client().await?;
         let started = Instant::now();
         let result = match client.aggregate(&self.collection, self.request()).await {
             Ok(result) => result,
@@ -240,10 +234,8 @@ impl AggregateArgs {
             AggregateFormat::Csv => {
                 let rows = aggregations.rows(&result);
                 out.write_all(csv_output::document(&rows.columns, &rows.cells).as_bytes())?;
-                rows.notes
-                    .into_iter()
-                    .chain(csv_output::estimate_notes(&rows.columns, &rows.cells))
-                    .for_each(|note| eprintln!("{note}"));
+                let estimates = csv_output::estimate_notes(&rows.columns, &rows.cells);
+                rows.notes.iter().chain(&estimates).for_each(|note| eprintln!("{note}"));
             }
         }
         Ok(())
@@ -334,9 +326,8 @@ impl AggregationArgs {
         };
         for metric in order.into_iter().chain(self.having.iter().filter_map(|having| having.metric.as_ref()))
         {
-            let name = metric.name();
-            if metrics.iter().all(|(other, _)| *other != name) {
-                metrics.push((name, metric.aggregation()));
+            if metrics.iter().all(|(other, _)| *other != metric.name) {
+                metrics.push((metric.name.clone(), metric.aggregation.clone()));
             }
         }
         if self.exact_distinct {
@@ -350,27 +341,24 @@ impl AggregationArgs {
         let group = match grouping.kind {
             GroupingKind::Values => Aggregation::terms(field).size(self.limit()),
             GroupingKind::Prefix(chars) => Aggregation::terms(field).size(self.limit()).prefix(chars),
-            GroupingKind::Every(step) => self.with_empty_buckets(Aggregation::histogram(field, step)),
+            GroupingKind::Every(step) => Aggregation::histogram(field, step),
             GroupingKind::Date(unit) => {
                 let time_zone = self.time_zone.as_deref().unwrap_or_default();
-                self.with_empty_buckets(Aggregation::by_date(field, unit).time_zone(time_zone))
+                Aggregation::by_date(field, unit).time_zone(time_zone)
             }
         };
+        let group = if self.with_empty { group.with_empty() } else { group };
         let group =
             metrics.iter().fold(group, |group, (name, aggregation)| group.with(name, aggregation.clone()));
         let metric = match &self.order {
             None => return group,
             Some(GroupOrder::Value) => return group.order_by_value(),
             Some(GroupOrder::Count) => String::new(),
-            Some(GroupOrder::Metric(metric)) => metric.name(),
+            Some(GroupOrder::Metric(metric)) => metric.name.clone(),
         };
         let group =
             if self.ascending { group.order_by_smallest(&metric) } else { group.order_by_largest(&metric) };
         group.size(self.limit())
-    }
-
-    fn with_empty_buckets(&self, histogram: Aggregation) -> Aggregation {
-        if self.with_empty { histogram.with_empty() } else { histogram }
     }
 
     fn rows(&self, result: &AggregateResult) -> ResultRows {
@@ -382,12 +370,8 @@ impl AggregationArgs {
             }
             None => rows.push((vec![ResultCell::count(result.count)], metric_cells(&result.results))),
         }
-        let mut names: Vec<String> = Vec::new();
-        for (name, _) in rows.iter().flat_map(|(_, cells)| cells) {
-            if !names.contains(name) {
-                names.push(name.clone());
-            }
-        }
+        let names =
+            rows.iter().flat_map(|(_, cells)| cells).map(|(name, _)| name.clone()).unique().collect_vec();
         let mut cells = Vec::with_capacity(rows.len());
         for (mut row, metrics) in rows {
             let by_name: BTreeMap<String, ResultCell> = metrics.into_iter().collect();

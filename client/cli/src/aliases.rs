@@ -2,10 +2,11 @@
 
 use clap::{Args, Subcommand};
 use flotilla_client::AliasChange;
+use itertools::Itertools as _;
 use serde_json::json;
 
 use crate::output::{self, OutputFormat};
-use crate::target::{self, Target};
+use crate::target::Target;
 
 /// Arguments of `flotilla aliases`.
 #[derive(Args, Debug)]
@@ -57,43 +58,35 @@ struct AliasOptions {
 
 impl AliasesArgs {
     /// Runs the command.
-    pub fn run(self) -> anyhow::Result<()> {
-        target::run(0, async {
-            match self.action {
-                AliasesCommand::List { common } => {
-                    let aliases = common.target.client().await?.list_aliases().await?;
-                    let lines: Vec<String> = aliases
-                        .iter()
-                        .map(|(alias, collection)| format!("{alias} -> {collection}"))
-                        .collect();
-                    let text = if lines.is_empty() { "no aliases".to_owned() } else { lines.join("\n") };
-                    output::print(common.output, &text, &json!(aliases))
-                }
-                AliasesCommand::Set { alias, collection, common } => {
-                    let text = format!("{alias} -> {collection}");
-                    let json = json!({&alias: &collection});
-                    common
-                        .target
-                        .client()
-                        .await?
-                        .update_aliases([AliasChange::Set { alias, collection }])
-                        .await?;
-                    output::print(common.output, &text, &json)
-                }
-                AliasesCommand::Delete { alias, common } => {
-                    let client = common.target.client().await?;
-                    anyhow::ensure!(
-                        client.list_aliases().await?.contains_key(&alias),
-                        "alias `{alias}` does not exist"
-                    );
-                    client.update_aliases([AliasChange::Remove { alias: alias.clone() }]).await?;
-                    output::print(
-                        common.output,
-                        &format!("deleted alias `{alias}`"),
-                        &json!({"deleted": alias}),
-                    )
-                }
+    pub async fn run(self) -> anyhow::Result<()> {
+        match self.action {
+            AliasesCommand::List { common } => {
+                let aliases = common.target.client().await?.list_aliases().await?;
+                let text =
+                    aliases.iter().map(|(alias, collection)| format!("{alias} -> {collection}")).join("\n");
+                let text = if text.is_empty() { "no aliases" } else { &text };
+                output::print(common.output, text, &json!(aliases))
             }
-        })
+            AliasesCommand::Set { alias, collection, common } => {
+                let text = format!("{alias} -> {collection}");
+                let json = json!({&alias: &collection});
+                common
+                    .target
+                    .client()
+                    .await?
+                    .update_aliases([AliasChange::Set { alias, collection }])
+                    .await?;
+                output::print(common.output, &text, &json)
+            }
+            AliasesCommand::Delete { alias, common } => {
+                let client = common.target.client().await?;
+                anyhow::ensure!(
+                    client.list_aliases().await?.contains_key(&alias),
+                    "alias `{alias}` does not exist"
+                );
+                client.update_aliases([AliasChange::Remove { alias: alias.clone() }]).await?;
+                output::print(common.output, &format!("deleted alias `{alias}`"), &json!({"deleted": alias}))
+            }
+        }
     }
 }

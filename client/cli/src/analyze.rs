@@ -6,8 +6,8 @@ use serde_json::json;
 
 use crate::field_arg;
 use crate::output::{self, OutputFormat};
-use crate::table::{Align, Table};
-use crate::target::{self, Target};
+use crate::table::ItemTable;
+use crate::target::Target;
 
 /// Arguments of `flotilla analyze`.
 #[derive(Args, Debug)]
@@ -39,11 +39,9 @@ pub struct AnalyzeArgs {
 
 impl AnalyzeArgs {
     /// Prints the tokens.
-    pub fn run(self) -> anyhow::Result<()> {
-        target::run(0, async {
-            let analysis = self.analyze(&self.target.client().await?).await?;
-            output::print(self.output, &table(&analysis), &document(&analysis))
-        })
+    pub async fn run(self) -> anyhow::Result<()> {
+        let analysis = self.analyze(&self.target.client().await?).await?;
+        output::print(self.output, &table(&analysis), &document(&analysis))
     }
 
     pub(crate) async fn analyze(&self, client: &Client) -> flotilla_client::Result<AnalyzeResponse> {
@@ -55,17 +53,12 @@ impl AnalyzeArgs {
 }
 
 pub(crate) fn table(analysis: &AnalyzeResponse) -> String {
-    let mut table = Table::new(&[
-        ("position", Align::Right, 8),
-        ("text", Align::Left, 40),
-        ("form", Align::Left, 40),
-        ("term", Align::Left, 40),
-        ("stop word", Align::Left, 9),
-    ]);
-    for token in analysis.tokens.iter().cloned() {
-        let stop_word = if token.stop_word { "yes" } else { "no" };
-        table.row([token.position.to_string(), token.text, token.form, token.term, stop_word.to_owned()]);
-    }
+    let table = ItemTable::new(&analysis.tokens)
+        .right("position", 8, |token| token.position)
+        .left("text", 40, |token| &token.text)
+        .left("form", 40, |token| &token.form)
+        .left("term", 40, |token| &token.term)
+        .left("stop word", 9, |token| if token.stop_word { "yes" } else { "no" });
     let tokens = output::counted(analysis.tokens.len() as u64, "token");
     format!("{}{tokens} with the type {}", table.render(), analysis.field_type)
 }

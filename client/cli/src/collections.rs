@@ -9,13 +9,10 @@ mod vector_format;
 mod vector_status;
 
 use std::collections::BTreeMap;
-use std::io::Write as _;
 
 use clap::{Args, Subcommand, ValueEnum};
 use flotilla_client::{Client, Collection};
-use flotilla_model::schema::{
-    CollectionSpec, Datatype, FieldType, IndexKind, Strategy, TargetRecall, VectorForm, VectorSpec,
-};
+use flotilla_model::schema::{CollectionSpec, FieldType, IndexKind, Strategy, TargetRecall, VectorSpec};
 use flotilla_proto::v1::{CollectionStatus, PartitionIndexing};
 use serde_json::json;
 
@@ -26,11 +23,11 @@ use self::text_settings::TextSettingsArgs;
 use self::vector_format::{distance_name, format_vector, quantization_name};
 use crate::collection_name::CollectionName;
 use crate::field_arg::{self, parse_declaration};
-use crate::import::{DatatypeArg, DistanceArg, SERVER_DEFAULT_PARTITIONS, index_kind};
+use crate::import::SERVER_DEFAULT_PARTITIONS;
 use crate::models::{self, EmbeddingArgs};
 use crate::output::{self, OutputFormat};
 use crate::table::{Align, Table};
-use crate::target::{self, Target};
+use crate::target::Target;
 
 /// Wire value for "use the default number of replicas".
 const DEFAULT_REPLICAS: u32 = 0;
@@ -235,26 +232,24 @@ pub(crate) struct UpdateArgs {
 
 impl CollectionsArgs {
     /// Runs the command.
-    pub fn run(self) -> anyhow::Result<()> {
-        target::run(0, async {
-            match self.action {
-                CollectionsCommand::List { target, output } => list(&target.client().await?, output).await,
-                CollectionsCommand::Create(args) => args.create().await,
-                CollectionsCommand::Update(args) => args.update().await,
-                CollectionsCommand::Compact(args) => args.compact().await,
-                CollectionsCommand::Describe { target, name, output } => {
-                    describe(&target.client().await?, name.get(), output).await
-                }
-                CollectionsCommand::Delete { name, yes: false, .. } => {
-                    let name = name.get();
-                    anyhow::bail!("this would delete `{name}` and all its records; use --yes to confirm")
-                }
-                CollectionsCommand::Delete { target, name, yes: true, output } => {
-                    target.client().await?.delete_collection(name.get()).await?;
-                    print_change(output, "deleted", name.get())
-                }
+    pub async fn run(self) -> anyhow::Result<()> {
+        match self.action {
+            CollectionsCommand::List { target, output } => list(&target.client().await?, output).await,
+            CollectionsCommand::Create(args) => args.create().await,
+            CollectionsCommand::Update(args) => args.update().await,
+            CollectionsCommand::Compact(args) => args.compact().await,
+            CollectionsCommand::Describe { target, name, output } => {
+                describe(&target.client().await?, name.get(), output).await
             }
-        })
+            CollectionsCommand::Delete { name, yes: false, .. } => {
+                let name = name.get();
+                anyhow::bail!("this would delete `{name}` and all its records; use --yes to confirm")
+            }
+            CollectionsCommand::Delete { target, name, yes: true, output } => {
+                target.client().await?.delete_collection(name.get()).await?;
+                print_change(output, "deleted", name.get())
+            }
+        }
     }
 }
 
@@ -265,17 +260,14 @@ impl CreateArgs {
             None => Strategy::SERVER_DEFAULT,
         };
         let mut vectors = self.vectors.into_iter().collect();
+        let lenient_fields =
+            self.fields.iter().filter(|_| self.lenient).map(|(path, _)| path.clone()).collect();
         let mut spec = CollectionSpec {
             name: self.name.get().to_owned(),
             strategy,
             embeddings: self.embedding.declare(&self.vector_name, &mut vectors),
             vectors,
-            lenient_fields: self
-                .fields
-                .iter()
-                .filter(|_| self.lenient)
-                .map(|(path, _)| path.clone())
-                .collect(),
+            lenient_fields,
             idf_vectors: self.idf.into_iter().collect(),
             vector_slots: Vec::new(),
             target_recalls: BTreeMap::new(),
@@ -348,18 +340,12 @@ async fn describe(client: &Client, name: &str, output: OutputFormat) -> anyhow::
             status.replicas_unavailable
         );
     }
-    for warning in recall_warnings(name, &status).chain(embedding_status::warnings(&status)) {
+    let recalls =
+        status.vectors.iter().filter_map(|(vector, status)| vector_status::warning(name, vector, status));
+    for warning in recalls.chain(embedding_status::warnings(&status)) {
         eprintln!("warning: {warning}");
     }
-    let text = match output {
-        OutputFormat::Table => description(&spec, replicas, &status),
-        OutputFormat::Json => format!("{}\n", document(&spec, replicas, &status)),
-    };
-    Ok(std::io::stdout().lock().write_all(text.as_bytes())?)
-}
-
-fn recall_warnings(collection: &str, status: &CollectionStatus) -> impl Iterator<Item = String> {
-    status.vectors.iter().filter_map(move |(name, vector)| vector_status::warning(collection, name, vector))
+    output::print_lines(output, &description(&spec, replicas, &status), &document(&spec, replicas, &status))
 }
 
 fn description(spec: &CollectionSpec, replicas: u32, status: &CollectionStatus) -> String {

@@ -4,7 +4,7 @@ use clap::Subcommand;
 
 use crate::{
     aggregate, aliases, analyze, collections, ctl, delete, export, grow, import, keys, models, patch, plan,
-    query, scan, search, status, tenants, verify,
+    query, scan, search, status, target, tenants, verify,
 };
 
 /// A user command.
@@ -57,25 +57,25 @@ impl Command {
     /// runtime.
     pub fn run(self) -> anyhow::Result<()> {
         match self {
-            Command::Status(args) => args.run(),
-            Command::Ctl(args) => args.run(),
-            Command::Import(args) => args.run(),
-            Command::Export(args) => args.run(),
-            Command::Patch(args) => args.run(),
-            Command::Delete(args) => args.run(),
-            Command::Search(args) => args.run(),
-            Command::Analyze(args) => args.run(),
-            Command::Query(args) => args.run(),
-            Command::Scan(args) => args.run(),
-            Command::Count(args) => args.run(),
-            Command::Aggregate(args) => args.run(),
-            Command::Collections(args) => args.run(),
-            Command::Aliases(args) => args.run(),
-            Command::Models(args) => args.run(),
-            Command::Grow(args) => args.run(),
-            Command::Verify(args) => args.run(),
+            Command::Status(args) => target::run(0, args.run()),
+            Command::Ctl(args) => target::run(1, args.run()),
+            Command::Import(args) => target::run(0, args.run()),
+            Command::Export(args) => target::run(0, args.run()),
+            Command::Patch(args) => target::run(0, args.run()),
+            Command::Delete(args) => target::run(0, args.run()),
+            Command::Search(args) => target::run(0, args.run()),
+            Command::Analyze(args) => target::run(0, args.run()),
+            Command::Query(args) => target::run(0, args.run()),
+            Command::Scan(args) => target::run(0, args.run()),
+            Command::Count(args) => target::run(0, args.run()),
+            Command::Aggregate(args) => target::run(0, args.run()),
+            Command::Collections(args) => target::run(0, args.run()),
+            Command::Aliases(args) => target::run(0, args.run()),
+            Command::Models(args) => target::run(0, args.run()),
+            Command::Grow(args) => target::run(1, args.run()),
+            Command::Verify(args) => target::run(0, args.run()),
             Command::Plan(args) => args.run(),
-            Command::Tenants(args) => args.run(),
+            Command::Tenants(args) => target::run(0, args.run()),
             Command::Keys(args) => args.run(),
         }
     }

@@ -13,13 +13,14 @@ use flotilla_client::Client;
 use flotilla_model::placement::PlacementMap;
 use flotilla_proto::v1;
 use flotilla_proto::v1::plan_request::Goal;
+use itertools::Itertools as _;
 use serde_json::json;
 
 pub use self::recover::RecoverArgs;
 use crate::moves::{self, state_name};
-use crate::output::OutputFormat;
-use crate::table::{Align, Table};
-use crate::target::{self, Target};
+use crate::output::{self, OutputFormat};
+use crate::table::ItemTable;
+use crate::target::Target;
 
 /// Arguments of `flotilla ctl`.
 #[derive(Args, Debug)]
@@ -153,66 +154,56 @@ impl CtlArgs {
     }
 
     /// Runs the command.
-    pub fn run(self) -> anyhow::Result<()> {
-        target::run(1, async {
-            let client = self.target.client().await?;
-            self.execute(&client).await
-        })
-    }
-
-    async fn execute(&self, client: &Client) -> anyhow::Result<()> {
+    pub async fn run(self) -> anyhow::Result<()> {
+        let client = &self.target.client().await?;
         match self.action {
             CtlCommand::Nodes => nodes::run(client, self.output).await?,
             CtlCommand::Health(args) => args.run(client, self.output).await?,
             CtlCommand::Partitions => {
-                self.print(partitions_table, partitions_json, &client.describe().await?.0)
+                let (map, _) = client.describe().await?;
+                output::print_lines(self.output, &partitions_table(&map), &partitions_json(&map))?;
             }
             CtlCommand::Moves => {
                 let moves = client.moves().await?;
-                match self.output {
-                    OutputFormat::Table => print!("{}", moves_table(&moves.moves)),
-                    OutputFormat::Json => println!("{}", moves_json(&moves.moves)),
-                }
+                self.print_moves(&moves.moves)?;
                 if moves.paused {
                     eprintln!("moves are paused; resume them with `flotilla ctl resume`");
                 }
             }
             CtlCommand::Rebalance { options } => {
-                self.plan(client, plan_request(Goal::Rebalance(v1::Rebalance {})), options).await?
+                self.plan(client, Goal::Rebalance(v1::Rebalance {}), options).await?
             }
-            CtlCommand::Drain { node, options } => {
-                self.plan(client, plan_request(Goal::Drain(node)), options).await?
-            }
+            CtlCommand::Drain { node, options } => self.plan(client, Goal::Drain(node), options).await?,
             CtlCommand::Remove { node } => {
-                client.apply(plan_request(Goal::Remove(node)), 0).await?;
+                client.apply(v1::PlanRequest { goal: Some(Goal::Remove(node)) }, 0).await?;
                 eprintln!("removed node {node} from the cluster");
                 self.confirm(json!({"removed": node}));
             }
             CtlCommand::Replace { node, by, options } => {
                 let replace = v1::Replace { node, new_node: by.unwrap_or(0) };
-                self.plan(client, plan_request(Goal::Replace(replace)), options).await?;
+                self.plan(client, Goal::Replace(replace), options).await?;
             }
             CtlCommand::Recover(_) => anyhow::bail!("only the program `flotilla` can recover a data folder"),
             CtlCommand::Move { partition, from, into, options } => {
                 let replica_move = v1::MoveReplica { partition, from, to: into };
-                self.plan(client, plan_request(Goal::MoveReplica(replica_move)), options).await?;
+                self.plan(client, Goal::MoveReplica(replica_move), options).await?;
             }
-            CtlCommand::Status => scale::status(client, self.output).await?,
+            CtlCommand::Status => scale::print(&client.status().await?, self.output)?,
             CtlCommand::Scale(args) => args.run(client, self.output).await?,
             CtlCommand::Pause => {
-                control(client, v1::MoveControl::Pause, 0, None).await?;
+                client.control(control(v1::MoveControl::Pause, 0, None)).await?;
                 self.confirm(json!({"paused": true}));
             }
             CtlCommand::Resume => {
-                control(client, v1::MoveControl::Resume, 0, None).await?;
+                client.control(control(v1::MoveControl::Resume, 0, None)).await?;
                 self.confirm(json!({"paused": false}));
             }
             CtlCommand::Abort { id } => {
-                control(client, v1::MoveControl::Abort, id.unwrap_or(0), None).await?;
+                client.control(control(v1::MoveControl::Abort, id.unwrap_or(0), None)).await?;
                 self.confirm(json!({"aborted": id}));
             }
             CtlCommand::Rate { bytes } => {
-                control(client, v1::MoveControl::Unspecified, 0, Some(bytes)).await?;
+                client.control(control(v1::MoveControl::Unspecified, 0, Some(bytes))).await?;
                 self.confirm(json!({"bytes_per_second": bytes}));
             }
         }
@@ -226,24 +217,15 @@ impl CtlArgs {
         }
     }
 
-    fn print(
-        &self,
-        table: impl Fn(&PlacementMap) -> String,
-        json: impl Fn(&PlacementMap) -> serde_json::Value,
-        map: &PlacementMap,
-    ) {
-        match self.output {
-            OutputFormat::Table => print!("{}", table(map)),
-            OutputFormat::Json => println!("{}", json(map)),
-        }
+    fn print_moves(&self, moves: &[v1::Move]) -> anyhow::Result<()> {
+        output::print_lines(self.output, &moves_table(moves), &moves.iter().map(move_json).collect())
     }
 
-    async fn plan(&self, client: &Client, goal: v1::PlanRequest, options: MoveArgs) -> anyhow::Result<()> {
+    async fn plan(&self, client: &Client, goal: Goal, options: MoveArgs) -> anyhow::Result<()> {
+        let goal = v1::PlanRequest { goal: Some(goal) };
         let plan = client.plan(goal.clone()).await?;
-        match self.output {
-            OutputFormat::Table => print!("{}", moves_table(&plan.moves)),
-            OutputFormat::Json => println!("{}", moves_json(&plan.moves)),
-        }
+        // A closed pipe must not look like a started plan.
+        self.print_moves(&plan.moves).map_err(|error| anyhow::anyhow!("cannot print the plan: {error}"))?;
         eprintln!("{} moves, {} bytes, about {:.0} s", plan.moves.len(), plan.bytes, plan.seconds);
         for warning in &plan.warnings {
             eprintln!("warning: {warning}");
@@ -262,10 +244,6 @@ impl CtlArgs {
     }
 }
 
-fn plan_request(goal: Goal) -> v1::PlanRequest {
-    v1::PlanRequest { goal: Some(goal) }
-}
-
 /// Describes the result of `--wait`.
 fn completion_text(moves: usize) -> String {
     match moves {
@@ -275,106 +253,53 @@ fn completion_text(moves: usize) -> String {
     }
 }
 
-async fn control(
-    client: &Client,
-    control: v1::MoveControl,
-    id: u64,
-    rate: Option<u64>,
-) -> anyhow::Result<()> {
-    let message = v1::ControlRequest { control: control.into(), r#move: id, bytes_per_second: rate };
-    Ok(client.control(message).await?)
-}
-
-fn join_with_commas<T: std::fmt::Display>(items: impl IntoIterator<Item = T>) -> String {
-    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(",")
-}
-
 fn partitions_table(map: &PlacementMap) -> String {
-    let left = Align::Left;
-    let right = Align::Right;
-    let mut table = Table::new(&[
-        ("partition", right, 10),
-        ("collection", left, 30),
-        ("replicas", left, 30),
-        ("learners", left, 30),
-        ("slots", right, 8),
-        ("change", left, 20),
-    ]);
-    for (collection, partition) in map.partitions() {
-        let ordinal = collection.partitions.iter().position(|p| p.id == partition.id);
-        let slots = collection.slots.iter().filter(|owner| Some(usize::from(**owner)) == ordinal).count();
-        let change = partition.change.map_or_else(String::new, |change| {
-            let added = change.add.map(|node| format!("+{node}"));
-            let removed = change.remove.map(|node| format!("-{node}"));
-            added.into_iter().chain(removed).collect()
-        });
-        table.row([
-            partition.id.to_string(),
-            collection.spec.name.clone(),
-            join_with_commas(&partition.replicas),
-            join_with_commas(&partition.learners),
-            slots.to_string(),
-            change,
-        ]);
-    }
-    table.render()
+    ItemTable::new(&map.partitions().collect_vec())
+        .right("partition", 10, |(_, partition)| partition.id)
+        .left("collection", 30, |(collection, _)| &collection.spec.name)
+        .left("replicas", 30, |(_, partition)| partition.replicas.iter().join(","))
+        .left("learners", 30, |(_, partition)| partition.learners.iter().join(","))
+        .right("slots", 8, |(collection, partition)| {
+            let ordinal = collection.partitions.iter().position(|p| p.id == partition.id);
+            collection.slots.iter().filter(|owner| Some(usize::from(**owner)) == ordinal).count()
+        })
+        .left("change", 20, |(_, partition)| {
+            let added = partition.change.and_then(|change| change.add).map(|node| format!("+{node}"));
+            let removed = partition.change.and_then(|change| change.remove).map(|node| format!("-{node}"));
+            added.into_iter().chain(removed).collect::<String>()
+        })
+        .render()
 }
 
 fn partitions_json(map: &PlacementMap) -> serde_json::Value {
     let partitions = map.partitions().map(|(collection, partition)| {
         json!({
             "partition": partition.id.0, "collection": collection.spec.name,
-            "replicas": node_ids(&partition.replicas), "learners": node_ids(&partition.learners),
+            "replicas": partition.replicas, "learners": partition.learners,
         })
     });
     json!({"epoch": map.epoch.0, "partitions": partitions.collect::<Vec<_>>()})
 }
 
-fn node_ids(nodes: &[flotilla_model::ids::NodeId]) -> Vec<u64> {
-    nodes.iter().map(|n| n.0).collect()
-}
-
 /// Formats moves as a table, one row each.
 pub fn moves_table(moves: &[v1::Move]) -> String {
-    let left = Align::Left;
-    let right = Align::Right;
-    let mut table = Table::new(&[
-        ("move", right, 8),
-        ("collection", left, 24),
-        ("partition", right, 10),
-        ("change", left, 30),
-        ("bytes", right, 14),
-        ("seconds", right, 8),
-        ("state", left, 8),
-        ("progress", right, 8),
-        ("reason", left, 30),
-        ("note", left, 50),
-    ]);
-    for m in moves {
-        let change = match (m.slots.len(), m.add, m.remove) {
+    ItemTable::new(moves)
+        .right("move", 8, |m| output::or_dash((m.id != 0).then_some(m.id)))
+        .left("collection", 24, |m| &m.collection)
+        .right("partition", 10, |m| m.partition)
+        .left("change", 30, |m| match (m.slots.len(), m.add, m.remove) {
             (0, add, 0) => format!("+ node {add}"),
             (0, 0, remove) => format!("- node {remove}"),
             (0, add, remove) => format!("node {remove} -> node {add}"),
             (slots, ..) => format!("{slots} slots -> partition {}", m.to_partition),
-        };
-        table.row([
-            if m.id == 0 { "-".to_owned() } else { m.id.to_string() },
-            m.collection.clone(),
-            m.partition.to_string(),
-            change,
-            m.bytes.to_string(),
-            format!("{:.1}", m.seconds),
-            state_name(m.state()).to_owned(),
-            format!("{:.0} %", m.progress * 100.0),
-            m.reason.clone(),
-            m.note.clone(),
-        ]);
-    }
-    table.render()
-}
-
-fn moves_json(moves: &[v1::Move]) -> serde_json::Value {
-    moves.iter().map(move_json).collect()
+        })
+        .right("bytes", 14, |m| m.bytes)
+        .right("seconds", 8, |m| format!("{:.1}", m.seconds))
+        .left("state", 8, |m| state_name(m.state()))
+        .right("progress", 8, |m| format!("{:.0} %", m.progress * 100.0))
+        .left("reason", 30, |m| &m.reason)
+        .left("note", 50, |m| &m.note)
+        .render()
 }
 
 fn move_json(m: &v1::Move) -> serde_json::Value {
@@ -383,4 +308,8 @@ fn move_json(m: &v1::Move) -> serde_json::Value {
         "slots": m.slots.len(), "to_partition": m.to_partition, "bytes": m.bytes, "seconds": m.seconds,
         "state": state_name(m.state()), "progress": m.progress, "reason": m.reason, "note": m.note,
     })
+}
+
+fn control(control: v1::MoveControl, id: u64, bytes_per_second: Option<u64>) -> v1::ControlRequest {
+    v1::ControlRequest { control: control.into(), r#move: id, bytes_per_second }
 }

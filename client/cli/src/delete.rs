@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::output::{self, OutputFormat};
 use crate::record_selector::RecordSelector;
-use crate::target::{self, Target};
+use crate::target::Target;
 
 /// Arguments of `flotilla delete`.
 #[derive(Args, Debug)]
@@ -33,15 +33,8 @@ pub struct DeleteArgs {
 
 impl DeleteArgs {
     /// Deletes the records and prints their number.
-    pub fn run(self) -> anyhow::Result<()> {
-        target::run(0, self.delete())
-    }
-
-    async fn delete(mut self) -> anyhow::Result<()> {
-        let client = self.target.client().await?;
-        if self.records.filter.is_some() {
-            target::bind_alias_for_writes(&client, &mut self.records.collection).await;
-        }
+    pub async fn run(mut self) -> anyhow::Result<()> {
+        let client = self.records.connect(&self.target).await?;
         let collection = &self.records.collection;
         let result = match &self.records.filter {
             Some(filter) => {

@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use flotilla_client::{Client, Error, ErrorKind, Record, RecordParts, Scan, ScanPage};
+use flotilla_formats::csv;
 use flotilla_formats::read::format::Format;
 use flotilla_formats::read::jsonl::COLLECTION;
 use flotilla_formats::write::csv::{Columns, CsvExporter, FieldPaths};
@@ -27,14 +28,14 @@ use flotilla_formats::write::parquet::{FieldColumn, ParquetExporter};
 use flotilla_model::filter::Filter;
 use flotilla_model::limits::PROJECTION_MAX;
 use flotilla_model::schema::CollectionSpec;
-use futures::StreamExt as _;
+use futures::{StreamExt as _, TryFutureExt as _};
 use serde_json::json;
 
 use crate::field_arg::{self, FieldList};
 use crate::output::{self, SummaryArgs};
 use crate::progress::Progress;
 use crate::read_args::{ReadArgs, STATE_CHANGED};
-use crate::target::{self, Target};
+use crate::target;
 use crate::{filter_arg, json};
 
 #[cfg(test)]
@@ -65,8 +66,6 @@ original form of values that their column changes. The columns of vectors are na
 The file gets its final name when it is complete. It contains the records as they were when the export started. If
 the server loses this state, for example because a node fails, the export ends with an error.")]
 pub struct ExportArgs {
-    #[command(flatten)]
-    target: Target,
     #[command(flatten)]
     read: ReadArgs,
     /// Collection to export
@@ -154,13 +153,9 @@ impl ExportWriter {
 }
 
 impl ExportArgs {
-    /// Writes the records to `--file` or to standard output. Must not be called from async code.
-    pub fn run(self) -> anyhow::Result<()> {
-        target::run(0, self.connect())
-    }
-
-    async fn connect(mut self) -> anyhow::Result<()> {
-        let client = self.read.client(&self.target).await?;
+    /// Writes the records to `--file` or to standard output.
+    pub async fn run(mut self) -> anyhow::Result<()> {
+        let client = self.read.client().await?;
         target::bind_alias(&client, &mut self.collection).await;
         self.export(&client).await
     }
@@ -181,22 +176,14 @@ impl ExportArgs {
         let mut writer = match format {
             Format::Csv => {
                 let columns = self.columns(client, &spec, &mut notes).await?;
-                ExportWriter::Csv(CsvExporter::begin(
-                    ExportOutput::begin(&self.file)?,
-                    columns,
-                    self.delimiter(),
-                )?)
+                let delimiter = char::from(csv::default_delimiter(&self.file));
+                ExportWriter::Csv(CsvExporter::begin(ExportOutput::begin(&self.file)?, columns, delimiter)?)
             }
             Format::Parquet => {
                 let fields = self.field_columns(client, &spec, &mut notes).await?;
                 let out = ExportOutput::begin(&self.file)?;
-                let file = ParquetExporter::begin(
-                    out,
-                    self.key_column.as_deref(),
-                    &spec,
-                    fields,
-                    self.includes_vectors(),
-                )?;
+                let key_column = self.key_column.as_deref();
+                let file = ParquetExporter::begin(out, key_column, &spec, fields, self.includes_vectors())?;
                 ExportWriter::Parquet(Box::new(file))
             }
             Format::Jsonl => {
@@ -204,7 +191,8 @@ impl ExportArgs {
             }
         };
         let mut written = 0_u64;
-        let pages = self.pages(client, self.record_parts(), &mut notes, |records| {
+        let parts = RecordParts { payload: true, vectors: self.includes_vectors() };
+        let pages = self.pages(client, parts, &mut notes, |records| {
             written += records.len() as u64;
             if let Some(progress) = &progress {
                 progress.set(written);
@@ -231,15 +219,6 @@ impl ExportArgs {
             None if export_output::is_stdout(&self.file) => Ok(Format::Jsonl),
             None => Format::of(&self.file),
         }
-    }
-
-    /// Returns the delimiter of CSV: a tab for `.tsv` files, otherwise a comma.
-    fn delimiter(&self) -> char {
-        if self.file.extension().is_some_and(|extension| extension == "tsv") { '\t' } else { ',' }
-    }
-
-    fn record_parts(&self) -> RecordParts {
-        RecordParts { payload: true, vectors: self.includes_vectors() }
     }
 
     fn includes_vectors(&self) -> bool {
@@ -273,7 +252,7 @@ impl ExportArgs {
         })
         .await?;
         field_paths.check(&spec.fields)?;
-        for path in field_paths.null_fields() {
+        for path in &field_paths.null_paths {
             eprintln!("warning: null in the field `{path}` becomes an empty cell, like a missing field");
         }
         Columns::seen(key_column, field_paths, spec.fields.keys(), &vectors)
@@ -326,14 +305,8 @@ impl ExportArgs {
         'stream: loop {
             let scan = Scan::new().with(parts).fields(fields).after(after.clone());
             let scan = self.filter.iter().fold(scan, |scan, filter| scan.filter(filter.clone()));
-            let pages = match client.scan_pages(&self.collection, scan).await {
-                Ok(pages) => pages,
-                Err(error) => {
-                    wait_before_retry(&mut attempts, error).await?;
-                    continue;
-                }
-            };
-            let mut pages = pin!(pages);
+            // A stream that cannot start returns this error as its first item.
+            let mut pages = pin!(client.scan_pages(&self.collection, scan).try_flatten_stream());
             while let Some(page) = pages.next().await {
                 let ScanPage { records, next, coverage, state_changed } = match page {
                     Ok(page) => page,
@@ -344,7 +317,7 @@ impl ExportArgs {
                 };
                 attempts = 0;
                 if state_changed {
-                    ensure!(self.read.allows_partial(), "{STATE_CHANGED}; run the export again");
+                    ensure!(self.read.allow_partial, "{STATE_CHANGED}; run the export again");
                     notes.print_once(&format!("warning: {STATE_CHANGED}"));
                 }
                 output::warning_lines(&coverage).lines().for_each(|line| notes.print_once(line));

@@ -1,29 +1,10 @@
 //! Parses a filter argument. [`flotilla_model::filter::text`] describes the syntax.
 
-use std::fmt;
-
-use flotilla_model::filter::text::SyntaxError;
 use flotilla_model::filter::{Filter, text};
-
-/// A filter that could not be parsed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FilterArgError {
-    error: SyntaxError,
-    /// The filter line with a caret below the error.
-    snippet: String,
-}
-
-impl fmt::Display for FilterArgError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.error)?;
-        self.snippet.lines().try_for_each(|line| write!(f, "\n  {line}"))
-    }
-}
-
-impl std::error::Error for FilterArgError {}
+use itertools::Itertools as _;
 
 /// Parses a filter. Can be used as clap value parser.
-pub fn parse(argument: &str) -> Result<Filter, FilterArgError> {
+pub fn parse(argument: &str) -> Result<Filter, String> {
     text::parse(argument).map_err(|mut error| {
         if argument.starts_with("--") {
             error.what = "this is not a filter; see --help for the options".to_owned();
@@ -33,8 +14,7 @@ pub fn parse(argument: &str) -> Result<Filter, FilterArgError> {
         if error.what.ends_with(".` is not a dotted path: a step is empty") {
             error.what.push_str("; field names have no dot at the end, so omit it");
         }
-        let snippet = error.snippet(argument);
-        FilterArgError { error, snippet }
+        format!("{error}\n  {}", error.snippet(argument).lines().join("\n  "))
     })
 }
 

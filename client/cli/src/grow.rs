@@ -7,14 +7,14 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use flotilla_client::{Client, ErrorKind};
 use flotilla_proto::v1::plan_request::Goal;
-use flotilla_proto::v1::{AddPartitions, PlanRequest};
+use flotilla_proto::v1::{AddPartitions, PlanRequest, PlanResponse};
 use serde_json::json;
 
 use crate::collection_name::CollectionName;
 use crate::moves::{self, POLL_INTERVAL};
 use crate::output::{self, OutputFormat};
 use crate::progress::Progress;
-use crate::target::{self, Target};
+use crate::target::Target;
 
 /// Maximum number of attempts to plan while the placement map changes.
 const PLANS_MAX: usize = 20;
@@ -44,21 +44,15 @@ pub struct GrowArgs {
 }
 
 impl GrowArgs {
-    /// Runs the command.
-    pub fn run(self) -> anyhow::Result<()> {
-        target::run(1, async {
-            let client = self.target.client().await?;
-            self.grow(&client).await
-        })
-    }
-
     fn goal(&self) -> PlanRequest {
         let grow =
             AddPartitions { collection: self.collection.get().to_owned(), partitions: self.partitions };
         PlanRequest { goal: Some(Goal::AddPartitions(grow)) }
     }
 
-    async fn grow(&self, client: &Client) -> anyhow::Result<()> {
+    /// Runs the command.
+    pub async fn run(self) -> anyhow::Result<()> {
+        let client = &self.target.client().await?;
         if self.plan {
             return self.print_plan(client).await;
         }
@@ -99,8 +93,7 @@ impl GrowArgs {
         let plan = client.plan(self.goal()).await?;
         let slots: usize = plan.moves.iter().map(|m| m.slots.len()).sum();
         let moves = plan.moves.len();
-        let bytes = plan.bytes;
-        let seconds = plan.seconds;
+        let PlanResponse { bytes, seconds, .. } = plan;
         let warnings: String = plan.warnings.iter().map(|warning| format!("warning: {warning}\n")).collect();
         let document = json!({
             "moves": moves, "slots": slots, "bytes": bytes, "seconds": seconds, "warnings": plan.warnings,

@@ -16,8 +16,8 @@
 //! empty collection is deleted again.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
@@ -208,11 +208,7 @@ pub const SERVER_DEFAULT_PARTITIONS: u32 = 0;
 
 impl ImportArgs {
     /// Runs the import. Errors contain the row and the reason.
-    pub fn run(self) -> anyhow::Result<()> {
-        target::run(0, self.import())
-    }
-
-    async fn import(mut self) -> anyhow::Result<()> {
+    pub async fn run(mut self) -> anyhow::Result<()> {
         ensure!(
             self.mode != ModeArg::Merge || self.ttl.is_none(),
             "--ttl has no effect on existing records with --mode merge: remove one of them"
@@ -306,12 +302,12 @@ impl ImportArgs {
     ) -> anyhow::Result<()> {
         let PreparedImport { mut batches, spec, total, name, .. } = prepared;
         if !spec.embeddings.is_empty() {
-            let texts = batches.size() * self.workers as usize * spec.embeddings.len();
+            let texts = batches.size * self.workers as usize * spec.embeddings.len();
             client = client.with_long_timeout(derived_vectors::timeout(texts));
         }
         let merges = self.mode == ModeArg::Merge;
         // Merged records keep their vectors.
-        let without_vector = batches.without_vector();
+        let without_vector = Arc::clone(&batches.without_vector);
         let has_vectors = !merges && derived_vectors::supplied(&spec).next().is_some();
         let without_vector = || if has_vectors { without_vector.load(Ordering::Relaxed) } else { 0 };
         if let Some(filter) = &self.replacement.replace {
@@ -321,15 +317,16 @@ impl ImportArgs {
             return replace::report(&result, without_vector(), started.elapsed().as_secs_f64());
         }
         resume.as_ref().map_or(Ok(()), ImportProgress::create_file)?;
-        let skipped = resume.as_ref().map_or(0, ImportProgress::rows);
+        let skipped = resume.as_ref().map_or(0, |resume| resume.rows);
         batches.skip(skipped).with_context(|| name.clone())?;
-        let rejects = self.rejects(resume.as_ref())?;
+        let rejects = self.rejects(resume.as_ref())?.map(Mutex::new);
         let progress = Progress::new("rows read", total);
-        let sink = ImportSink::new(client, spec, progress, rejects)
-            .resuming(resume)
-            .in_mode(self.mode.into(), self.ttl.unwrap_or_default())
-            .merging(merges);
-        let sink = Arc::new(sink);
+        progress.advance(skipped);
+        let mode = self.mode.into();
+        let ttl = self.ttl.unwrap_or_default();
+        let counts = Default::default();
+        let sink =
+            Arc::new(ImportSink { client, spec, progress, rejects, resume, mode, merges, ttl, counts });
         let started = Instant::now();
         let outcome = send::send_all(batches, Arc::clone(&sink), self.workers as usize).await;
         let written = sink.close()?;
@@ -354,8 +351,8 @@ impl ImportArgs {
         let is_input = self.records.iter().chain(&self.vectors).any(|input| files::is_same(input, path));
         ensure!(!is_input, "--rejects would overwrite the input {}; set it to another file", path.display());
         let max = self.run.rejects_max;
-        match resume.filter(|resume| resume.has_existed()) {
-            Some(resume) => RejectsFile::append(path, max, resume.rejected()).map(Some),
+        match resume.filter(|resume| resume.has_existed) {
+            Some(resume) => RejectsFile::append(path, max, resume.rejected).map(Some),
             None => RejectsFile::create(path, max).map(Some),
         }
     }
@@ -383,23 +380,24 @@ impl ImportArgs {
         client: &Client,
         resume: Option<&ImportProgress>,
     ) -> anyhow::Result<Option<CollectionSpec>> {
-        if !self.create {
-            ensure!(
-                self.vector_args.is_empty() && self.partitions.is_none(),
-                "--distance, --datatype, --index and --partitions require --create, because they cannot change an existing \
-                 collection"
-            );
-            return self.collection(client).await.map(Some);
-        }
+        ensure!(
+            self.create || self.vector_args.is_empty() && self.partitions.is_none(),
+            "--distance, --datatype, --index and --partitions require --create, because they cannot change an existing \
+             collection"
+        );
         let name = &self.collection;
         // Number of rows that an earlier run wrote to the new collection.
-        let rows = resume.filter(|resume| resume.has_existed()).map(ImportProgress::rows);
+        let rows = resume.filter(|resume| resume.has_existed).map(|resume| resume.rows);
         match client.get_collection(name).await {
-            Ok((collection, _)) if rows.is_some() => Ok(Some(collection.spec)),
+            Ok((collection, _)) if !self.create || rows.is_some() => Ok(Some(collection.spec)),
             Ok(_) => {
                 bail!("collection `{name}` already exists; import without --create, or choose another name")
             }
-            Err(error) if error.kind() == &ErrorKind::NotFound => {
+            Err(error) if error.kind() != &ErrorKind::NotFound => Err(error.into()),
+            Err(error) if !self.create => {
+                Err(error).context("collection not found; use --create to create it")
+            }
+            Err(_) => {
                 let rows = rows.unwrap_or(0);
                 ensure!(
                     rows == 0,
@@ -407,18 +405,6 @@ impl ImportArgs {
                 );
                 Ok(None)
             }
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    /// Reads the collection schema, including defaults that the server filled in.
-    async fn collection(&self, client: &Client) -> anyhow::Result<CollectionSpec> {
-        match client.get_collection(&self.collection).await {
-            Ok((collection, _)) => Ok(collection.spec),
-            Err(error) if error.kind() == &ErrorKind::NotFound => {
-                Err(anyhow::Error::from(error).context("collection not found; use --create to create it"))
-            }
-            Err(error) => Err(error.into()),
         }
     }
 }

@@ -24,8 +24,8 @@ pub struct ModelsArgs {
 
 impl ModelsArgs {
     /// Prints the models.
-    pub fn run(self) -> anyhow::Result<()> {
-        let models = target::run(0, async { Ok(self.target.client().await?.list_models().await?) })?;
+    pub async fn run(self) -> anyhow::Result<()> {
+        let models = self.target.client().await?.list_models().await?;
         if models.is_empty() {
             eprintln!(
                 "the server allows no models: start it with --model, or set models.* in its configuration"

@@ -6,11 +6,12 @@ use std::io::{IsTerminal as _, Write as _};
 use clap::{Args, ValueEnum};
 use flotilla_model::record::{Record, Value};
 use flotilla_proto::v1::{Coverage, PartitionPlan, TextPlan};
+use itertools::Itertools as _;
 use serde_json::json;
 
 use crate::cells::{cell, value_at};
 use crate::datetime;
-use crate::table::{Align, Table};
+use crate::table::{Align, ItemTable, Table};
 
 /// Maximum number of payload columns next to key and score.
 const COLUMNS_MAX: usize = 6;
@@ -43,12 +44,27 @@ pub struct SummaryArgs {
 
 /// Prints the result of a command.
 pub fn print(format: OutputFormat, text: &str, document: &serde_json::Value) -> anyhow::Result<()> {
+    print_lines(format, &format!("{text}\n"), document)
+}
+
+/// Like [`print()`], for a text that ends with a line break, such as a table.
+pub fn print_lines(format: OutputFormat, text: &str, document: &serde_json::Value) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
     match format {
-        OutputFormat::Table => writeln!(out, "{text}")?,
+        OutputFormat::Table => out.write_all(text.as_bytes())?,
         OutputFormat::Json => writeln!(out, "{document}")?,
     }
     Ok(())
+}
+
+/// Formats an optional value for a table.
+pub fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+/// Returns the word that selects `value` on the command line.
+pub fn value_name(value: &impl ValueEnum) -> String {
+    value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
 }
 
 /// Returns whether standard output is a file or a pipe. Limits that only keep a terminal readable do not
@@ -95,8 +111,7 @@ pub fn records_table_with_placeholder<'a>(
     fields: &[&str],
     placeholder: &str,
 ) -> String {
-    let default_fields = if fields.is_empty() { first_fields(rows.clone()) } else { Vec::new() };
-    let fields: Vec<&str> = if fields.is_empty() { default_fields } else { fields.to_vec() };
+    let fields = if fields.is_empty() { first_fields(rows.clone()) } else { fields.to_vec() };
     let has_scores = rows.clone().any(|(_, score)| score.is_some());
     let mut columns = vec![("key", Align::Left, CELL_WIDTH)];
     if has_scores {
@@ -115,18 +130,9 @@ pub fn records_table_with_placeholder<'a>(
 }
 
 fn first_fields<'a>(rows: impl Iterator<Item = (&'a Record, Option<f32>)>) -> Vec<&'a str> {
-    let mut fields: Vec<&str> = Vec::new();
-    for (record, _) in rows {
-        for (name, value) in &record.payload {
-            if fields.len() < COLUMNS_MAX
-                && !matches!(value, Value::Map(_))
-                && !fields.contains(&name.as_str())
-            {
-                fields.push(name);
-            }
-        }
-    }
-    fields
+    let fields =
+        rows.flat_map(|(record, _)| &record.payload).filter(|(_, value)| !matches!(value, Value::Map(_)));
+    fields.map(|(name, _)| name.as_str()).unique().take(COLUMNS_MAX).collect()
 }
 
 /// Counts the fields that a table without selected fields omits. Returns `None` if it shows all.
@@ -149,9 +155,7 @@ fn alignment<'a>(rows: impl Iterator<Item = (&'a Record, Option<f32>)>, field: &
 
 fn format_cell(value: Option<&Value>, placeholder: &str) -> String {
     match value {
-        Some(Value::List(items)) => {
-            items.iter().map(|item| format_cell(Some(item), placeholder)).collect::<Vec<_>>().join(", ")
-        }
+        Some(Value::List(items)) => items.iter().map(|item| format_cell(Some(item), placeholder)).join(", "),
         other => other.and_then(cell).unwrap_or_else(|| placeholder.to_owned()),
     }
 }
@@ -198,54 +202,35 @@ pub fn coverage_json(coverage: &Coverage) -> serde_json::Value {
 
 /// Lists the log index of each partition that responded, and the error of each partition that did not.
 pub fn coverage_table(coverage: &Coverage) -> String {
-    let right = Align::Right;
-    let columns = [
-        ("partition", right, 20),
-        ("node", right, 20),
-        ("log index", right, 20),
-        ("missing", Align::Left, 80),
-    ];
+    let mut columns = ["partition", "node", "log index"].map(|name| (name, Align::Right, 20)).to_vec();
+    columns.push(("missing", Align::Left, 80));
     let mut table = Table::new(&columns);
     for index in &coverage.indexes {
         table.row([index.partition, index.node, index.log_index].map(|number| number.to_string()));
     }
     for missing in &coverage.missing {
-        let blanks = [String::new(), String::new()];
-        let partition = [missing.partition.to_string()];
-        table.row(partition.into_iter().chain(blanks).chain([missing.reason.clone()]));
+        table.row([missing.partition.to_string(), String::new(), String::new(), missing.reason.clone()]);
     }
     table.render()
 }
 
 /// Formats the execution statistics of a search, one row per partition.
 pub fn plans_table(plans: &[PartitionPlan]) -> String {
-    let right = Align::Right;
-    let counts = [
-        "segments",
-        "rounds",
-        "ef",
-        "visited",
-        "distances",
-        "unindexed",
-        "matches",
-        "wait ms",
-        "ms",
-        "cached",
-    ];
-    let mut columns = vec![("partition", right, 20), ("plan", Align::Left, 60)];
-    columns.extend(counts.map(|name| (name, right, 12)));
-    let has_device = plans.iter().any(|plan| !plan.device.is_empty());
-    columns.extend(has_device.then_some(("device", Align::Left, 60)));
-    let mut table = Table::new(&columns);
-    for plan in plans {
-        let matches = plan.matches.map_or("–".to_owned(), |matches| matches.to_string());
-        let ef = u64::from(plan.ef);
-        let counts = [plan.segments, plan.rounds, ef, plan.visited, plan.distances, plan.unindexed];
-        let counts = counts.map(|count| count.to_string());
-        let cached = if plan.cached { "yes" } else { "no" };
-        let rest = [matches, format_ms(plan.waited_micros), format_ms(plan.micros), cached.to_owned()];
-        let rest = rest.into_iter().chain(has_device.then(|| plan.device.clone()));
-        table.row([plan.partition.to_string(), plan.plan.clone()].into_iter().chain(counts).chain(rest));
+    let mut table = ItemTable::new(plans)
+        .right("partition", 20, |plan| plan.partition)
+        .left("plan", 60, |plan| &plan.plan)
+        .right("segments", 12, |plan| plan.segments)
+        .right("rounds", 12, |plan| plan.rounds)
+        .right("ef", 12, |plan| plan.ef)
+        .right("visited", 12, |plan| plan.visited)
+        .right("distances", 12, |plan| plan.distances)
+        .right("unindexed", 12, |plan| plan.unindexed)
+        .right("matches", 12, |plan| plan.matches.map_or("–".to_owned(), |matches| matches.to_string()))
+        .right("wait ms", 12, |plan| format_ms(plan.waited_micros))
+        .right("ms", 12, |plan| format_ms(plan.micros))
+        .right("cached", 12, |plan| if plan.cached { "yes" } else { "no" });
+    if plans.iter().any(|plan| !plan.device.is_empty()) {
+        table = table.left("device", 60, |plan| &plan.device);
     }
     table.render()
 }
@@ -254,12 +239,8 @@ fn format_ms(micros: u64) -> String {
     format!("{:.3}", micros as f64 / 1e3)
 }
 
-/// Converts the execution statistics to JSON.
-pub fn plans_json(plans: &[PartitionPlan]) -> serde_json::Value {
-    plans.iter().map(plan_json).collect()
-}
-
-fn plan_json(plan: &PartitionPlan) -> serde_json::Value {
+/// Returns the plan of a partition as JSON.
+pub fn plan_json(plan: &PartitionPlan) -> serde_json::Value {
     json!({
         "partition": plan.partition, "plan": plan.plan, "segments": plan.segments, "rounds": plan.rounds,
         "ef": plan.ef, "visited": plan.visited, "distances": plan.distances, "unindexed": plan.unindexed,
@@ -270,18 +251,11 @@ fn plan_json(plan: &PartitionPlan) -> serde_json::Value {
 
 /// Formats the word weights of a text query.
 pub fn words_table(plan: &TextPlan) -> String {
-    let right = Align::Right;
-    let columns = [
-        ("word", Align::Left, CELL_WIDTH),
-        ("variants", right, 12),
-        ("records", right, 20),
-        ("weight", right, 12),
-    ];
-    let mut table = Table::new(&columns);
-    for word in &plan.words {
-        let weight = format!("{:.4}", word.weight);
-        table.row([word.word.clone(), word.matching_words.to_string(), word.records.to_string(), weight]);
-    }
+    let table = ItemTable::new(&plan.words)
+        .left("word", CELL_WIDTH, |word| &word.word)
+        .right("variants", 12, |word| word.matching_words)
+        .right("records", 20, |word| word.records)
+        .right("weight", 12, |word| format!("{:.4}", word.weight));
     let note = if plan.truncated { "; some words have more variants than were searched" } else { "" };
     let summary = format!("{} records with {:.1} words on average{note}", plan.records, plan.mean_length);
     format!("{}{summary}\n", table.render())

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::{ArgGroup, Args};
-use flotilla_client::{Client, Coverage, Options, Patch, PayloadEdit, Scan};
+use flotilla_client::{Client, Coverage, Patch, PayloadEdit, Scan};
 use flotilla_model::limits::PROJECTION_MAX;
 use flotilla_model::record::Value;
 use serde_json::json;
 
 use crate::output::{self, OutputFormat};
 use crate::record_selector::RecordSelector;
-use crate::target::{self, Target};
+use crate::target::Target;
 use crate::{field_arg, json, read_args};
 
 /// Timeout of a patch by filter: the longest one that a server accepts by default.
@@ -69,11 +69,6 @@ fn assignment(argument: &str) -> Result<(String, Value), String> {
 }
 
 impl PatchArgs {
-    /// Patches the records and prints the result.
-    pub fn run(self) -> anyhow::Result<()> {
-        target::run(0, self.patch())
-    }
-
     /// Builds the edit from --set and --unset.
     fn edit(&self) -> anyhow::Result<PayloadEdit> {
         let mut edit = PayloadEdit { unset: self.unset.clone(), ..PayloadEdit::default() };
@@ -97,12 +92,10 @@ impl PatchArgs {
         }
     }
 
-    async fn patch(mut self) -> anyhow::Result<()> {
+    /// Patches the records and prints the result.
+    pub async fn run(mut self) -> anyhow::Result<()> {
         let edit = self.edit()?;
-        let client = self.target.client().await?;
-        if self.records.filter.is_some() {
-            target::bind_alias_for_writes(&client, &mut self.records.collection).await;
-        }
+        let client = self.records.connect(&self.target).await?;
         let collection = &self.records.collection;
         self.check_unset(&client).await;
         let mut printed_warnings = Vec::new();
@@ -110,14 +103,13 @@ impl PatchArgs {
             Some(filter) => {
                 printed_warnings = self.records.count(&client, filter).await?.coverage.warnings;
                 // A further attempt would repeat the finished steps of a large patch.
-                let options =
-                    Options { timeout: FILTER_TIMEOUT, try_timeout: FILTER_TIMEOUT, ..Options::default() };
-                client.with_options(options).patch_filter(collection, filter, edit).await?
+                client.with_long_timeout(FILTER_TIMEOUT).patch_filter(collection, filter, edit).await?
             }
             None => {
-                let patches = self.records.keys().map(|key| {
-                    let patch = Patch { edit: edit.clone(), ..Patch::new(key) };
-                    Patch { if_version: self.if_version, ..patch }
+                let patches = self.records.keys().map(|key| Patch {
+                    edit: edit.clone(),
+                    if_version: self.if_version,
+                    ..Patch::new(key)
                 });
                 client.patch(collection, patches.collect()).await?
             }

@@ -12,7 +12,7 @@ mod worksheet;
 use clap::{Args, ValueEnum};
 
 use self::worksheet::{as_json, table};
-use crate::output::OutputFormat;
+use crate::output::{self, OutputFormat};
 
 /// Vector quantization
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -116,38 +116,14 @@ fn positive(text: &str) -> Result<f64, String> {
     if is_valid { Ok(number) } else { Err(format!("must be above 0 and at most 1e12, got {text}")) }
 }
 
-impl Preset {
-    fn workload(self) -> Workload {
-        let (vectors, dims, qps) = match self {
-            Preset::Small => (100_000, 384, 50.0),
-            Preset::Medium => (1_000_000, 768, 500.0),
-            Preset::Large => (10_000_000, 768, 2_000.0),
-        };
-        Workload {
-            vectors,
-            dims,
-            qps,
-            p99_ms: 10.0,
-            records: vectors,
-            record_bytes: measurements::RECORD.value as u64,
-            m: 16,
-            codes: PlanQuantization::Scalar,
-            replicas: 3,
-        }
-    }
-}
-
 impl PlanArgs {
     /// Prints the worksheet.
     pub fn run(self) -> anyhow::Result<()> {
         let workload = self.workload()?;
         let node = self.node();
         let estimate = estimate::calculate(&workload, &node);
-        match self.output {
-            OutputFormat::Table => print!("{}", table(&workload, &node, &estimate)),
-            OutputFormat::Json => println!("{}", as_json(&workload, &node, &estimate)),
-        }
-        Ok(())
+        let text = table(&workload, &node, &estimate);
+        output::print_lines(self.output, &text, &as_json(&workload, &node, &estimate))
     }
 
     fn node(&self) -> NodeSize {
@@ -155,18 +131,22 @@ impl PlanArgs {
     }
 
     fn workload(&self) -> anyhow::Result<Workload> {
-        let preset = self.preset.workload();
+        let (vectors, dims, qps) = match self.preset {
+            Preset::Small => (100_000, 384, 50.0),
+            Preset::Medium => (1_000_000, 768, 500.0),
+            Preset::Large => (10_000_000, 768, 2_000.0),
+        };
         if self.preset != Preset::Small && self.quantization == PlanQuantization::None {
             anyhow::bail!("--quantization none: the presets medium and large need scalar or binary");
         }
-        let vectors = self.vectors.unwrap_or(if self.records.is_some() { 0 } else { preset.vectors });
+        let vectors = self.vectors.unwrap_or(if self.records.is_some() { 0 } else { vectors });
         Ok(Workload {
             vectors,
-            dims: self.dims.unwrap_or(preset.dims),
-            qps: self.qps.unwrap_or(preset.qps),
-            p99_ms: self.p99_ms.unwrap_or(preset.p99_ms),
+            dims: self.dims.unwrap_or(dims),
+            qps: self.qps.unwrap_or(qps),
+            p99_ms: self.p99_ms.unwrap_or(10.0),
             records: self.records.unwrap_or(vectors),
-            record_bytes: self.record_bytes.unwrap_or(preset.record_bytes),
+            record_bytes: self.record_bytes.unwrap_or(measurements::RECORD.value as u64),
             m: self.m,
             codes: self.quantization,
             replicas: self.replicas,

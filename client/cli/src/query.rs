@@ -10,11 +10,11 @@ use std::time::Instant;
 use anyhow::ensure;
 use clap::{Args, ValueEnum};
 use flotilla_client::{Client, Count, Coverage, Record, RecordParts, Scan};
-use flotilla_formats::csv::write_row;
+use flotilla_formats::csv;
+use flotilla_formats::write::csv::check_fields;
 use flotilla_model::filter::Filter;
 use flotilla_model::limits::{LIMIT_MAX, PROJECTION_MAX};
 use flotilla_model::record::Value;
-use flotilla_model::schema::check_path;
 use futures::StreamExt as _;
 use serde_json::json;
 
@@ -22,7 +22,6 @@ use crate::cells::{cell, for_each_leaf, value_at};
 use crate::field_arg::{self, FieldList};
 use crate::order_args::OrderArgs;
 use crate::read_args::{ReadArgs, STATE_CHANGED};
-use crate::target::{self, Target};
 use crate::{filter_arg, json, output};
 
 /// Maximum number of fields to show.
@@ -43,8 +42,6 @@ const TERMINAL_LIMIT: u32 = 100;
 See `flotilla search --help` for filters. Fields are dotted paths. If a path leads through a list, it shows all values it
 reaches. Missing values are blank in tables and omitted in JSON. The records are sorted by key, or by --order-by.")]
 pub struct QueryArgs {
-    #[command(flatten)]
-    target: Target,
     #[command(flatten)]
     read: ReadArgs,
     /// Collection to read
@@ -88,15 +85,6 @@ enum QueryFormat {
     Csv,
 }
 
-/// Result type of a query.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum QueryKind {
-    /// The matching records.
-    Records,
-    /// The number of matching records.
-    Count,
-}
-
 /// Size and coverage of a result.
 struct QuerySummary {
     rows: u64,
@@ -107,15 +95,11 @@ struct QuerySummary {
 
 impl QueryArgs {
     /// Runs the query and prints the result.
-    pub fn run(self) -> anyhow::Result<()> {
-        target::run(0, self.connect())
-    }
-
-    async fn connect(mut self) -> anyhow::Result<()> {
+    pub async fn run(mut self) -> anyhow::Result<()> {
         if output::is_redirected() {
             self.limit.get_or_insert(if self.output == QueryFormat::Table { LIMIT_MAX } else { 0 });
         }
-        let client = self.read.client(&self.target).await?;
+        let client = self.read.client().await?;
         let mut out = std::io::BufWriter::new(std::io::stdout());
         let started = Instant::now();
         let summary = self.execute(&client, &mut out).await?;
@@ -140,23 +124,16 @@ impl QueryArgs {
             "--fields: {} fields, the limit is {FIELDS_SHOWN_MAX}",
             fields.len()
         );
-        for path in &fields {
-            check_path("--fields", path)
-                .map_err(|error| anyhow::anyhow!("--fields: {}", error.description))?;
-        }
-        match self.kind() {
-            QueryKind::Count => self.count(client, out).await,
-            QueryKind::Records if self.output == QueryFormat::Table => self.table(client, out).await,
-            QueryKind::Records => self.stream(client, out).await,
+        check_fields(&fields)?;
+        match self.output {
+            _ if self.count => self.count(client, out).await,
+            QueryFormat::Table => self.table(client, out).await,
+            QueryFormat::Json | QueryFormat::Csv => self.stream(client, out).await,
         }
     }
 
     fn filter(&self) -> impl Iterator<Item = &Filter> {
         self.filter.iter().chain(&self.filter_option)
-    }
-
-    fn kind(&self) -> QueryKind {
-        if self.count { QueryKind::Count } else { QueryKind::Records }
     }
 
     async fn count(&self, client: &Client, out: &mut impl Write) -> anyhow::Result<QuerySummary> {
@@ -196,7 +173,7 @@ impl QueryArgs {
         let has_default_columns = self.output == QueryFormat::Csv && self.field_lists.is_empty();
         if self.output == QueryFormat::Csv {
             let names = ["key"].into_iter().chain(fields.iter().map(String::as_str));
-            out.write_all(csv_line(names.map(|name| Some(name.to_owned()))).as_bytes())?;
+            out.write_all(csv::line(',', names.map(|name| Some(name.to_owned()))).as_bytes())?;
         }
         let mut pages = pin!(client.scan_pages(&self.collection, self.scan()).await?);
         while let Some(page) = pages.next().await {
@@ -235,7 +212,7 @@ impl QueryArgs {
     fn line(&self, record: &Record, fields: &[String]) -> String {
         if self.output == QueryFormat::Csv {
             let cells = fields.iter().map(|path| field_value(record, path).as_ref().and_then(cell));
-            return csv_line([Some(record.key.to_string())].into_iter().chain(cells));
+            return csv::line(',', [Some(record.key.to_string())].into_iter().chain(cells));
         }
         if fields.is_empty() {
             return format!("{}\n", json::record_to(record));
@@ -260,9 +237,10 @@ impl QueryArgs {
 
     /// Formats the lines below the result: record count, timing and coverage.
     fn summary_lines(&self, summary: &QuerySummary, millis: f64) -> String {
-        let result = match self.kind() {
-            QueryKind::Records => output::counted(summary.rows, "record"),
-            QueryKind::Count => format!("{} counted", summary.rows),
+        let result = if self.count {
+            format!("{} counted", summary.rows)
+        } else {
+            output::counted(summary.rows, "record")
         };
         let coverage = output::format_coverage(&summary.coverage);
         let mut text = output::warning_lines(&summary.coverage);
@@ -277,13 +255,6 @@ impl QueryArgs {
 
 fn field_value(record: &Record, path: &str) -> Option<Value> {
     value_at(&record.payload, path).filter(|value| *value != Value::Null)
-}
-
-fn csv_line(cells: impl Iterator<Item = Option<String>>) -> String {
-    let cells: Vec<Option<String>> = cells.collect();
-    let mut line = String::new();
-    write_row(&mut line, ',', cells.iter().map(Option::as_deref));
-    line
 }
 
 /// Describes the records beyond --limit, if there may be some.

@@ -38,9 +38,11 @@ enum ConsistencyArg {
     Any,
 }
 
-/// Read options of a command.
-#[derive(Args, Clone, Debug, Default)]
+/// The server and the read options of a command.
+#[derive(Args, Clone, Debug)]
 pub struct ReadArgs {
+    #[command(flatten)]
+    target: Target,
     /// Which replicas to use first; the others serve as fallback [default: leader]
     #[arg(long, value_enum, value_name = "WHICH")]
     prefer: Option<PreferenceArg>,
@@ -52,7 +54,7 @@ pub struct ReadArgs {
     max_lag_ms: Option<u64>,
     /// Return partial results if some partitions do not respond; the output lists them
     #[arg(long)]
-    allow_partial: bool,
+    pub allow_partial: bool,
 }
 
 impl ReadArgs {
@@ -76,18 +78,13 @@ impl ReadArgs {
         }
     }
 
-    /// Whether the result may be incomplete.
-    pub fn allows_partial(&self) -> bool {
-        self.allow_partial
-    }
-
-    /// Connects to `target` with these read options.
-    pub async fn client(&self, target: &Target) -> anyhow::Result<Client> {
+    /// Connects to the server with these read options.
+    pub async fn client(&self) -> anyhow::Result<Client> {
         ensure!(
             self.max_lag_ms.is_none() || matches!(self.consistency, None | Some(ConsistencyArg::Bounded)),
             "--max-lag-ms requires --consistency bounded"
         );
-        Ok(target.client().await?.with_read(self.read()))
+        Ok(self.target.client().await?.with_read(self.read()))
     }
 }
 

@@ -8,6 +8,7 @@ use flotilla_model::filter::Filter;
 use flotilla_model::record::Key;
 use flotilla_proto::v1::Coverage;
 
+use crate::target::{Target, bind_alias_for_writes};
 use crate::{filter_arg, read_args};
 
 /// Records of a collection, selected by key or by filter.
@@ -31,6 +32,15 @@ pub struct RecordSelector {
 }
 
 impl RecordSelector {
+    /// Connects to the server. With a filter, resolves an alias, so that all calls use the same collection.
+    pub async fn connect(&mut self, target: &Target) -> anyhow::Result<Client> {
+        let client = target.client().await?;
+        if self.filter.is_some() {
+            bind_alias_for_writes(&client, &mut self.collection).await;
+        }
+        Ok(client)
+    }
+
     /// Returns the selected keys.
     pub fn keys(&self) -> impl Iterator<Item = Key> {
         self.key.iter().map(|word| Key::from(word.as_str()))

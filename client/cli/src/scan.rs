@@ -13,7 +13,6 @@ use serde_json::json;
 use crate::order_args::OrderArgs;
 use crate::output::{self, OutputFormat};
 use crate::read_args::{self, ReadArgs};
-use crate::target::{self, Target};
 use crate::{filter_arg, json};
 
 /// Default number of records in a page.
@@ -33,8 +32,6 @@ const PAGE_RECORDS: u32 = 100;
 Prints one JSON object per record: key, version, payload. If there are more pages, standard error shows the --next option
 for the next one. See `flotilla search --help` for filters.")]
 pub struct ScanArgs {
-    #[command(flatten)]
-    target: Target,
     #[command(flatten)]
     read: ReadArgs,
     /// Collection to read
@@ -67,12 +64,8 @@ pub struct ScanArgs {
 
 impl ScanArgs {
     /// Runs the scan and prints the records.
-    pub fn run(self) -> anyhow::Result<()> {
-        target::run(0, self.scan())
-    }
-
-    async fn scan(self) -> anyhow::Result<()> {
-        let client = self.read.client(&self.target).await?;
+    pub async fn run(self) -> anyhow::Result<()> {
+        let client = self.read.client().await?;
         if self.all || output::is_redirected() && self.limit.is_none() && self.next.is_empty() {
             return self.scan_all(&client).await;
         }
@@ -106,16 +99,11 @@ impl ScanArgs {
 
     fn request(&self) -> Scan {
         let parts = RecordParts { payload: true, vectors: self.with_vectors };
-        let request = Scan::new().after(self.next.clone()).with(parts);
-        let request = self.order.apply(request);
-        let request = match &self.key_prefix {
-            Some(prefix) => request.key_prefix(prefix),
-            None => request,
-        };
-        match &self.filter {
-            Some(filter) => request.filter(filter.clone()),
-            None => request,
+        let mut request = self.order.apply(Scan::new().after(self.next.clone()).with(parts));
+        if let Some(prefix) = &self.key_prefix {
+            request = request.key_prefix(prefix);
         }
+        self.filter.iter().cloned().fold(request, Scan::filter)
     }
 
     fn print(&self, records: &[Record]) -> anyhow::Result<()> {
@@ -152,8 +140,6 @@ fn print_state_changed() {
 Prints one JSON line, or only the number with --output table. See `flotilla search --help` for filters.")]
 pub struct CountArgs {
     #[command(flatten)]
-    target: Target,
-    #[command(flatten)]
     read: ReadArgs,
     /// Collection to count in
     #[arg(long, value_name = "NAME")]
@@ -168,12 +154,8 @@ pub struct CountArgs {
 
 impl CountArgs {
     /// Counts the records and prints the result.
-    pub fn run(self) -> anyhow::Result<()> {
-        target::run(0, self.count())
-    }
-
-    async fn count(self) -> anyhow::Result<()> {
-        let client = self.read.client(&self.target).await?;
+    pub async fn run(self) -> anyhow::Result<()> {
+        let client = self.read.client().await?;
         let started = Instant::now();
         let result = client.count(&self.collection, self.filter.as_ref()).await?;
         let ms = (started.elapsed().as_secs_f64() * 1e6).round() / 1e3;

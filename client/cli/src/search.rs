@@ -2,7 +2,6 @@
 
 mod text_query_args;
 
-use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Instant;
 
@@ -18,9 +17,10 @@ use serde_json::json;
 
 use self::text_query_args::TextQueryArgs;
 use crate::aggregate::facets::FacetArgs;
+use crate::aggregate::json_output::results_json;
 use crate::output::{self, OutputFormat};
 use crate::read_args::{self, ReadArgs};
-use crate::target::{self, Target};
+use crate::target;
 use crate::{field_arg, filter_arg, json};
 
 /// Arguments of `flotilla search`.
@@ -55,8 +55,6 @@ Hamming distance. For --text it is BM25; for a hybrid search, --fusion combines 
 --score-threshold 0.8 requires a similarity of at least 0.8, and --score-threshold=-2 a distance of at most 2. For
 multi-vectors, the score is the sum over all query vectors of the best match in the record.")]
 pub struct SearchArgs {
-    #[command(flatten)]
-    target: Target,
     #[command(flatten)]
     read: ReadArgs,
     /// Collection to search
@@ -194,12 +192,8 @@ struct SearchQueryArgs {
 
 impl SearchArgs {
     /// Runs the search and prints the result.
-    pub fn run(self) -> anyhow::Result<()> {
-        target::run(0, self.search())
-    }
-
-    async fn search(mut self) -> anyhow::Result<()> {
-        let mut client = self.read.client(&self.target).await?;
+    pub async fn run(mut self) -> anyhow::Result<()> {
+        let mut client = self.read.client().await?;
         if self.reranking.rerank.is_some() {
             client = client.with_long_timeout(target::MODEL_TIMEOUT);
         }
@@ -219,12 +213,7 @@ impl SearchArgs {
         let hits = client.search(&self.collection, request).await?;
         let millis = started.elapsed().as_secs_f64() * 1e3;
         read_args::print_warnings(&hits.coverage);
-        let mut out = std::io::stdout().lock();
-        match self.output {
-            OutputFormat::Table => out.write_all(self.table(&hits, millis).as_bytes())?,
-            OutputFormat::Json => writeln!(out, "{}", self.document(&hits, millis))?,
-        }
-        Ok(())
+        output::print_lines(self.output, &self.table(&hits, millis), &self.document(&hits, millis))
     }
 
     /// Returns keys and scores of the hits, for golden scripts.
@@ -259,35 +248,26 @@ impl SearchArgs {
     }
 
     fn request(&self, query: Search) -> Search {
-        let request = query
-            .vector_name(&self.vector_name)
-            .limit(self.limit)
-            .offset(self.offset)
-            .ef(self.ef.unwrap_or(0));
-        let request = match &self.filter {
-            Some(filter) => request.filter(filter.clone()),
-            None => request,
-        };
-        let request = match &self.statistics_filter {
-            Some(filter) => request.statistics_filter(filter.clone()),
-            None => request,
-        };
-        let request = match self.score_threshold {
-            Some(score) => request.score_threshold(score),
-            None => request,
-        };
-        let request = match &self.group_by {
-            Some(field) => request.group_by(field, self.group_size),
-            None => request,
-        };
-        let request = match self.target_recall {
-            Some(share) => request.target_recall(share),
-            None => request,
-        };
-        let request = match self.oversampling {
-            Some(times) => request.oversampling(times),
-            None => request,
-        };
+        let request = query.vector_name(&self.vector_name).limit(self.limit).offset(self.offset);
+        let mut request = request.ef(self.ef.unwrap_or(0));
+        if let Some(filter) = &self.filter {
+            request = request.filter(filter.clone());
+        }
+        if let Some(filter) = &self.statistics_filter {
+            request = request.statistics_filter(filter.clone());
+        }
+        if let Some(score) = self.score_threshold {
+            request = request.score_threshold(score);
+        }
+        if let Some(field) = &self.group_by {
+            request = request.group_by(field, self.group_size);
+        }
+        if let Some(share) = self.target_recall {
+            request = request.target_recall(share);
+        }
+        if let Some(times) = self.oversampling {
+            request = request.oversampling(times);
+        }
         let request = if self.exact { request.exact() } else { request };
         let request = if self.with_payload { request.with_payload() } else { request };
         let request = if self.total { request.with_total() } else { request };
@@ -299,20 +279,16 @@ impl SearchArgs {
 
     fn table(&self, result: &SearchResult, millis: f64) -> String {
         let coverage = output::format_coverage(&result.coverage);
-        let mut text = match &self.group_by {
-            None => {
-                let hits = output::counted(result.hits.len() as u64, "hit");
-                format!("{}\n{hits} in {millis:.1} ms, {coverage}\n", self.hits_table(&result.hits))
-            }
+        let (tables, found) = match &self.group_by {
+            None => (self.hits_table(&result.hits) + "\n", output::counted(result.hits.len() as u64, "hit")),
             Some(field) => {
                 let tables = result.groups.iter().map(|group| {
                     format!("{field} = {}\n{}\n", json::value_to(&group.value), self.hits_table(&group.hits))
                 });
-                let tables: String = tables.collect();
-                let groups = output::counted(result.groups.len() as u64, "group");
-                format!("{tables}{groups} in {millis:.1} ms, {coverage}\n")
+                (tables.collect(), output::counted(result.groups.len() as u64, "group"))
             }
         };
+        let mut text = format!("{tables}{found} in {millis:.1} ms, {coverage}\n");
         let hits = result.hits.iter().chain(result.groups.iter().flat_map(|group| &group.hits));
         if let Some(omitted) = output::omitted_fields(hits.map(|hit| &hit.record)) {
             text.push_str(&format!("{omitted}; --output json shows all\n"));
@@ -363,14 +339,14 @@ impl SearchArgs {
             document["matches_truncated"] = result.matches_truncated.into();
         }
         if !result.results.is_empty() {
-            document["results"] = FacetArgs::json(result);
+            document["results"] = results_json(&result.results);
         }
         if self.explain {
             let stages = result.stages.iter();
             document["stages"] = stages
                 .map(|stage| json!({"kind": stage.kind, "depth": stage.depth, "hits": stage.hits, "micros": stage.micros}))
                 .collect();
-            document["plans"] = output::plans_json(&result.plans);
+            document["plans"] = result.plans.iter().map(output::plan_json).collect();
             if let Some(plan) = &result.text_plan {
                 document["words"] = output::words_json(plan);
             }

@@ -11,7 +11,7 @@ use crate::moves::is_open;
 use crate::output::{OutputFormat, counted, one_line, size_text, thousands, time_text};
 use crate::table::Align::{Left, Right};
 use crate::table::Table;
-use crate::target::{self, Target};
+use crate::target::Target;
 
 const STEPS_PER_MINUTE: usize = (60_000 / STEP_MS) as usize;
 const SLOW_QUERIES_SHOWN: usize = 5;
@@ -33,8 +33,8 @@ pub struct StatusArgs {
 
 impl StatusArgs {
     /// Runs the command.
-    pub fn run(self) -> anyhow::Result<()> {
-        let summary = target::run(0, async { Ok(self.target.client().await?.summary().await?) })?;
+    pub async fn run(self) -> anyhow::Result<()> {
+        let summary = self.target.client().await?.summary().await?;
         let mut out = std::io::stdout().lock();
         match self.output {
             OutputFormat::Table => out.write_all(render(&summary).as_bytes())?,

@@ -2,7 +2,7 @@
 //!
 //! Widths are terminal columns: wide East Asian characters and emoji use two, combining marks zero.
 
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
 
 use flotilla_formats::text_width::{truncate, width};
 
@@ -70,6 +70,44 @@ impl Table {
         }
         text.push_str(line.trim_end());
         text.push('\n');
+    }
+}
+
+/// Builds a table with one row per item. Each column has a name, a maximum width, and a function that returns
+/// its cell for an item.
+#[derive(Debug)]
+pub struct ItemTable<'a, T> {
+    items: &'a [T],
+    table: Table,
+}
+
+impl<'a, T> ItemTable<'a, T> {
+    /// Creates a table without columns.
+    pub fn new(items: &'a [T]) -> Self {
+        ItemTable { items, table: Table { columns: Vec::new(), rows: vec![Vec::new(); items.len()] } }
+    }
+
+    /// Adds a column for text.
+    pub fn left<C: Display>(self, name: &str, max_width: usize, cell: impl Fn(&'a T) -> C) -> Self {
+        self.column(name, Align::Left, max_width, &|item| cell(item).to_string())
+    }
+
+    /// Adds a column for numbers.
+    pub fn right<C: Display>(self, name: &str, max_width: usize, cell: impl Fn(&'a T) -> C) -> Self {
+        self.column(name, Align::Right, max_width, &|item| cell(item).to_string())
+    }
+
+    fn column(mut self, name: &str, align: Align, max_width: usize, cell: &dyn Fn(&'a T) -> String) -> Self {
+        self.table.columns.push((name.to_owned(), align, max_width));
+        for (row, item) in self.table.rows.iter_mut().zip(self.items) {
+            row.push(truncate(&cell(item), max_width));
+        }
+        self
+    }
+
+    /// Formats the table like [`Table::render`].
+    pub fn render(&self) -> String {
+        self.table.render()
     }
 }
 

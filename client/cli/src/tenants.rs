@@ -1,14 +1,12 @@
 //! `flotilla tenants`: shows the usage and limits of tenants.
 
-use std::io::Write as _;
-
 use clap::{Args, Subcommand};
 use flotilla_proto::v1::TenantUsage;
 use serde_json::json;
 
-use crate::output::OutputFormat;
-use crate::table::{Align, Table};
-use crate::target::{self, Target};
+use crate::output::{self, OutputFormat};
+use crate::table::ItemTable;
+use crate::target::Target;
 
 /// Arguments of `flotilla tenants`.
 #[derive(Args, Debug)]
@@ -39,44 +37,28 @@ enum TenantsCommand {
 
 impl TenantsArgs {
     /// Runs the command.
-    pub fn run(self) -> anyhow::Result<()> {
+    pub async fn run(self) -> anyhow::Result<()> {
         let TenantsCommand::Usage { target, tenant, output } = self.action;
-        target::run(0, async move {
-            let tenants = target.client().await?.usage(tenant.as_deref()).await?;
-            let text = match output {
-                OutputFormat::Table => table(&tenants),
-                OutputFormat::Json => format!("{}\n", document(&tenants)),
-            };
-            Ok(std::io::stdout().lock().write_all(text.as_bytes())?)
-        })
+        let tenants = target.client().await?.usage(tenant.as_deref()).await?;
+        output::print_lines(output, &table(&tenants), &document(&tenants))
     }
 }
 
 fn table(tenants: &[TenantUsage]) -> String {
-    let left = Align::Left;
-    let right = Align::Right;
-    let mut table = Table::new(&[
-        ("tenant", left, 63),
-        ("class", left, 12),
-        ("collections", right, 16),
-        ("records", right, 14),
-        ("vectors", right, 14),
-        ("bytes", right, 34),
-        ("requests/min", right, 20),
-    ]);
-    for usage in tenants {
-        let limits = usage.limits.unwrap_or_default();
-        table.row([
-            usage.tenant.clone(),
-            usage.class.clone(),
-            format!("{}/{}", usage.collections, limits.max_collections),
-            usage.records.to_string(),
-            usage.vectors.to_string(),
-            format!("{}/{}", usage.storage_bytes, limits.max_storage_bytes),
-            format!("{}/{}", usage.requests_last_minute, limits.max_requests_per_minute),
-        ]);
-    }
-    table.render()
+    let rows: Vec<_> = tenants.iter().map(|usage| (usage, usage.limits.unwrap_or_default())).collect();
+    ItemTable::new(&rows)
+        .left("tenant", 63, |(usage, _)| &usage.tenant)
+        .left("class", 12, |(usage, _)| &usage.class)
+        .right("collections", 16, |(usage, limits)| {
+            format!("{}/{}", usage.collections, limits.max_collections)
+        })
+        .right("records", 14, |(usage, _)| usage.records)
+        .right("vectors", 14, |(usage, _)| usage.vectors)
+        .right("bytes", 34, |(usage, limits)| format!("{}/{}", usage.storage_bytes, limits.max_storage_bytes))
+        .right("requests/min", 20, |(usage, limits)| {
+            format!("{}/{}", usage.requests_last_minute, limits.max_requests_per_minute)
+        })
+        .render()
 }
 
 fn document(tenants: &[TenantUsage]) -> serde_json::Value {

@@ -1,6 +1,5 @@
 //! `flotilla verify`: compares the replicas of each partition.
 
-use std::io::Write as _;
 use std::time::Duration;
 
 use clap::Args;
@@ -8,9 +7,9 @@ use flotilla_client::{Options, ReplicaDigest, VerifyResponse};
 use futures::TryStreamExt as _;
 use serde_json::json;
 
-use crate::output::OutputFormat;
-use crate::table::{Align, Table};
-use crate::target::{self, Target};
+use crate::output::{self, OutputFormat};
+use crate::table::ItemTable;
+use crate::target::Target;
 
 const DAMAGE_ADVICE: &str = "are damaged and quarantined. The cluster rebuilds them if their partitions have other replicas: run this \
                              command again to check. Otherwise restore the collection from a backup";
@@ -53,29 +52,16 @@ enum DigestMatch {
 
 impl VerifyArgs {
     /// Compares the replicas and prints the result. Returns an error unless all are equal.
-    pub fn run(self) -> anyhow::Result<()> {
-        target::run(0, self.verify())
-    }
-
-    async fn verify(self) -> anyhow::Result<()> {
+    pub async fn run(self) -> anyhow::Result<()> {
         let timeout = Duration::from_secs(self.timeout_s);
         let client = self.target.client().await?;
         let client = client.with_options(Options { timeout, ..Options::default() });
         let responses: Vec<VerifyResponse> =
             client.verify(self.collection.as_deref(), self.deep).await?.try_collect().await?;
-        let text = match self.output {
-            OutputFormat::Table => table(&responses) + &damage_report(&responses),
-            OutputFormat::Json => format!("{}\n", document(&responses)),
-        };
-        std::io::stdout().lock().write_all(text.as_bytes())?;
+        let text = table(&responses) + &damage_report(&responses);
+        output::print_lines(self.output, &text, &document(&responses))?;
         describe_problem(&responses).map_or(Ok(()), |problem| Err(anyhow::anyhow!(problem)))
     }
-}
-
-/// Compares each replica with the majority of its partition. Without a majority, all replicas count as
-/// different.
-fn digest_matches(response: &VerifyResponse) -> Vec<(&ReplicaDigest, DigestMatch)> {
-    response.replicas.iter().map(|replica| (replica, digest_match(response, replica))).collect()
 }
 
 fn digest_match(response: &VerifyResponse, replica: &ReplicaDigest) -> DigestMatch {
@@ -92,10 +78,10 @@ fn digest_match(response: &VerifyResponse, replica: &ReplicaDigest) -> DigestMat
 
 /// Describes the problem, or returns `None` if all replicas are equal.
 fn describe_problem(responses: &[VerifyResponse]) -> Option<String> {
-    let [differing, unknown] = [DigestMatch::Differs, DigestMatch::Unknown].map(|wanted| {
-        responses.iter().flat_map(digest_matches).filter(|(_, digest_match)| *digest_match == wanted).count()
-    });
-    let damaged = replicas(responses).filter(|replica| replica.is_damaged).count();
+    let rows = compare(responses);
+    let differing = rows.iter().filter(|row| row.result == DigestMatch::Differs).count();
+    let unknown = rows.iter().filter(|row| row.result == DigestMatch::Unknown).count();
+    let damaged = rows.iter().filter(|row| row.replica.is_damaged).count();
     let counts = [
         (differing, "differ"),
         (unknown.saturating_sub(damaged), "did not respond"),
@@ -105,20 +91,17 @@ fn describe_problem(responses: &[VerifyResponse]) -> Option<String> {
     let Some((count, problem)) = problems.next() else {
         let duplicates = responses.iter().map(|response| response.duplicate_key_count).sum();
         return (duplicates > 0)
-            .then(|| format!("{} with several records", crate::output::counted(duplicates, "UUID")));
+            .then(|| format!("{} with several records", output::counted(duplicates, "UUID")));
     };
     let first = format!("{count} replicas {problem}");
     Some(problems.fold(first, |text, (count, problem)| format!("{text}, {count} {problem}")))
 }
 
-fn replicas(responses: &[VerifyResponse]) -> impl Iterator<Item = &ReplicaDigest> {
-    responses.iter().flat_map(|response| &response.replicas)
-}
-
 /// Returns a line for each damaged file. The table would truncate the paths.
 fn damage_report(responses: &[VerifyResponse]) -> String {
     let mut text = String::new();
-    for ReplicaDigest { partition, node, repairs, is_damaged, error, .. } in replicas(responses) {
+    for replica in responses.iter().flat_map(|response| &response.replicas) {
+        let ReplicaDigest { partition, node, repairs, is_damaged, error, .. } = replica;
         for repair in repairs {
             text += &format!("repaired in partition {partition} on node {node}: {repair}\n");
         }
@@ -130,29 +113,18 @@ fn damage_report(responses: &[VerifyResponse]) -> String {
 }
 
 fn table(responses: &[VerifyResponse]) -> String {
-    let left = Align::Left;
-    let right = Align::Right;
-    let mut table = Table::new(&[
-        ("collection", left, 40),
-        ("partition", right, 20),
-        ("node", right, 20),
-        ("log index", right, 20),
-        ("digest", left, 32),
-        ("equal", left, 120),
-    ]);
-    for response in responses {
-        for (replica, digest_match) in digest_matches(response) {
-            let equal = match digest_match {
-                DigestMatch::Equal => "yes".to_owned(),
-                DigestMatch::Differs => "NO".to_owned(),
-                DigestMatch::Unknown => format!("? {}", replica.error),
-            };
-            let numbers = [replica.partition, replica.node, replica.log_index].map(|n| n.to_string());
-            let cells = [response.collection.clone()].into_iter().chain(numbers);
-            table.row(cells.chain([replica.digest.clone(), equal]));
-        }
-    }
-    let mut text = table.render();
+    let mut text = ItemTable::new(&compare(responses))
+        .left("collection", 40, |row| row.collection)
+        .right("partition", 20, |row| row.replica.partition)
+        .right("node", 20, |row| row.replica.node)
+        .right("log index", 20, |row| row.replica.log_index)
+        .left("digest", 32, |row| &row.replica.digest)
+        .left("equal", 120, |row| match row.result {
+            DigestMatch::Equal => "yes".to_owned(),
+            DigestMatch::Differs => "NO".to_owned(),
+            DigestMatch::Unknown => format!("? {}", row.replica.error),
+        })
+        .render();
     for response in responses {
         text.extend(response.duplicate_keys.iter().map(|keys| format!("{}: {keys}\n", response.collection)));
     }
@@ -160,13 +132,10 @@ fn table(responses: &[VerifyResponse]) -> String {
 }
 
 fn document(responses: &[VerifyResponse]) -> serde_json::Value {
-    let rows = responses.iter().flat_map(|response| {
-        digest_matches(response)
-            .into_iter()
-            .map(|(replica, found)| replica_json(&response.collection, replica, found))
-    });
-    let is_equal = responses.iter().flat_map(digest_matches).all(|(_, found)| found == DigestMatch::Equal);
-    let mut document = json!({"equal": is_equal, "replicas": rows.collect::<Vec<_>>()});
+    let rows = compare(responses);
+    let is_equal = rows.iter().all(|row| row.result == DigestMatch::Equal);
+    let mut document =
+        json!({"equal": is_equal, "replicas": rows.into_iter().map(replica_json).collect::<Vec<_>>()});
     for response in responses.iter().filter(|response| response.duplicate_key_count > 0) {
         document["duplicate_keys"][&response.collection] =
             json!({"count": response.duplicate_key_count, "listed": response.duplicate_keys});
@@ -174,18 +143,34 @@ fn document(responses: &[VerifyResponse]) -> serde_json::Value {
     document
 }
 
-fn replica_json(collection: &str, replica: &ReplicaDigest, digest_match: DigestMatch) -> serde_json::Value {
-    let equal = match digest_match {
-        DigestMatch::Equal => json!(true),
-        DigestMatch::Differs => json!(false),
-        DigestMatch::Unknown => json!(null),
-    };
+fn replica_json(ComparedReplica { collection, replica, result }: ComparedReplica<'_>) -> serde_json::Value {
+    let equal = (result != DigestMatch::Unknown).then_some(result == DigestMatch::Equal);
     let error = (!replica.error.is_empty()).then_some(&replica.error);
     json!({
         "collection": collection, "partition": replica.partition, "node": replica.node,
         "log_index": replica.log_index, "digest": replica.digest, "equal": equal, "error": error,
         "repairs": replica.repairs, "is_damaged": replica.is_damaged,
     })
+}
+
+/// A replica, and the result of its comparison with the other replicas of its partition.
+struct ComparedReplica<'a> {
+    collection: &'a str,
+    replica: &'a ReplicaDigest,
+    result: DigestMatch,
+}
+
+/// Compares each replica with the majority of its partition. Without a majority, all replicas count as
+/// different.
+fn compare(responses: &[VerifyResponse]) -> Vec<ComparedReplica<'_>> {
+    let mut rows = Vec::new();
+    for response in responses {
+        let collection = &response.collection;
+        for replica in &response.replicas {
+            rows.push(ComparedReplica { collection, replica, result: digest_match(response, replica) });
+        }
+    }
+    rows
 }
 
 #[cfg(test)]
@@ -234,10 +219,7 @@ mod tests {
         use DigestMatch::{Differs, Equal, Unknown};
         let digest_matches_of = |replicas: &[(u64, u64, &str)]| {
             let response = response(replicas);
-            digest_matches(&response)
-                .into_iter()
-                .map(|(_, digest_match)| digest_match)
-                .collect::<Vec<DigestMatch>>()
+            compare(&[response]).into_iter().map(|row| row.result).collect::<Vec<DigestMatch>>()
         };
         assert_eq!(digest_matches_of(&[(1, 1, "a"), (1, 2, "b"), (1, 3, "a")]), [Equal, Differs, Equal]);
         assert_eq!(digest_matches_of(&[(1, 1, "a"), (1, 2, "b"), (2, 1, "c")]), [Differs, Differs, Equal]);

@@ -78,6 +78,11 @@ pub fn for_each_leaf<'a>(
     ambiguous.map_or(Ok(()), Err)
 }
 
+/// Parses an integer that has no plus sign and no leading zeros.
+pub(crate) fn canonical_integer(text: &str) -> Option<i64> {
+    text.parse().ok().filter(|number: &i64| number.to_string() == text)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

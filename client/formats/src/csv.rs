@@ -14,6 +14,7 @@
 //! This module does not handle headers and types; see `import::csv`.
 
 use std::io::{BufRead, Read as _};
+use std::path::Path;
 
 use anyhow::{bail, ensure};
 use clap::ValueEnum;
@@ -275,6 +276,19 @@ pub fn needs_quotes(text: &str, delimiter: char) -> bool {
         || text.starts_with('\u{feff}')
         || text.starts_with(char::is_whitespace)
         || text.ends_with(char::is_whitespace)
+}
+
+/// Returns a row with its line break, as [`write_row`] writes it.
+pub fn line(delimiter: char, cells: impl Iterator<Item = Option<String>>) -> String {
+    let cells: Vec<Option<String>> = cells.collect();
+    let mut line = String::new();
+    write_row(&mut line, delimiter, cells.iter().map(Option::as_deref));
+    line
+}
+
+/// Returns the delimiter that the extension of a file implies.
+pub fn default_delimiter(path: &Path) -> u8 {
+    if path.extension().is_some_and(|extension| extension == "tsv") { b'\t' } else { b',' }
 }
 
 #[cfg(test)]

@@ -4,11 +4,14 @@ use std::fs;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// An open file.
-#[derive(Debug)]
+///
+/// Clones share the position in the file.
+#[derive(Clone, Debug)]
 pub struct File {
-    file: fs::File,
+    file: Arc<fs::File>,
     path: PathBuf,
 }
 
@@ -30,7 +33,7 @@ pub fn append(path: &Path) -> io::Result<File> {
 impl File {
     fn with(options: &fs::OpenOptions, path: &Path) -> io::Result<File> {
         let file = options.open(path).map_err(|error| with_path(path, error))?;
-        Ok(File { file, path: path.to_owned() })
+        Ok(File { file: Arc::new(file), path: path.to_owned() })
     }
 
     /// Returns the file size in bytes.
@@ -94,9 +97,8 @@ pub fn is_within(path: &Path, folder: &Path) -> bool {
 /// Replaces a file atomically. After a crash, it contains either the old or the new content. Writes
 /// `<path>.new`, syncs it, renames it and syncs the folder.
 pub fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut staged = path.as_os_str().to_owned();
-    staged.push(".new");
-    let staged = PathBuf::from(staged);
+    let mut staged = path.to_owned();
+    staged.as_mut_os_string().push(".new");
     let mut file = create(&staged)?;
     file.write_all(bytes)?;
     file.sync_all()?;
@@ -108,11 +110,6 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to).map_err(|error| with_path(from, error))?;
     let folder = to.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     open(folder)?.sync_all()
-}
-
-/// Deletes a file.
-pub fn remove_file(path: &Path) -> io::Result<()> {
-    fs::remove_file(path).map_err(|error| with_path(path, error))
 }
 
 fn with_path(path: &Path, error: io::Error) -> io::Error {

@@ -7,9 +7,7 @@ mod rounding;
 mod strict;
 
 pub use rounding::is_rounded;
-pub use strict::{
-    NUMBER_TOO_LARGE, UniqueNames, check_numbers, exact_from, is_number_too_large, object_from,
-};
+pub use strict::{NUMBER_TOO_LARGE, UniqueNames, check_numbers, exact_from, is_number_too_large};
 
 /// The types of a key, for error messages.
 pub const KEY_FORMAT: &str = "a key must be text or an integer";

@@ -1,17 +1,12 @@
 //! Formats the result of `flotilla aggregate` as CSV.
 
 use super::result_cell::ResultCell;
-use flotilla_formats::csv::write_row;
+use flotilla_formats::csv;
 
 /// Returns the header and the rows.
 pub(super) fn document(columns: &[String], rows: &[Vec<ResultCell>]) -> String {
-    let mut text = String::new();
-    write_row(&mut text, ',', columns.iter().map(|name| Some(name.as_str())));
-    for row in rows {
-        let cells: Vec<Option<String>> = row.iter().map(ResultCell::exact_text).collect();
-        write_row(&mut text, ',', cells.iter().map(Option::as_deref));
-    }
-    text
+    let header = csv::line(',', columns.iter().cloned().map(Some));
+    rows.iter().fold(header, |text, row| text + &csv::line(',', row.iter().map(ResultCell::exact_text)))
 }
 
 /// Returns a note for each column with an estimate. A mark in the cell would turn the number into text for

@@ -3,7 +3,6 @@
 use clap::Args;
 use flotilla_client::{AggregateResult, Search, SearchResult};
 
-use super::json_output::results_json;
 use super::{AggregationArgs, GROUPS_NAME, Grouping, MetricArgs};
 
 /// Groups and metrics to show beside the hits.
@@ -71,11 +70,6 @@ impl FacetArgs {
                 .for_each(|note| text.push_str(&format!("  {}\n", note.replace("--limit", "--facet-limit"))));
         }
         text
-    }
-
-    /// Returns the results by name. Facets have the names `facet_1`, `facet_2` and so on.
-    pub(crate) fn json(result: &SearchResult) -> serde_json::Value {
-        results_json(&result.results)
     }
 }
 

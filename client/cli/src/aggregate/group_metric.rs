@@ -15,19 +15,9 @@ const METRICS: &str = "count, sum, avg, min, max, distinct, or a percentile such
 /// A metric of a field, such as `sum:price`.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct FieldMetric {
-    kind: MetricKind,
-    field: String,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum MetricKind {
-    Count,
-    Sum,
-    Avg,
-    Min,
-    Max,
-    Distinct,
-    Percentile(f64),
+    /// The name of its result and of its column, such as `sum(price)`.
+    pub(super) name: String,
+    pub(super) aggregation: Aggregation,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -48,34 +38,6 @@ pub(super) struct Having {
     range: (Bound<Value>, Bound<Value>),
 }
 
-impl FieldMetric {
-    /// Returns the name of the metric, which is also its column in the table.
-    pub(super) fn name(&self) -> String {
-        let kind = match self.kind {
-            MetricKind::Count => "count",
-            MetricKind::Sum => "sum",
-            MetricKind::Avg => "avg",
-            MetricKind::Min => "min",
-            MetricKind::Max => "max",
-            MetricKind::Distinct => "distinct",
-            MetricKind::Percentile(percent) => return format!("p{percent}({})", self.field),
-        };
-        format!("{kind}({})", self.field)
-    }
-
-    pub(super) fn aggregation(&self) -> Aggregation {
-        match self.kind {
-            MetricKind::Count => Aggregation::count(&self.field),
-            MetricKind::Sum => Aggregation::sum(&self.field),
-            MetricKind::Avg => Aggregation::avg(&self.field),
-            MetricKind::Min => Aggregation::min(&self.field),
-            MetricKind::Max => Aggregation::max(&self.field),
-            MetricKind::Distinct => Aggregation::cardinality(&self.field),
-            MetricKind::Percentile(percent) => Aggregation::percentiles(&self.field, &[percent]),
-        }
-    }
-}
-
 impl FromStr for FieldMetric {
     type Err = anyhow::Error;
 
@@ -84,19 +46,22 @@ impl FromStr for FieldMetric {
             .split_once(':')
             .with_context(|| format!("`{word}`: expected `count`, or METRIC:FIELD such as sum:price"))?;
         ensure!(!field.is_empty(), "`{word}` contains no field name");
-        let kind = match kind {
-            "count" => MetricKind::Count,
-            "sum" => MetricKind::Sum,
-            "avg" => MetricKind::Avg,
-            "min" => MetricKind::Min,
-            "max" => MetricKind::Max,
-            "distinct" => MetricKind::Distinct,
-            _ => match kind.strip_prefix('p').and_then(|percent| percent.parse().ok()) {
-                Some(percent) if (0.0..=100.0).contains(&percent) => MetricKind::Percentile(percent),
-                _ => bail!("unknown metric `{kind}`; use {METRICS}"),
-            },
+        let percent = kind.strip_prefix('p').and_then(|percent| percent.parse::<f64>().ok());
+        let build: &dyn Fn(&str) -> Aggregation = match kind {
+            "count" => &Aggregation::count,
+            "sum" => &Aggregation::sum,
+            "avg" => &Aggregation::avg,
+            "min" => &Aggregation::min,
+            "max" => &Aggregation::max,
+            "distinct" => &Aggregation::cardinality,
+            _ if matches!(percent, Some(0.0..=100.0)) => {
+                &|field| Aggregation::percentiles(field, percent.as_slice())
+            }
+            _ => bail!("unknown metric `{kind}`; use {METRICS}"),
         };
-        Ok(FieldMetric { kind, field: field_arg::parse(field).map_err(anyhow::Error::msg)? })
+        let field = field_arg::parse(field).map_err(anyhow::Error::msg)?;
+        let kind = percent.map_or(kind.to_owned(), |percent| format!("p{percent}"));
+        Ok(FieldMetric { name: format!("{kind}({field})"), aggregation: build(&field) })
     }
 }
 
@@ -118,8 +83,7 @@ impl FromStr for GroupOrder {
 impl Having {
     /// Adds the condition to a grouping.
     pub(super) fn apply(&self, group: Aggregation) -> Aggregation {
-        let name = self.metric.as_ref().map(FieldMetric::name).unwrap_or_default();
-        group.having(&name, self.range.clone())
+        group.having(self.metric.as_ref().map_or("", |metric| &metric.name), self.range.clone())
     }
 }
 
@@ -169,7 +133,7 @@ mod tests {
             [("sum:price", "sum(price)"), ("p99.5:a:b", "p99.5(a:b)"), ("count:note", "count(note)")]
         {
             let GroupOrder::Metric(metric) = parse(word).unwrap() else { panic!("{word}") };
-            assert_eq!(metric.name(), name);
+            assert_eq!(metric.name, name);
         }
         for invalid in ["", "price", "sum", "sum:", "total:price", "p101:price", "pNaN:price", "p:price"] {
             assert!(parse(invalid).is_err(), "{invalid}");
@@ -189,8 +153,8 @@ mod tests {
         assert_eq!(range("count = 1"), (Included(1.into()), Included(1.into())));
         assert_eq!(range("max:made < \"2026-01-01\""), (Unbounded, Excluded("2026-01-01".into())));
         assert_eq!(parse("count < 5").unwrap().metric, None);
-        assert_eq!(parse("avg:a<b <= 1").unwrap().metric.unwrap().name(), "avg(a<b)");
-        assert_eq!(parse("sum:`Umsatz (€)` > 1").unwrap().metric.unwrap().name(), "sum(Umsatz (€))");
+        assert_eq!(parse("avg:a<b <= 1").unwrap().metric.unwrap().name, "avg(a<b)");
+        assert_eq!(parse("sum:`Umsatz (€)` > 1").unwrap().metric.unwrap().name, "sum(Umsatz (€))");
         for invalid in ["", "count", "> 5", "count >", "count != 5", "count == 5", "price > 5", "sum:a => 1"]
         {
             assert!(parse(invalid).is_err(), "{invalid}");

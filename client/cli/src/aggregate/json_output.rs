@@ -17,12 +17,8 @@ pub fn document(result: &AggregateResult, ms: f64) -> serde_json::Value {
     })
 }
 
-pub(super) fn results_json(results: &BTreeMap<String, AggregationResult>) -> serde_json::Value {
-    results
-        .iter()
-        .map(|(name, metric)| (name.clone(), result_json(metric)))
-        .collect::<serde_json::Map<_, _>>()
-        .into()
+pub fn results_json(results: &BTreeMap<String, AggregationResult>) -> serde_json::Value {
+    results.iter().map(|(name, metric)| (name, result_json(metric))).collect()
 }
 
 fn result_json(metric: &AggregationResult) -> serde_json::Value {

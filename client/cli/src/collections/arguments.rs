@@ -1,6 +1,11 @@
 //! Parses the definitions of vectors and fields on the command line.
 
+use flotilla_model::schema::{Datatype, VectorForm};
+use itertools::Itertools as _;
+
 use super::*;
+use crate::import::{DatatypeArg, DistanceArg, index_kind};
+use crate::output::value_name;
 
 pub(super) fn parse_ef_search(word: &str) -> Result<(String, u32), String> {
     let (name, ef) = word.rsplit_once(':').ok_or("expected VECTOR:N")?;
@@ -50,9 +55,7 @@ fn parse_vector_form(word: &str) -> Result<(u32, VectorForm), String> {
 /// Parses a word with the names of an option of `flotilla import`.
 fn parse_option<T: ValueEnum>(kind: &str, word: &str) -> Result<T, String> {
     T::from_str(word, false).map_err(|_| {
-        let names = T::value_variants().iter().filter_map(T::to_possible_value);
-        let names: Vec<String> = names.map(|value| value.get_name().to_owned()).collect();
-        format!("unknown {kind} `{word}`; use {}", names.join(", "))
+        format!("unknown {kind} `{word}`; use {}", T::value_variants().iter().map(value_name).join(", "))
     })
 }
 

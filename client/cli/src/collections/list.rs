@@ -2,12 +2,13 @@
 
 use flotilla_client::{Client, Collection, CollectionPage};
 use flotilla_proto::v1;
+use itertools::Itertools as _;
 use serde_json::{Value, json};
 
 use super::spec_json;
 use super::vector_format::format_dims;
 use crate::output::{self, OutputFormat, counted, size_text, thousands};
-use crate::table::{Align, Table};
+use crate::table::ItemTable;
 
 pub(super) async fn list(client: &Client, format: OutputFormat) -> anyhow::Result<()> {
     let request = v1::ListCollectionsRequest { with_sizes: true, ..Default::default() };
@@ -20,28 +21,18 @@ pub(super) async fn list(client: &Client, format: OutputFormat) -> anyhow::Resul
 }
 
 fn table(page: &CollectionPage) -> String {
-    let mut columns = vec![("collection", Align::Left, 40)];
-    columns.extend(
-        ["records", "size", "on disk", "partitions", "replicas"].map(|name| (name, Align::Right, 20)),
-    );
-    columns.extend([("vectors", Align::Left, 60), ("fields", Align::Right, 8)]);
-    let mut table = Table::new(&columns);
-    for Collection { spec, replicas, .. } in &page.collections {
-        let vectors: Vec<String> =
-            spec.vectors.iter().map(|(name, vector)| format!("{name}:{}", format_dims(vector))).collect();
-        let mut cells = vec![spec.name.clone()];
-        cells.extend(size_cells(page.sizes.get(&spec.name)));
-        cells.extend([spec.partitions.to_string(), replicas.to_string()]);
-        cells.extend([vectors.join(" "), spec.fields.len().to_string()]);
-        table.row(cells);
-    }
-    table.render()
-}
-
-fn size_cells(size: Option<&v1::CollectionSize>) -> [String; 3] {
-    let Some(size) = size else { return ["–"; 3].map(str::to_owned) };
-    let cells = [thousands(size.records), size_text(size.stored_bytes), size_text(size.disk_bytes)];
-    if size.partitions_missing > 0 { cells.map(|cell| format!("≥ {cell}")) } else { cells }
+    ItemTable::new(&page.collections)
+        .left("collection", 40, |collection| &collection.spec.name)
+        .right("records", 20, |collection| size_cell(page, collection, |size| thousands(size.records)))
+        .right("size", 20, |collection| size_cell(page, collection, |size| size_text(size.stored_bytes)))
+        .right("on disk", 20, |collection| size_cell(page, collection, |size| size_text(size.disk_bytes)))
+        .right("partitions", 20, |collection| collection.spec.partitions)
+        .right("replicas", 20, |collection| collection.replicas)
+        .left("vectors", 60, |Collection { spec, .. }| {
+            spec.vectors.iter().map(|(name, vector)| format!("{name}:{}", format_dims(vector))).join(" ")
+        })
+        .right("fields", 8, |collection| collection.spec.fields.len())
+        .render()
 }
 
 fn document(page: &CollectionPage) -> Value {
@@ -56,4 +47,14 @@ fn document(page: &CollectionPage) -> Value {
         document
     });
     documents.collect()
+}
+
+/// Formats a size. It is a lower bound if partitions are missing.
+fn size_cell(
+    page: &CollectionPage,
+    collection: &Collection,
+    text: fn(&v1::CollectionSize) -> String,
+) -> String {
+    let Some(size) = page.sizes.get(&collection.spec.name) else { return "–".to_owned() };
+    if size.partitions_missing > 0 { format!("≥ {}", text(size)) } else { text(size) }
 }

@@ -1,5 +1,5 @@
 use flotilla_model::fulltext::Language;
-use flotilla_model::schema::Distance;
+use flotilla_model::schema::{Datatype, Distance, VectorForm};
 
 use super::*;
 

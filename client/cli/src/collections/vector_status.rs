@@ -56,11 +56,11 @@ pub(super) fn to_json(status: &VectorStatus) -> serde_json::Value {
     let indexes = status
         .indexes
         .iter()
-        .map(|(kind, size)| (kind.clone(), json!({"vectors": size.vectors, "disk_bytes": size.disk_bytes})));
+        .map(|(kind, size)| (kind, json!({"vectors": size.vectors, "disk_bytes": size.disk_bytes})));
     json!({
         "recall": recall_json(&status.recall.unwrap_or_default()),
         "below_target": below_target.collect::<Vec<_>>(),
-        "indexes": indexes.collect::<serde_json::Map<_, _>>(),
+        "indexes": indexes.collect::<serde_json::Value>(),
     })
 }
 

@@ -6,20 +6,17 @@ use std::time::Duration;
 use flotilla_client::Client;
 use flotilla_model::placement::{Node, NodeKind, NodeState, PlacementMap};
 use flotilla_proto::v1;
+use itertools::Itertools as _;
 use serde_json::{Value, json};
 
-use super::join_with_commas;
-use crate::output::OutputFormat;
-use crate::table::{Align, Table};
+use crate::output::{self, OutputFormat};
+use crate::table::ItemTable;
 
 /// Prints the nodes. Warns on standard error about partitions without a leader.
 pub async fn run(client: &Client, output: OutputFormat) -> anyhow::Result<()> {
     let (map, _) = client.describe().await?;
     let report = client.nodes().await?;
-    match output {
-        OutputFormat::Table => print!("{}", table(&map, &report)),
-        OutputFormat::Json => println!("{}", as_json(&map, &report)),
-    }
+    output::print_lines(output, &table(&map, &report), &as_json(&map, &report))?;
     let warnings = lost_node_warnings(&map, &report).into_iter();
     for warning in warnings.chain(leader_warning(&report.partitions_without_leader)) {
         eprintln!("{warning}");
@@ -29,11 +26,10 @@ pub async fn run(client: &Client, output: OutputFormat) -> anyhow::Result<()> {
 
 /// Returns a warning for each node that is down while another node answers at its address.
 fn lost_node_warnings(map: &PlacementMap, report: &v1::NodesResponse) -> Vec<String> {
-    let statuses = statuses(report);
-    let (up, down): (Vec<&Node>, Vec<&Node>) =
-        map.nodes.iter().partition(|node| statuses.get(&node.id.0).is_some_and(|status| status.responds));
-    let warnings = down.into_iter().filter_map(|node| {
-        let successor = up.iter().find(|other| other.address == node.address)?;
+    let (up, down): (Vec<_>, Vec<_>) =
+        with_status(map, report).into_iter().partition(|(_, status)| status.responds);
+    let warnings = down.into_iter().filter_map(|(node, _)| {
+        let (successor, _) = up.iter().find(|(other, _)| other.address == node.address)?;
         Some(format!(
             "node {successor} answers at the address of node {id}. The cluster rebuilds the replicas of node {id}, and then removes it: \
              see `flotilla ctl moves`",
@@ -46,7 +42,7 @@ fn lost_node_warnings(map: &PlacementMap, report: &v1::NodesResponse) -> Vec<Str
 
 fn leader_warning(partitions: &[u64]) -> Option<String> {
     const LISTED_MAX: usize = 20;
-    let listed = join_with_commas(partitions.iter().take(LISTED_MAX));
+    let listed = partitions.iter().take(LISTED_MAX).join(",");
     let rest = if partitions.len() > LISTED_MAX { ", ..." } else { "" };
     let subject = match partitions.len() {
         1 => "1 partition has".to_owned(),
@@ -58,56 +54,27 @@ fn leader_warning(partitions: &[u64]) -> Option<String> {
     (!partitions.is_empty()).then_some(text)
 }
 
-fn statuses(report: &v1::NodesResponse) -> BTreeMap<u64, &v1::NodeStatus> {
-    report.nodes.iter().map(|status| (status.node, status)).collect()
-}
-
 fn table(map: &PlacementMap, report: &v1::NodesResponse) -> String {
-    let left = Align::Left;
-    let right = Align::Right;
-    let mut table = Table::new(&[
-        ("node", right, 8),
-        ("role", left, 8),
-        ("state", left, 10),
-        ("last contact", right, 12),
-        ("replicas", right, 8),
-        ("behind", right, 8),
-        ("leaders", right, 8),
-        ("meta", left, 7),
-        ("address", left, 40),
-        ("peers", left, 40),
-        ("zone", left, 20),
-        ("weight", right, 8),
-    ]);
-    let statuses = statuses(report);
-    let unknown = v1::NodeStatus::default();
-    for node in &map.nodes {
-        let status = statuses.get(&node.id.0).copied().unwrap_or(&unknown);
-        table.row([
-            node.id.to_string(),
-            role_name(node.role).to_owned(),
-            state_name(node, status).to_owned(),
-            format_last_contact(status),
-            replica_count(map, node).to_string(),
-            status.replicas_behind.to_string(),
-            status.leaders.to_string(),
-            if map.meta.contains(&node.id) { "voter" } else { "learner" }.to_owned(),
-            node.address.clone(),
-            node.peer_address.clone(),
-            node.zone.clone(),
-            node.weight.to_string(),
-        ]);
-    }
-    table.render()
+    ItemTable::new(&with_status(map, report))
+        .right("node", 8, |(node, _)| node.id)
+        .left("role", 8, |(node, _)| role_name(node.role))
+        .left("state", 10, |(node, status)| state_name(node, status))
+        .right("last contact", 12, |(_, status)| format_last_contact(status))
+        .right("replicas", 8, |(node, _)| replica_count(map, node))
+        .right("behind", 8, |(_, status)| status.replicas_behind)
+        .right("leaders", 8, |(_, status)| status.leaders)
+        .left("meta", 7, |(node, _)| if map.meta.contains(&node.id) { "voter" } else { "learner" })
+        .left("address", 40, |(node, _)| &node.address)
+        .left("peers", 40, |(node, _)| &node.peer_address)
+        .left("zone", 20, |(node, _)| &node.zone)
+        .right("weight", 8, |(node, _)| node.weight)
+        .render()
 }
 
 fn as_json(map: &PlacementMap, report: &v1::NodesResponse) -> Value {
-    let statuses = statuses(report);
-    let unknown = v1::NodeStatus::default();
-    let nodes = map.nodes.iter().map(|node| {
-        let status = statuses.get(&node.id.0).copied().unwrap_or(&unknown);
+    let nodes = with_status(map, report).into_iter().map(|(node, status)| {
         json!({
-            "node": node.id.0, "role": role_name(node.role), "state": state_name(node, status),
+            "node": node.id.0, "role": role_name(node.role), "state": state_name(node, &status),
             "draining": node.state == NodeState::Draining, "last_contact_ms": status.last_contact_ms,
             "replicas": replica_count(map, node), "replicas_behind": status.replicas_behind, "leaders": status.leaders,
             "stop_blocked_by": status.stop_blocked_by,
@@ -148,6 +115,13 @@ fn format_last_contact(status: &v1::NodeStatus) -> String {
         Some(age) if age.as_secs() < 7_200 => format!("{} min ago", age.as_secs() / 60),
         Some(age) => format!("{} h ago", age.as_secs() / 3_600),
     }
+}
+
+/// Returns each node of the map with its status. A node that the report lacks does not respond.
+fn with_status<'a>(map: &'a PlacementMap, report: &v1::NodesResponse) -> Vec<(&'a Node, v1::NodeStatus)> {
+    let mut statuses: BTreeMap<_, _> =
+        report.nodes.iter().map(|status| (status.node, status.clone())).collect();
+    map.nodes.iter().map(|node| (node, statuses.remove(&node.id.0).unwrap_or_default())).collect()
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use flotilla_proto::v1;
 use serde_json::json;
 
 use crate::moves::{POLL_INTERVAL, check_not_paused};
-use crate::output::OutputFormat;
+use crate::output::{OutputFormat, or_dash, print_lines};
 use crate::table::{Align, Table};
 
 /// Arguments of `flotilla ctl scale`.
@@ -36,19 +36,13 @@ impl ScaleArgs {
             tokio::time::sleep(POLL_INTERVAL).await;
             status = client.status().await?;
         }
-        print(&status, output);
+        let printed = print(&status, output);
         anyhow::ensure!(
             !self.wait || is_done(&status),
             "the scale request was cancelled or changed while waiting; run `flotilla ctl status`"
         );
-        Ok(())
+        printed
     }
-}
-
-/// Prints the number of shard nodes.
-pub async fn status(client: &Client, output: OutputFormat) -> anyhow::Result<()> {
-    print(&client.status().await?, output);
-    Ok(())
 }
 
 /// Returns whether all nodes that leave because of the request are empty.
@@ -59,11 +53,8 @@ fn is_done(status: &v1::StatusResponse) -> bool {
     requested.all(|node| node.released)
 }
 
-fn print(status: &v1::StatusResponse, output: OutputFormat) {
-    match output {
-        OutputFormat::Table => print!("{}", table(status)),
-        OutputFormat::Json => println!("{}", as_json(status)),
-    }
+pub fn print(status: &v1::StatusResponse, format: OutputFormat) -> anyhow::Result<()> {
+    print_lines(format, &table(status), &as_json(status))
 }
 
 fn table(status: &v1::StatusResponse) -> String {
@@ -72,10 +63,8 @@ fn table(status: &v1::StatusResponse) -> String {
     let mut row = |label: &str, value: String, details: String| table.row([label.to_owned(), value, details]);
     let responding = format!("{} responding", status.shard_nodes_responding);
     row("current", status.shard_nodes.to_string(), responding);
-    let details = format!("{}: {}", status.desired_reason, status.desired_note);
-    let hold_note = if status.scale_in_blocked_by.is_empty() {
-        String::new()
-    } else {
+    let mut details = format!("{}: {}", status.desired_reason, status.desired_note);
+    if !status.scale_in_blocked_by.is_empty() {
         let blocker = match status.scale_in_blocked_by.as_str() {
             "bulk" => "a bulk load or its indexing is running",
             "moves" => "replicas or slots are moving",
@@ -83,15 +72,14 @@ fn table(status: &v1::StatusResponse) -> String {
             "metrics" => "the metrics of the operator are missing or stale",
             other => other,
         };
-        format!("; cannot decrease now: {blocker}")
-    };
+        details += &format!("; cannot decrease now: {blocker}");
+    }
     match status.desired_shard_nodes {
         0 => row("desired", "-".to_owned(), "no decision yet".to_owned()),
-        desired => row("desired", desired.to_string(), details + &hold_note),
+        desired => row("desired", desired.to_string(), details),
     }
     row("minimum", status.shard_nodes_min.to_string(), "with fewer nodes, data would be lost".to_owned());
-    let requested = status.target.map_or_else(|| "-".to_owned(), |target| target.to_string());
-    row("requested", requested, String::new());
+    row("requested", or_dash(status.target), String::new());
     let safe = if status.scale_in_safe { "yes" } else { "no" };
     row(
         "scale-in safe",
@@ -99,10 +87,9 @@ fn table(status: &v1::StatusResponse) -> String {
         "whether the node with the highest ordinal can be removed".to_owned(),
     );
     for node in &status.leaving {
-        let ordinal = node.ordinal.map_or_else(|| "-".to_owned(), |ordinal| ordinal.to_string());
         let remaining =
             if node.released { "empty".to_owned() } else { format!("{} replicas to move", node.replicas) };
-        row(&format!("leaving: node {}", node.node), ordinal, remaining);
+        row(&format!("leaving: node {}", node.node), or_dash(node.ordinal), remaining);
     }
     // A cell of the table would cut these sentences.
     let mut text = table.render();

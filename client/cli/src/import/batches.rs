@@ -12,6 +12,7 @@ use flotilla_formats::read::field_paths::remove_field;
 use flotilla_formats::read::records::Records;
 use flotilla_formats::read::row::{InvalidRow, RowPosition};
 use flotilla_formats::read::row_keys::RowKeys;
+use flotilla_formats::read::source::SAMPLE_ROWS;
 use flotilla_formats::read::vector_encoding::{VectorEncoding, is_byte_list};
 use flotilla_formats::record_size::{payload_bytes, weight};
 use flotilla_formats::vector_file::VectorFileReader;
@@ -68,6 +69,24 @@ pub struct Batch {
 }
 
 impl Batch {
+    /// Adds a valid record.
+    pub fn push(&mut self, place: RowPosition, record: Record) {
+        self.places.push(place);
+        self.records.push(record);
+    }
+
+    /// Adds a record as an invalid row.
+    pub fn reject(&mut self, place: RowPosition, record: Record, reason: String) {
+        let content =
+            if self.whole { RowContent::Whole(Box::new(record)) } else { RowContent::Fields(record.payload) };
+        self.rejects.push(RejectedRow { place, reason, content });
+    }
+
+    /// Removes and returns the valid records, with their positions.
+    pub fn take_records(&mut self) -> impl Iterator<Item = (RowPosition, Record)> + use<> {
+        std::mem::take(&mut self.places).into_iter().zip(std::mem::take(&mut self.records))
+    }
+
     /// Keeps only the records at some indexes.
     pub fn retain(&mut self, is_kept: impl Fn(usize) -> bool) {
         let mut index = 0..;
@@ -81,13 +100,15 @@ impl Batch {
 pub type Vectors = (String, VectorFileReader<BufReader<File>>);
 
 /// Iterator over the batches of an import.
+#[derive(Default)]
 pub struct Batches {
-    records: Records,
+    /// The reader of the rows.
+    pub records: Records,
     vectors: Option<Vectors>,
     /// Vector name, and the record field that contains the vector.
-    field: Option<(String, String)>,
+    pub field: Option<(String, String)>,
     /// Meaning of the components, if they are bytes.
-    encoding: Option<VectorEncoding>,
+    pub encoding: VectorEncoding,
     /// Number of vectors in the current batch that were lists of bytes.
     byte_vectors: usize,
     /// Columns of an export without a schema that contain vectors, which are not part of the payload.
@@ -95,18 +116,19 @@ pub struct Batches {
     /// Exported vectors that the model of the collection replaces.
     outdated_vectors: Vec<String>,
     /// Number of records without vectors.
-    without_vector: Arc<AtomicU64>,
+    pub without_vector: Arc<AtomicU64>,
     key: Option<String>,
     /// The key field, if the collection declares it.
     declared_key: Option<KeyField>,
     /// Whether the key field is the key column of an export without a schema, which is not part of the
     /// payload.
-    removes_key: bool,
+    pub removes_key: bool,
     /// Creates the keys of rows without a key field.
-    row_keys: RowKeys,
-    /// Whether rows are whole records.
-    whole: bool,
-    size: usize,
+    pub row_keys: RowKeys,
+    /// Whether the rows are whole records.
+    pub whole: bool,
+    /// The maximum number of records in a batch.
+    pub size: usize,
     row: u64,
     /// Batches that were read ahead.
     buffered: VecDeque<Batch>,
@@ -117,32 +139,10 @@ impl Batches {
     /// the key.
     pub fn new(records: Records, vectors: Option<Vectors>, key: Option<String>, size: usize) -> Batches {
         let whole = records.has_whole_records();
-        let without_vector = Arc::default();
         let removes_key = key.as_deref() == Some(EXPORTED_KEY)
             && (records.starts_with_exported_key() || !records.exported_vectors().is_empty());
-        Batches {
-            records,
-            vectors,
-            field: None,
-            encoding: None,
-            byte_vectors: 0,
-            vector_columns: Vec::new(),
-            outdated_vectors: Vec::new(),
-            without_vector,
-            key,
-            declared_key: None,
-            removes_key,
-            row_keys: RowKeys::Numbers,
-            whole,
-            size: size.clamp(1, BATCH_MAX),
-            row: 0,
-            buffered: VecDeque::new(),
-        }
-    }
-
-    /// Sets the keys of records without a key field.
-    pub fn with_row_keys(self, row_keys: RowKeys) -> Batches {
-        Batches { row_keys, ..self }
+        let size = size.clamp(1, BATCH_MAX);
+        Batches { records, vectors, key, removes_key, whole, size, ..Batches::default() }
     }
 
     /// Converts the key field to the type that the collection declares for it, and omits the vectors of other
@@ -155,21 +155,6 @@ impl Batches {
         }
     }
 
-    /// Returns the maximum number of records in a batch.
-    pub fn size(&self) -> usize {
-        self.size
-    }
-
-    /// Reads vectors from a record field, given as vector name and field name.
-    pub fn with_vector_field(self, field: Option<(String, String)>) -> Batches {
-        Batches { field, ..self }
-    }
-
-    /// Decodes the vectors of a field or a file.
-    pub fn with_encoding(self, encoding: Option<VectorEncoding>) -> Batches {
-        Batches { encoding, ..self }
-    }
-
     /// Omits the columns of an export without a schema that contain vectors of the collection, except the
     /// selected field.
     pub fn without_vector_columns(self, spec: Option<&CollectionSpec>) -> Batches {
@@ -179,32 +164,6 @@ impl Batches {
         });
         let vector_columns: Vec<String> = columns.map(str::to_owned).collect();
         Batches { vector_columns, ..self }
-    }
-
-    /// Reads rows as whole records. Exported files are always read in this way.
-    pub fn whole(self, whole: bool) -> Batches {
-        Batches { whole: self.whole || whole, ..self }
-    }
-
-    /// Returns whether the rows are whole records.
-    pub fn is_whole(&self) -> bool {
-        self.whole
-    }
-
-    /// Returns the reader of the rows.
-    pub fn records(&self) -> &Records {
-        &self.records
-    }
-
-    /// Returns whether the records lack the key field because the file is an export without a schema.
-    pub fn removes_key(&self) -> bool {
-        self.removes_key
-    }
-
-    /// Returns the number of records read so far that have no vectors. The counter grows while the batches
-    /// are read.
-    pub fn without_vector(&self) -> Arc<AtomicU64> {
-        Arc::clone(&self.without_vector)
     }
 
     /// Calls `visit` with the batches of about the next `rows` rows, until it returns `Break`.
@@ -230,6 +189,20 @@ impl Batches {
             bytes += batch.records.iter().map(weight).sum::<usize>();
             position += 1;
         }
+        Ok(())
+    }
+
+    /// Visits batches until `visit` breaks: those of `survey`, which reads the input a second time, or else
+    /// the first rows of an input that can be read only once.
+    pub fn inspect(
+        &mut self,
+        survey: Option<Batches>,
+        mut visit: impl FnMut(&Batch) -> anyhow::Result<ControlFlow<()>>,
+    ) -> anyhow::Result<()> {
+        let Some(mut survey) = survey else { return self.read_ahead(SAMPLE_ROWS, visit) };
+        while let Some(batch) = survey.next_batch()?
+            && visit(&batch)?.is_continue()
+        {}
         Ok(())
     }
 
@@ -284,8 +257,7 @@ impl Batches {
                 Ok(record) => {
                     self.without_vector.fetch_add(u64::from(record.vectors.is_empty()), Ordering::Relaxed);
                     bytes += weight(&record);
-                    batch.places.push(position);
-                    batch.records.push(record);
+                    batch.push(position, record);
                 }
                 Err(reject) => {
                     bytes += reject.reason.len() + reject.content.estimated_bytes();
@@ -339,16 +311,10 @@ impl Batches {
         );
         let name = name.clone();
         let vector = self
+            .encoding
             .decode(Vector::Dense(vector))
             .map_err(|error| anyhow::anyhow!("vector {}: {error}", self.row))?;
         Ok(Some((name, vector)))
-    }
-
-    fn decode(&self, vector: Vector) -> Result<Vector, String> {
-        match self.encoding {
-            Some(encoding) => encoding.decode(vector),
-            None => Ok(vector),
-        }
     }
 
     fn record(
@@ -387,8 +353,9 @@ impl Batches {
             Value::Text(text) => serde_json::from_str(text).unwrap_or_default(),
             value => json::value_to(value),
         };
-        let vector =
-            json::vector_from(&vector_json).map_err(str::to_owned).and_then(|vector| self.decode(vector));
+        let vector = json::vector_from(&vector_json)
+            .map_err(str::to_owned)
+            .and_then(|vector| self.encoding.decode(vector));
         let vector = vector.map_err(|error| format!("field `{field}`: {error}"))?;
         self.byte_vectors += usize::from(is_byte_list(&vector_json));
         remove_field(payload, field);
@@ -410,21 +377,12 @@ impl Batches {
 }
 
 impl RejectedRow {
-    fn text(position: RowPosition, invalid_row: InvalidRow) -> RejectedRow {
-        RejectedRow {
-            place: position,
-            reason: invalid_row.reason,
-            content: RowContent::Text(invalid_row.text),
-        }
+    fn text(place: RowPosition, InvalidRow { reason, text }: InvalidRow) -> RejectedRow {
+        RejectedRow { place, reason, content: RowContent::Text(text) }
     }
 }
 
 impl RowContent {
-    /// Returns the complete record if `whole`, otherwise only its payload.
-    pub fn of(record: Record, whole: bool) -> RowContent {
-        if whole { RowContent::Whole(Box::new(record)) } else { RowContent::Fields(record.payload) }
-    }
-
     fn estimated_bytes(&self) -> usize {
         match self {
             RowContent::Text(text) => text.len(),
@@ -489,9 +447,9 @@ mod tests {
         let batches =
             Batches::new(flotilla_formats::read::input::open_records(&path).unwrap(), None, None, 10);
         let field = Some(("words".to_owned(), "v".to_owned()));
-        let mut batches = batches.with_vector_field(field);
+        let mut batches = Batches { field, ..batches };
         let batch = batches.next_batch().unwrap().unwrap();
-        assert_eq!(batches.without_vector().load(Ordering::Relaxed), 1);
+        assert_eq!(batches.without_vector.load(Ordering::Relaxed), 1);
         let vectors: Vec<Option<&Vector>> =
             batch.records.iter().map(|record| record.vectors.get("words")).collect();
         let sparse = vec![(2, 1.0), (5, 0.5)].into();
@@ -535,8 +493,8 @@ mod tests {
         let line = r#"{"key":"k","version":9,"payload":{"a":1},"vectors":{"v":[0.5]}}"#;
         std::fs::write(&path, format!("{line}\n{{\"a\":1}}\n")).unwrap();
         let mut batches =
-            Batches::new(flotilla_formats::read::input::open_records(&path).unwrap(), None, None, 10)
-                .whole(true);
+            Batches::new(flotilla_formats::read::input::open_records(&path).unwrap(), None, None, 10);
+        batches.whole = true;
         let batch = batches.next_batch().unwrap().unwrap();
         assert_eq!(batch.records, [Record::new("k").field("a", 1).vector("v", vec![0.5])]);
         assert_eq!(batch.rejects[0].reason, "`key` is missing");

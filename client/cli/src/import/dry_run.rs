@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use anyhow::Context as _;
 use flotilla_model::schema::{CollectionSpec, FieldType};
+use itertools::Itertools as _;
 use serde_json::json;
 
 use super::batches::RejectedRow;
@@ -50,7 +51,7 @@ pub(super) fn run(prepared: PreparedImport, is_new: bool) -> anyhow::Result<()> 
     }
     progress.finish();
     if derived_vectors::supplied(&spec).next().is_some() {
-        report.without_vector = batches.without_vector().load(Ordering::Relaxed);
+        report.without_vector = batches.without_vector.load(Ordering::Relaxed);
     }
     let mut out = std::io::stdout().lock();
     Ok(out.write_all(report.to_text(&spec, is_new).as_bytes())?)
@@ -61,9 +62,7 @@ impl DryRunReport {
         self.rows += batch.rows.end - batch.rows.start;
         self.rejected += batch.rejects.len() as u64;
         let remaining = SHOWN_MAX.saturating_sub(self.first.len());
-        let mut rejects = batch.rejects;
-        rejects.sort_by_key(|reject| reject.place.row);
-        self.first.extend(rejects.into_iter().take(remaining));
+        self.first.extend(batch.rejects.into_iter().sorted_by_key(|reject| reject.place.row).take(remaining));
     }
 
     fn to_text(&self, spec: &CollectionSpec, is_new: bool) -> String {
@@ -72,15 +71,13 @@ impl DryRunReport {
         let mut text =
             format!("collection `{}` {state}: {fields}\n{}", spec.name, fields_table(&spec.fields));
         for (name, vector) in &spec.vectors {
-            let form = vector.form;
-            let distance = vector.distance;
             let content = match spec.embeddings.get(name) {
                 Some(embedding) => {
                     format!("derived from {} by {}", embedding.fields.join(", "), embedding.model)
                 }
                 None => format!("{} dimensions", vector.dims),
             };
-            text.push_str(&format!("vector `{name}`: {content}, {form:?}, {distance:?}\n"));
+            text.push_str(&format!("vector `{name}`: {content}, {:?}, {:?}\n", vector.form, vector.distance));
         }
         for reject in &self.first {
             text.push_str(&format!("would be rejected, {}: {}\n", reject.place, reject.reason));

@@ -13,32 +13,30 @@ use crate::cells::for_each_leaf;
 /// Maximum number of fields that a note names.
 const SHOWN_MAX: usize = 10;
 
-/// The known properties of the vector that an import fills.
-#[derive(Clone, Copy, Debug)]
-pub struct TargetVector {
-    /// The datatype of the collection, or of `--datatype`.
-    pub datatype: Option<Datatype>,
-    /// The dimensions, if the collection exists.
-    pub dims: Option<u32>,
-}
-
 /// Checks a batch of JSON or CSV for vectors of packed bits. `is_from_milvus` means that the file has a
 /// layout of Milvus.
 ///
 /// # Errors
 /// Returns an error if the vectors are bytes and the collection needs bits, or if Milvus wrote them and no
 /// datatype is set.
-pub fn check_packed_bits(batch: &Batch, target: TargetVector, is_from_milvus: bool) -> anyhow::Result<()> {
+///
+/// `datatype` and `dims` belong to the vector that the import writes, if they are known.
+pub fn check_packed_bits(
+    batch: &Batch,
+    datatype: Option<Datatype>,
+    dims: Option<u32>,
+    is_from_milvus: bool,
+) -> anyhow::Result<()> {
     let vectors: Vec<&[f32]> =
         batch.records.iter().filter_map(|record| record.vectors.values().next()?.dense()).collect();
     if vectors.is_empty() || batch.byte_vectors < vectors.len() {
         return Ok(());
     }
     let has_large_numbers = vectors.iter().copied().flatten().any(|component| *component > 1.0);
-    let has_packed_length = target.dims.is_some_and(|dims| dims as usize == 8 * vectors[0].len());
+    let has_packed_length = dims.is_some_and(|dims| dims as usize == 8 * vectors[0].len());
     let advice = "the vectors contain only integers from 0 to 255: set --vector-encoding bits if each of them contains 8 bits, as in \
                   the binary vectors of Milvus, or --vector-encoding numbers";
-    match target.datatype {
+    match datatype {
         Some(Datatype::Bit) if has_large_numbers || has_packed_length => bail!(advice),
         None if is_from_milvus => bail!(advice),
         None if has_large_numbers => eprintln!("{advice} (the default)"),

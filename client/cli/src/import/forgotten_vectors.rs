@@ -7,9 +7,9 @@ use std::ops::ControlFlow;
 use anyhow::{bail, ensure};
 use flotilla_formats::read::csv::{EXPORTED_KEY, VECTOR_PREFIX};
 use flotilla_formats::read::records::Records;
-use flotilla_formats::read::source::SAMPLE_ROWS;
 use flotilla_model::record::Value;
 use flotilla_model::schema::{CollectionSpec, VectorForm};
+use itertools::Itertools as _;
 
 use super::batches::{Batch, Batches};
 use super::derived_vectors;
@@ -60,21 +60,13 @@ fn is_number(item: &Value) -> bool {
 pub fn check_records(batches: &mut Batches, survey: Option<Batches>) -> anyhow::Result<()> {
     let mut has_records = false;
     let mut has_vector = false;
-    let mut add = |batch: &Batch| {
+    batches.inspect(survey, |batch| {
         has_records |= !batch.records.is_empty();
         has_vector |= batch.records.iter().any(|record| !record.vectors.is_empty());
         // Without an option, only whole records have vectors.
         let is_decided = has_vector || has_records && !batch.whole;
-        if is_decided { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    };
-    match survey {
-        Some(mut survey) => {
-            while let Some(batch) = survey.next_batch()?
-                && add(&batch).is_continue()
-            {}
-        }
-        None => batches.read_ahead(SAMPLE_ROWS, |batch| Ok(add(batch)))?,
-    }
+        Ok(if is_decided { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    })?;
     ensure!(
         has_vector || !has_records,
         "the collection has vectors, but the records have none: set --vectors or --vector-field, --mode merge to keep the vectors \
@@ -86,15 +78,14 @@ pub fn check_records(batches: &mut Batches, survey: Option<Batches>) -> anyhow::
 /// Rejects an import of one vector into a collection with several, because the replaced records would lose
 /// the others. The server rejects unknown names.
 pub fn check_others(spec: &CollectionSpec, name: &str) -> anyhow::Result<()> {
-    let others: Vec<String> = derived_vectors::supplied(spec)
+    let others = derived_vectors::supplied(spec)
         .filter(|other| *other != name)
         .map(|other| format!("`{other}`"))
-        .collect();
+        .join(", ");
     ensure!(
         others.is_empty() || !spec.vectors.contains_key(name),
-        "the import contains only the vector `{name}`, so replaced records would lose their other vectors ({}): set --mode merge \
-         to keep the vectors of existing records, or --without-vectors to remove them",
-        others.join(", ")
+        "the import contains only the vector `{name}`, so replaced records would lose their other vectors ({others}): set --mode merge \
+         to keep the vectors of existing records, or --without-vectors to remove them"
     );
     Ok(())
 }

@@ -5,11 +5,13 @@
 //! The import patches the records of a batch, and then inserts those that do not exist. If a new key occurs
 //! several times in a batch, the next attempt patches the inserted record.
 
+use std::collections::BTreeMap;
+
 use flotilla_client::{Client, Conflict, Error, Patch, PayloadEdit};
 use flotilla_model::record::{Payload, Record, Value};
 use flotilla_model::schema::{CollectionSpec, FieldType};
 
-use super::batches::{Batch, RejectedRow, RowContent, reason};
+use super::batches::{Batch, reason};
 use crate::cells::for_each_leaf;
 
 /// A part of the error for a request that takes too much memory when it is decoded.
@@ -28,12 +30,9 @@ pub async fn patch_existing(
 ) -> Result<u64, Error> {
     let mut patches = Vec::new();
     let mut rows = Vec::new();
-    for (place, record) in
-        std::mem::take(&mut batch.places).into_iter().zip(std::mem::take(&mut batch.records))
-    {
+    for (place, record) in batch.take_records() {
         if has_no_values(&record) {
-            batch.places.push(place);
-            batch.records.push(record);
+            batch.push(place, record);
             continue;
         }
         match patch_of(spec, &record) {
@@ -41,17 +40,11 @@ pub async fn patch_existing(
                 patches.push(patch);
                 rows.push((place, record));
             }
-            Err(reason) => {
-                let content = RowContent::of(record, batch.whole);
-                batch.rejects.push(RejectedRow { place, reason, content });
-            }
+            Err(reason) => batch.reject(place, record, reason),
         }
     }
-    if patches.is_empty() {
-        return Ok(0);
-    }
     let mut patched = 0;
-    let mut conflicts = Vec::new();
+    let mut conflicts = BTreeMap::new();
     let mut start = 0;
     let mut part_len = patches.len();
     while start < patches.len() {
@@ -64,30 +57,19 @@ pub async fn patch_existing(
                 let result = result?;
                 warn(&result.warnings);
                 patched += result.patched;
-                conflicts.extend(
-                    result
-                        .conflicts
-                        .into_iter()
-                        .map(|conflict| Conflict { index: start + conflict.index, ..conflict }),
-                );
+                for conflict in result.conflicts {
+                    conflicts.entry(start + conflict.index).or_insert(conflict);
+                }
                 start += part_len;
             }
         }
     }
-    conflicts.sort_by_key(|conflict| conflict.index);
-    let mut conflicts = conflicts.into_iter().peekable();
     for (index, (place, record)) in rows.into_iter().enumerate() {
-        match conflicts.next_if(|conflict| conflict.index == index) {
+        match conflicts.remove(&index) {
             None => {}
             // The record does not exist.
-            Some(Conflict { version: 0, .. }) => {
-                batch.places.push(place);
-                batch.records.push(record);
-            }
-            Some(Conflict { reason, .. }) => {
-                let content = RowContent::of(record, batch.whole);
-                batch.rejects.push(RejectedRow { place, reason, content });
-            }
+            Some(Conflict { version: 0, .. }) => batch.push(place, record),
+            Some(Conflict { reason, .. }) => batch.reject(place, record, reason),
         }
     }
     Ok(patched)

@@ -7,7 +7,6 @@ use std::ops::ControlFlow;
 
 use anyhow::bail;
 use flotilla_formats::read::csv::{delimiter_beside, delimiter_name};
-use flotilla_formats::read::source::SAMPLE_ROWS;
 use flotilla_model::record::{Payload, Value};
 use flotilla_model::similar_names::most_similar;
 
@@ -51,19 +50,10 @@ impl NamedFields {
         if self.are_found() {
             return Ok(());
         }
-        match survey {
-            Some(mut survey) => {
-                while !self.are_found()
-                    && let Some(batch) = survey.next_batch()?
-                {
-                    self.add(&batch);
-                }
-            }
-            None => batches.read_ahead(SAMPLE_ROWS, |batch| {
-                self.add(batch);
-                Ok(if self.are_found() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-            })?,
-        }
+        batches.inspect(survey, |batch| {
+            self.add(batch);
+            Ok(if self.are_found() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        })?;
         self.check()
     }
 

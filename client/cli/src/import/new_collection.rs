@@ -15,6 +15,7 @@ use flotilla_model::schema::{
     CollectionSpec, Datatype, Distance, FieldType, IndexKind, Lsh, PRESETS, Quantization, VectorForm,
     VectorSpec,
 };
+use itertools::Itertools as _;
 
 use super::batches::{Batch, reason};
 use super::dry_run;
@@ -126,10 +127,9 @@ pub fn index_kind(word: &str) -> anyhow::Result<IndexKind> {
         (None, _) if word == "flat" => Ok(IndexKind::Flat),
         (None, _) if word == "lsh" => Ok(IndexKind::Lsh(Lsh::default())),
         (None, _) => {
-            let presets: Vec<&str> = PRESETS.iter().map(|(name, _)| *name).collect();
             bail!(
                 "unknown index `{word}`; use {} (with optional quantization /scalar, /binary, /product or /none), flat or lsh",
-                presets.join(", ")
+                PRESETS.iter().map(|(name, _)| name).join(", ")
             )
         }
     }

@@ -7,14 +7,12 @@ use anyhow::{Context as _, ensure};
 use flotilla_formats::read::input::ImportInput;
 use flotilla_formats::read::records::Records;
 use flotilla_formats::read::row_keys::RowKeys;
-use flotilla_formats::read::source::SAMPLE_ROWS;
-use flotilla_formats::read::vector_encoding::VectorEncoding;
 use flotilla_formats::vector_file;
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::schema::{CollectionSpec, FieldType, Strategy};
 
 use super::batches::{Batch, Batches, Vectors};
-use super::encoded_values::{self, TargetVector};
+use super::encoded_values;
 use super::named_fields::NamedFields;
 use super::new_collection::SchemaInference;
 use super::undeclared_fields::UndeclaredFields;
@@ -49,11 +47,11 @@ impl ImportArgs {
             self.batches(records, existing.as_ref())
         };
         let mut batches = open()?;
-        if !batches.is_whole() {
-            batches = batches.with_row_keys(self.row_keys(source)?);
+        if !batches.whole {
+            batches.row_keys = self.row_keys(source)?;
         }
         let vectors_name = self.vectors.as_ref().map(|path| path.display().to_string());
-        let name = source.map(ImportInput::name).or(vectors_name).unwrap_or_default();
+        let name = source.map(|source| source.name.clone()).or(vectors_name).unwrap_or_default();
         // Standard input can be read only once.
         let is_file = source.is_none_or(ImportInput::is_file);
         let survey = is_file.then(open).transpose()?;
@@ -70,7 +68,7 @@ impl ImportArgs {
             undeclared = UndeclaredFields::of_first(spec, first_rows, self.key.as_deref(), is_csv)
                 .with_context(|| name.clone())?;
         }
-        let spec = match (&existing, batches.records().collection().cloned()) {
+        let spec = match (&existing, batches.records.collection().cloned()) {
             (Some(spec), _) => spec.clone(),
             (None, Some(collection)) => {
                 self.exported_spec(collection, &mut batches, survey, total).with_context(|| name.clone())?
@@ -98,12 +96,13 @@ impl ImportArgs {
             "the file contains whole records: set --whole-records, or --key if `payload` is a field"
         );
         forgotten_vectors::check_export(&records, has_keys, has_vectors || self.without_vectors)?;
-        let field = self.vector_field.clone().map(|field| (self.vector_name.clone(), field));
         let key = self.key.clone().filter(|_| !is_whole);
         let size = self.batch_size(&records, existing);
-        let batches = Batches::new(records, self.open_vectors()?, key, size);
-        let batches = batches.with_vector_field(field).with_encoding(self.form.vector_encoding);
-        Ok(batches.without_vector_columns(existing).whole(self.form.whole_records))
+        let mut batches = Batches::new(records, self.open_vectors()?, key, size);
+        batches.field = self.vector_field.clone().map(|field| (self.vector_name.clone(), field));
+        batches.encoding = self.form.vector_encoding.unwrap_or_default();
+        batches.whole = is_whole;
+        Ok(batches.without_vector_columns(existing))
     }
 
     fn batch_size(&self, records: &Records, existing: Option<&CollectionSpec>) -> usize {
@@ -137,11 +136,9 @@ impl ImportArgs {
         let Some((first, records)) = batches.first_batch()? else { return Ok(()) };
         if self.form.vector_encoding.is_none() && !records.has_column_types() {
             let vector = existing.and_then(|spec| spec.vectors.get(&self.vector_name));
-            let target = TargetVector {
-                datatype: vector.map(|vector| vector.form.datatype()).or(self.vector_args.datatype()),
-                dims: vector.map(|vector| vector.dims),
-            };
-            encoded_values::check_packed_bits(first, target, records.is_from_milvus())?;
+            let datatype = vector.map(|vector| vector.form.datatype()).or(self.vector_args.datatype());
+            let dims = vector.map(|vector| vector.dims);
+            encoded_values::check_packed_bits(first, datatype, dims, records.is_from_milvus())?;
         }
         if let Some(note) = encoded_values::json_text_note(first) {
             eprintln!("{note}");
@@ -157,7 +154,7 @@ impl ImportArgs {
     /// Rejects options that name a field without a value in any row. Reads `survey` until a row has each
     /// field, or else the first rows of `batches`.
     fn check_named_fields(&self, batches: &mut Batches, survey: Option<Batches>) -> anyhow::Result<()> {
-        let key = self.key.as_ref().filter(|_| !batches.removes_key() && !batches.is_whole());
+        let key = self.key.as_ref().filter(|_| !batches.removes_key && !batches.whole);
         NamedFields::new(key, self.vector_field.as_ref())
             .with_embedded(self.embedding.fields())
             .check_input(batches, survey)
@@ -174,7 +171,7 @@ impl ImportArgs {
         if self.without_vectors || derived_vectors::supplied(spec).next().is_none() {
             return Ok(());
         }
-        let has_vector = !batches.is_whole() && (self.vectors.is_some() || self.vector_field.is_some());
+        let has_vector = !batches.whole && (self.vectors.is_some() || self.vector_field.is_some());
         if !has_vector {
             batches.read_ahead(1, |rows| {
                 forgotten_vectors::check_fields(spec, rows).map(ControlFlow::Continue)
@@ -202,7 +199,7 @@ impl ImportArgs {
         total: Option<u64>,
     ) -> anyhow::Result<CollectionSpec> {
         let settings = self.vector_args.settings(self.form.vector_encoding)?;
-        let encoding = self.form.vector_encoding.unwrap_or(VectorEncoding::Numbers);
+        let encoding = self.form.vector_encoding.unwrap_or_default();
         let vectors =
             self.open_vectors()?.map(|(name, file)| (name, settings.dense(encoding.dims(file.columns()))));
         let declared = CollectionSpec {
@@ -303,18 +300,10 @@ fn check_rows(
     mut check: impl FnMut(&Batch) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let progress = Progress::new("checking", total);
-    let mut visit = |batch: &Batch| {
+    batches.inspect(survey, |batch| {
         progress.advance(batch.rows.end - batch.rows.start);
-        check(batch)
-    };
-    match survey {
-        Some(mut survey) => {
-            while let Some(batch) = survey.next_batch()? {
-                visit(&batch)?;
-            }
-        }
-        None => batches.read_ahead(SAMPLE_ROWS, |batch| visit(batch).map(ControlFlow::Continue))?,
-    }
+        check(batch).map(ControlFlow::Continue)
+    })?;
     progress.finish();
     Ok(())
 }

@@ -2,7 +2,6 @@
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher as _, RandomState};
-use std::io::Write as _;
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
@@ -13,7 +12,7 @@ use futures::stream;
 use tokio::sync::mpsc;
 
 use super::batches::Batches;
-use super::send::reject_invalid_records;
+use super::send::{print_summary, reject_invalid_records};
 use crate::progress::Progress;
 use crate::{filter_arg, record_selector};
 
@@ -130,23 +129,11 @@ async fn replace(
 /// Prints the JSON summary.
 pub fn report(result: &ReplaceResult, without_vector: u64, seconds: f64) -> anyhow::Result<()> {
     result.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
-    let records = result.written + result.unchanged;
-    let mut line = serde_json::json!({
-        "records": records,
-        "inserted": result.inserted,
-        "replaced": result.written.saturating_sub(result.inserted),
-        "removed": result.removed,
-        "seconds": (seconds * 1e3).round() / 1e3,
-        "records_per_s": (records as f64 / seconds.max(1e-9)).round(),
-    });
-    for (name, count) in
-        [("unchanged", result.unchanged), ("kept", result.kept), ("without_vector", without_vector)]
-    {
-        if count > 0 {
-            line[name] = count.into();
-        }
-    }
-    Ok(writeln!(std::io::stdout().lock(), "{line}")?)
+    let replaced = result.written.saturating_sub(result.inserted);
+    let line =
+        serde_json::json!({"inserted": result.inserted, "replaced": replaced, "removed": result.removed});
+    let counts = [("unchanged", result.unchanged), ("kept", result.kept), ("without_vector", without_vector)];
+    print_summary(line, result.written + result.unchanged, seconds, &counts)
 }
 
 #[cfg(test)]

@@ -55,10 +55,13 @@ struct ProgressState {
 pub struct ImportProgress {
     path: PathBuf,
     import: ImportIdentity,
-    /// Imported and rejected rows when the file was opened.
-    earlier_rows: (u64, u64),
-    has_existed: bool,
+    /// Whether the file already existed.
+    pub has_existed: bool,
     prefix: Mutex<Prefix>,
+    /// Number of rows that earlier runs have imported.
+    pub rows: u64,
+    /// Number of rows that earlier runs have rejected.
+    pub rejected: u64,
     /// The prefix stored in the file.
     saved: Mutex<u64>,
 }
@@ -89,31 +92,16 @@ impl ImportProgress {
     /// Returns an error if the file is not a progress file or belongs to another import.
     pub fn open(path: &Path, import: ImportIdentity) -> anyhow::Result<ImportProgress> {
         let has_existed = files::exists(path)?;
-        let earlier_rows = if has_existed { read(path, &import)? } else { (0, 0) };
-        let prefix = Mutex::new(Prefix { end: earlier_rows.0, ..Prefix::default() });
-        let saved = Mutex::new(earlier_rows.0);
-        Ok(ImportProgress { path: path.to_owned(), import, earlier_rows, has_existed, prefix, saved })
+        let (rows, rejected) = if has_existed { read(path, &import)? } else { (0, 0) };
+        let prefix = Mutex::new(Prefix { end: rows, ..Prefix::default() });
+        let saved = Mutex::new(rows);
+        Ok(ImportProgress { path: path.to_owned(), import, rows, rejected, has_existed, prefix, saved })
     }
 
     /// Creates the file if it does not exist. Must be called when the collection is ready: with an existing
     /// file, a repeated `--create` continues with the existing collection.
     pub fn create_file(&self) -> anyhow::Result<()> {
         if self.has_existed { Ok(()) } else { self.write(0, 0) }
-    }
-
-    /// Returns whether the file already existed.
-    pub fn has_existed(&self) -> bool {
-        self.has_existed
-    }
-
-    /// Returns the number of rows that earlier runs imported.
-    pub fn rows(&self) -> u64 {
-        self.earlier_rows.0
-    }
-
-    /// Returns the number of rows that earlier runs rejected.
-    pub fn rejected(&self) -> u64 {
-        self.earlier_rows.1
     }
 
     /// Marks rows as written or rejected. Returns whether the file needs an update.
@@ -214,16 +202,16 @@ mod tests {
         let path = dir.path().join("resume");
         std::fs::write(&data, "{}\n").unwrap();
         let resume = ImportProgress::open(&path, import(&data)).unwrap();
-        assert_eq!((resume.rows(), resume.has_existed(), path.exists()), (0, false, false));
+        assert_eq!((resume.rows, resume.has_existed, path.exists()), (0, false, false));
         assert!(!resume.acknowledge(5..9));
         assert!(resume.acknowledge(0..5));
         resume.save(|| Ok(2)).unwrap();
         resume.finish(|| panic!("nothing new")).unwrap();
         let reopened = ImportProgress::open(&path, import(&data)).unwrap();
-        assert_eq!((reopened.rows(), reopened.rejected(), reopened.has_existed()), (9, 2, true));
+        assert_eq!((reopened.rows, reopened.rejected, reopened.has_existed), (9, 2, true));
         assert!(reopened.acknowledge(9..12));
         reopened.finish(|| Ok(2)).unwrap();
-        assert_eq!(ImportProgress::open(&path, import(&data)).unwrap().rows(), 12);
+        assert_eq!(ImportProgress::open(&path, import(&data)).unwrap().rows, 12);
     }
 
     #[test]

@@ -11,10 +11,11 @@ use flotilla_client::{Client, Error, UpsertResult, WriteMode};
 use flotilla_formats::read::row::RowPosition;
 use flotilla_model::record::{Record, Value, visit_values};
 use flotilla_model::schema::{CollectionSpec, FieldType, implausible_millis};
+use serde_json::Value as Json;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::batches::{Batch, Batches, RejectedRow, RowContent, reason};
+use super::batches::{Batch, Batches, RejectedRow, reason};
 use super::key_order::{KeysInFlight, ReservedKeys};
 use super::merge;
 use super::rejects::RejectsFile;
@@ -49,36 +50,52 @@ pub struct ImportSummary {
 impl ImportSummary {
     /// Prints the summary as JSON.
     pub fn print(self, without_vector: u64, seconds: f64) -> anyhow::Result<()> {
-        let mut line = serde_json::json!({
-            "records": self.records,
+        let line = serde_json::json!({
             "inserted": self.inserted,
             "replaced": self.records.saturating_sub(self.inserted),
-            "seconds": (seconds * 1e3).round() / 1e3,
-            "records_per_s": (self.records as f64 / seconds.max(1e-9)).round(),
             "rejected": self.rejected,
             "conflicts": self.conflicts,
         });
-        if self.skipped > 0 {
-            line["skipped"] = self.skipped.into();
-        }
-        if without_vector > 0 {
-            line["without_vector"] = without_vector.into();
-        }
-        Ok(writeln!(std::io::stdout().lock(), "{line}")?)
+        let counts = [("skipped", self.skipped), ("without_vector", without_vector)];
+        print_summary(line, self.records, seconds, &counts)
     }
+}
+
+/// Prints the last line of an import, with its rate and with those `counts` that are not 0.
+pub fn print_summary(
+    mut line: Json,
+    records: u64,
+    seconds: f64,
+    counts: &[(&str, u64)],
+) -> anyhow::Result<()> {
+    line["records"] = records.into();
+    line["seconds"] = ((seconds * 1e3).round() / 1e3).into();
+    line["records_per_s"] = (records as f64 / seconds.max(1e-9)).round().into();
+    for &(name, count) in counts.iter().filter(|(_, count)| *count > 0) {
+        line[name] = count.into();
+    }
+    Ok(writeln!(std::io::stdout().lock(), "{line}")?)
 }
 
 /// Writes batches to a collection and rejected rows to a file.
 pub struct ImportSink {
-    client: Client,
-    spec: CollectionSpec,
-    progress: Progress,
-    rejects: Option<Mutex<RejectsFile>>,
-    resume: Option<ImportProgress>,
-    mode: WriteMode,
-    /// Whether existing records keep the fields that the input lacks.
-    merges: bool,
-    ttl: Duration,
+    pub(super) client: Client,
+    pub(super) spec: CollectionSpec,
+    pub(super) progress: Progress,
+    /// Without it, the first invalid row aborts the import.
+    pub(super) rejects: Option<Mutex<RejectsFile>>,
+    pub(super) resume: Option<ImportProgress>,
+    pub(super) mode: WriteMode,
+    /// Whether existing records keep the fields that the input lacks. Requires [`WriteMode::InsertOnly`].
+    pub(super) merges: bool,
+    /// Zero means unlimited.
+    pub(super) ttl: Duration,
+    pub(super) counts: SinkCounts,
+}
+
+/// The results of all workers so far.
+#[derive(Default)]
+pub(super) struct SinkCounts {
     records: AtomicU64,
     inserted: AtomicU64,
     conflicts: AtomicU64,
@@ -88,53 +105,10 @@ pub struct ImportSink {
 }
 
 impl ImportSink {
-    /// Creates a sink. Without `rejects`, the first invalid row aborts the import.
-    pub fn new(
-        client: Client,
-        spec: CollectionSpec,
-        progress: Progress,
-        rejects: Option<RejectsFile>,
-    ) -> ImportSink {
-        ImportSink {
-            client,
-            spec,
-            progress,
-            rejects: rejects.map(Mutex::new),
-            resume: None,
-            mode: WriteMode::Upsert,
-            merges: false,
-            ttl: Duration::ZERO,
-            records: AtomicU64::new(0),
-            inserted: AtomicU64::new(0),
-            conflicts: AtomicU64::new(0),
-            warnings: AtomicU64::new(0),
-            wait_reasons: Mutex::default(),
-        }
-    }
-
-    /// Stores the progress of the import in a file.
-    pub fn resuming(self, resume: Option<ImportProgress>) -> ImportSink {
-        if let Some(resume) = &resume {
-            self.progress.advance(resume.rows());
-        }
-        ImportSink { resume, ..self }
-    }
-
-    /// Sets the write mode and the time to live; zero means unlimited.
-    pub fn in_mode(self, mode: WriteMode, ttl: Duration) -> ImportSink {
-        ImportSink { mode, ttl, ..self }
-    }
-
-    /// Changes the fields of existing records instead of replacing the records. Requires
-    /// [`WriteMode::InsertOnly`].
-    pub fn merging(self, merges: bool) -> ImportSink {
-        ImportSink { merges, ..self }
-    }
-
     /// Finishes the progress display, syncs the files and returns the summary.
     pub fn close(&self) -> anyhow::Result<ImportSummary> {
         self.progress.finish();
-        let warnings = self.warnings.load(Ordering::Relaxed);
+        let warnings = self.counts.warnings.load(Ordering::Relaxed);
         if warnings > WARNINGS_SHOWN_MAX {
             eprintln!("warning: only the first {WARNINGS_SHOWN_MAX} of {warnings} warnings are shown");
         }
@@ -142,9 +116,10 @@ impl ImportSink {
         if let Some(resume) = &self.resume {
             resume.finish(|| self.sync_rejects())?;
         }
-        let skipped = self.resume.as_ref().map_or(0, ImportProgress::rows);
+        let skipped = self.resume.as_ref().map_or(0, |resume| resume.rows);
+        let SinkCounts { records, inserted, conflicts, .. } = &self.counts;
         let [records, inserted, conflicts] =
-            [&self.records, &self.inserted, &self.conflicts].map(|count| count.load(Ordering::Relaxed));
+            [records, inserted, conflicts].map(|count| count.load(Ordering::Relaxed));
         Ok(ImportSummary { records, inserted, rejected, skipped, conflicts })
     }
 
@@ -201,14 +176,18 @@ impl ImportSink {
                 Ok(result) => {
                     let total = batch.records.len() as u64;
                     let conflicts = result.conflicts.len() as u64;
-                    self.records.fetch_add(total.saturating_sub(conflicts), Ordering::Relaxed);
-                    self.inserted.fetch_add(result.inserted, Ordering::Relaxed);
-                    self.conflicts.fetch_add(conflicts, Ordering::Relaxed);
-                    self.progress.advance(total);
+                    self.add_written(total.saturating_sub(conflicts), result.inserted);
+                    self.counts.conflicts.fetch_add(conflicts, Ordering::Relaxed);
+                    self.progress.advance(conflicts);
                     return Ok(());
                 }
                 Err(error) => match rejection(&error, batch.records.len()) {
-                    Some((index, reason)) => self.add_reject(remove_record(&mut batch, index, reason))?,
+                    Some((index, reason)) => {
+                        let place = batch.places.remove(index);
+                        let record = batch.records.remove(index);
+                        batch.reject(place, record, reason);
+                        self.add_rejects(&mut batch)?;
+                    }
                     None => return Err(batch_error(&batch, error)),
                 },
             }
@@ -226,13 +205,8 @@ impl ImportSink {
             |error| self.waits(error, started),
             |warnings| self.warn(warnings),
         );
-        match patched.await {
-            Ok(patched) => {
-                self.add_written(patched, 0);
-                self.add_rejects(batch)
-            }
-            Err(error) => Err(anyhow::Error::from(error).context("merging a batch")),
-        }
+        self.add_written(patched.await.context("merging a batch")?, 0);
+        self.add_rejects(batch)
     }
 
     /// Returns whether a batch waits for the server after this error. `started` is the time of its first
@@ -244,7 +218,7 @@ impl ImportSink {
         let message = error.to_string();
         // Each message can contain other numbers, such as the delay.
         let reason = message.chars().filter(|c| !c.is_ascii_digit()).collect();
-        if self.wait_reasons.lock().unwrap_or_else(PoisonError::into_inner).insert(reason) {
+        if self.counts.wait_reasons.lock().unwrap_or_else(PoisonError::into_inner).insert(reason) {
             self.progress.print(&format!("the import waits for the server: {message}"));
         }
         true
@@ -252,15 +226,15 @@ impl ImportSink {
 
     fn warn(&self, warnings: &[String]) {
         for warning in warnings {
-            if self.warnings.fetch_add(1, Ordering::Relaxed) < WARNINGS_SHOWN_MAX {
+            if self.counts.warnings.fetch_add(1, Ordering::Relaxed) < WARNINGS_SHOWN_MAX {
                 self.progress.print(&format!("warning: {warning}"));
             }
         }
     }
 
     fn add_written(&self, records: u64, inserted: u64) {
-        self.records.fetch_add(records, Ordering::Relaxed);
-        self.inserted.fetch_add(inserted, Ordering::Relaxed);
+        self.counts.records.fetch_add(records, Ordering::Relaxed);
+        self.counts.inserted.fetch_add(inserted, Ordering::Relaxed);
         self.progress.advance(records);
     }
 
@@ -290,38 +264,29 @@ fn check_directions(spec: &CollectionSpec, record: &Record) -> Result<(), flotil
 }
 
 /// Moves records that do not match the collection schema to the rejects of the batch.
-pub fn reject_invalid_records(spec: &CollectionSpec, batch: Batch) -> Batch {
-    let mut checked =
-        Batch { rows: batch.rows, rejects: batch.rejects, whole: batch.whole, ..Batch::default() };
+pub fn reject_invalid_records(spec: &CollectionSpec, mut batch: Batch) -> Batch {
     // Exported records must be restored with all their values.
     let checked_fields = spec.fields.iter().filter(|(_, kind)| **kind == FieldType::Datetime && !batch.whole);
     let datetimes: Vec<Vec<String>> =
         checked_fields.map(|(path, _)| path.split('.').map(str::to_owned).collect()).collect();
-    for (position, record) in batch.places.into_iter().zip(batch.records) {
+    for (position, record) in batch.take_records() {
         let result = spec
             .check_record("", &record)
             .and_then(|()| check_directions(spec, &record))
             .map_err(|violation| reason(&violation.field, &violation.description))
             .and_then(|()| datetimes.iter().try_for_each(|path| check_millis(&record, path)));
         match result {
-            Ok(()) => {
-                checked.places.push(position);
-                checked.records.push(record);
-            }
+            Ok(()) => batch.push(position, record),
             Err(mut reason) => {
                 // An export can contain values that were written before their field was declared.
                 if batch.whole && reason.contains(": declared as ") {
                     reason.push_str("; a lenient field accepts it: see `flotilla collections update --help`");
                 }
-                checked.rejects.push(RejectedRow {
-                    place: position,
-                    reason,
-                    content: RowContent::of(record, batch.whole),
-                });
+                batch.reject(position, record, reason);
             }
         }
     }
-    checked
+    batch
 }
 
 /// Rejects integers in a datetime field that are probably not milliseconds.
@@ -343,12 +308,6 @@ fn check_millis(record: &Record, path: &[String]) -> Result<(), String> {
 /// Creates the error for a row that aborts the import.
 pub fn invalid_row_error(position: RowPosition, reason: &str) -> anyhow::Error {
     anyhow::anyhow!("{position}: {reason} (use --rejects FILE to skip invalid rows)")
-}
-
-fn remove_record(batch: &mut Batch, index: usize, reason: String) -> RejectedRow {
-    let position = batch.places.remove(index);
-    let record = batch.records.remove(index);
-    RejectedRow { place: position, reason, content: RowContent::of(record, batch.whole) }
 }
 
 fn batch_error(batch: &Batch, error: Error) -> anyhow::Error {

@@ -149,7 +149,7 @@ async fn dry_run_writes_nothing() {
     assert!(error.contains("use --create to create it"), "{error}");
     let created = [&args[..], &["--create"]].concat();
     let args = Line::try_parse_from(["import"].iter().chain(&created)).unwrap().args;
-    args.import().await.unwrap();
+    args.run().await.unwrap();
     assert!(client.list_collections().await.unwrap().is_empty());
     client.close().await.unwrap();
 }

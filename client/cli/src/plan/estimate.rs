@@ -20,7 +20,7 @@ const CPU_UTILIZATION_MAX: f64 = 0.7;
 const STORAGE_UTILIZATION_MAX: f64 = 0.8;
 /// Ratio of the 99th percentile to the mean latency, for exponentially distributed latencies.
 const P99_OVER_MEAN: f64 = 4.6;
-const GIB: f64 = (1_u64 << 30) as f64;
+pub const GIB: f64 = (1_u64 << 30) as f64;
 
 /// The estimate. Sizes are in bytes per replica unless stated otherwise.
 #[derive(Clone, Debug, PartialEq)]

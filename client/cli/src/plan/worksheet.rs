@@ -2,23 +2,14 @@
 
 use serde_json::json;
 
-use super::estimate::Estimate;
+use super::estimate::{Estimate, GIB};
 use super::index_costs::Figure;
-use super::{NodeSize, PlanQuantization, Workload, measurements};
+use super::{NodeSize, Workload, measurements};
+use crate::output::value_name;
 use crate::table::{Align, Table};
-
-const GIB: f64 = (1_u64 << 30) as f64;
 
 pub fn gib(bytes: f64) -> String {
     format!("{:.2} GiB", bytes / GIB)
-}
-
-fn quantization_name(codes: PlanQuantization) -> &'static str {
-    match codes {
-        PlanQuantization::None => "none",
-        PlanQuantization::Scalar => "scalar",
-        PlanQuantization::Binary => "binary",
-    }
 }
 
 pub fn index_name(workload: &Workload) -> &'static str {
@@ -75,7 +66,7 @@ impl Worksheet {
 pub fn table(workload: &Workload, node: &NodeSize, estimate: &Estimate) -> String {
     let columns = [("item", Align::Left, 40), ("estimate", Align::Right, 24), ("source", Align::Left, 90)];
     let mut sheet = Worksheet(Table::new(&columns));
-    let quantization = quantization_name(workload.codes);
+    let quantization = value_name(&workload.codes);
     let details = format!("{} dimensions, M {}, quantization {quantization}", workload.dims, workload.m);
     sheet.row("vectors", workload.vectors.to_string(), &details);
     sheet.row(
@@ -115,7 +106,7 @@ pub fn as_json(workload: &Workload, node: &NodeSize, estimate: &Estimate) -> ser
         "wanted": {
             "vectors": workload.vectors, "dims": workload.dims, "qps": workload.qps, "p99_ms": workload.p99_ms,
             "records": workload.records, "record_bytes": workload.record_bytes, "m": workload.m,
-            "quantization": quantization_name(workload.codes), "replicas": workload.replicas,
+            "quantization": value_name(&workload.codes), "replicas": workload.replicas,
         },
         "index": {
             "kind": index_name(workload), "partitions": estimate.partitions,

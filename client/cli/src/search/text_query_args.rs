@@ -114,16 +114,15 @@ impl From<&WeightedField> for SearchedField {
 impl TextQueryArgs {
     pub fn query(&self, text: &str) -> TextQuery {
         let query = self.plain_query(text);
-        let query = match self.fuzzy {
+        let mut query = match self.fuzzy {
             FuzzyArg::Zero => query,
             FuzzyArg::One => query.fuzzy_edits(1),
             FuzzyArg::Two => query.fuzzy_edits(2),
             FuzzyArg::Auto => query.fuzzy_auto(),
         };
-        let query = match self.min_match {
-            Some(share) => query.min_match(share),
-            None => query,
-        };
+        if let Some(share) = self.min_match {
+            query = query.min_match(share);
+        }
         let query = if self.best_field { query.best_field() } else { query };
         let query = if self.syntax { query.syntax() } else { query };
         let query = if self.text_operator == TextOperatorArg::All { query.all() } else { query };

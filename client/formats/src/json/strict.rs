@@ -24,14 +24,6 @@ pub fn exact_from(text: &[u8]) -> Result<Json, String> {
     Ok(json)
 }
 
-/// Parses an object. Returns the position and the reason as error.
-pub fn object_from(text: &[u8]) -> Result<Map<String, Json>, String> {
-    match exact_from(text)? {
-        Json::Object(fields) => Ok(fields),
-        _ => Err("not a JSON object".to_owned()),
-    }
-}
-
 /// Checks that no number was rounded when `text` was parsed as `json`.
 pub fn check_numbers(json: &Json, text: &[u8]) -> Result<(), String> {
     if has_large_float(json)
@@ -113,10 +105,6 @@ impl<'de> Visitor<'de> for UniqueNamesVisitor {
         Ok(text.into())
     }
 
-    fn visit_string<E>(self, text: String) -> Result<Json, E> {
-        Ok(text.into())
-    }
-
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Json, A::Error> {
         let mut list = Vec::new();
         while let Some(UniqueNames(item)) = items.next_element()? {
@@ -183,7 +171,7 @@ mod tests {
     use super::*;
 
     fn parsed(text: &str) -> Result<String, String> {
-        object_from(text.as_bytes()).map(|fields| Json::Object(fields).to_string())
+        exact_from(text.as_bytes()).map(|json| json.to_string())
     }
 
     #[test]
@@ -193,10 +181,7 @@ mod tests {
             r#"{"a":[1,-2,0.5,null,true,"x\"\\"],"b":{"a":18446744073709551615},"c":"\u00e4 123456789012345678901"}"#,
             r#"{"a":-9223372036854775808,"b":1e300}"#,
         ] {
-            assert_eq!(
-                object_from(text.as_bytes()).map(Json::Object),
-                Ok(serde_json::from_str(text).unwrap())
-            );
+            assert_eq!(exact_from(text.as_bytes()), Ok(serde_json::from_str(text).unwrap()));
         }
         // A power of two, a float as JavaScript writes it, and a text.
         let text = r#"{"a": 18446744073709551616, "b": 123456789012345680000, "c": "99999999999999.99"}"#;
@@ -218,7 +203,6 @@ mod tests {
             (r#"{"a": 1e400}"#, "column 11: the number is too large; the maximum is about 1.8e308"),
             (r#"{"a": NaN}"#, "column 7: JSON has no NaN; write null"),
             (r#"{"a": 1}{"a": 2}"#, "column 9: invalid JSON"),
-            ("[1]", "not a JSON object"),
         ] {
             assert_eq!(parsed(text), Err(reason.to_owned()), "{text}");
         }

@@ -82,7 +82,9 @@ pub struct ColumnTypes {
     quoting: Option<Quoting>,
     /// The inferred types of the columns with values, by name.
     found: BTreeMap<String, ColumnType>,
-    notes: Vec<String>,
+    /// Describes changed names, columns with ambiguous numbers, and text columns that look like numbers or
+    /// dates.
+    pub notes: Vec<String>,
 }
 
 /// The properties of a column that fit its cells.
@@ -117,13 +119,15 @@ pub struct CsvRecordReader {
     columns: Vec<CsvColumn>,
     /// Rows buffered for type inference.
     buffered: VecDeque<BufferedRow>,
-    line: u64,
+    /// The line number at which the last row started.
+    pub line: u64,
     /// Index of the column that contains the keys.
     key_column: Option<usize>,
-    /// The key in the last row.
-    key: Option<Key>,
+    /// The key of the last row; `None` if it is missing or no column contains the keys.
+    pub key: Option<Key>,
     missing: MissingWords,
-    notes: Vec<String>,
+    /// The notes about the columns, see [`ColumnTypes::notes`].
+    pub notes: Vec<String>,
 }
 
 impl ColumnTypes {
@@ -177,12 +181,6 @@ impl ColumnTypes {
         self.inferred.iter().any(|column| column.decimal == DecimalMark::Comma)
     }
 
-    /// Describes changed names, columns with ambiguous numbers, and text columns that look like numbers or
-    /// dates.
-    pub fn notes(&self) -> &[String] {
-        &self.notes
-    }
-
     /// Reads all rows to infer the column types. Returns the number of rows, including invalid ones.
     pub fn infer(&mut self, input: Input, delimiter: u8) -> anyhow::Result<u64> {
         let mut reader = CsvReader::new(input, delimiter).with_quoting(self.quoting);
@@ -215,7 +213,7 @@ impl ColumnTypes {
         let (marks, mark_notes) = self.decimal_marks(names, counts, delimiter)?;
         let inferred = counts.iter().zip(marks).map(|(count, mark)| {
             let (kind, decimal) = count.kind(mark);
-            InferredColumn { kind, decimal, repeats_missing_word: count.repeats_missing_word() }
+            InferredColumn { kind, decimal, repeats_missing_word: count.repeats_missing_word }
         });
         self.inferred = inferred.collect();
         let columns =
@@ -321,16 +319,6 @@ impl CsvRecordReader {
         self.columns.iter().any(|column| column.decimal == DecimalMark::Comma)
     }
 
-    /// Returns the notes about the columns, see [`ColumnTypes::notes`].
-    pub fn notes(&self) -> &[String] {
-        &self.notes
-    }
-
-    /// Returns the line number at which the last row started.
-    pub fn line(&self) -> u64 {
-        self.line
-    }
-
     /// Returns the next row, or `None` at the end.
     pub fn next_row(&mut self) -> anyhow::Result<Option<RowResult>> {
         let (line, cells, text): (u64, _, Cow<'_, [u8]>) = match self.buffered.pop_front() {
@@ -361,11 +349,6 @@ impl CsvRecordReader {
     /// Returns whether the first column has the name of the keys in exported files.
     pub fn starts_with_exported_key(&self) -> bool {
         self.columns.first().is_some_and(|column| column.name == EXPORTED_KEY)
-    }
-
-    /// Returns the key of the last row; `None` if it is missing or no column contains the keys.
-    pub fn key(&self) -> Option<&Key> {
-        self.key.as_ref()
     }
 
     /// Returns the columns with vectors if the file has the columns of an export. Such a file contains the

@@ -138,10 +138,8 @@ impl FieldStats {
         if self.maps > 0 {
             return (values == 0 && self.points == self.maps).then_some(FieldType::Geo);
         }
-        if values == 0 {
-            return None;
-        }
         match values {
+            0 => None,
             n if n == self.bools => Some(FieldType::Bool),
             n if n == self.integers => Some(FieldType::Integer),
             n if n == self.integers + self.floats => Some(FieldType::Float),

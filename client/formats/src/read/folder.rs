@@ -8,9 +8,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use flotilla_model::record::{Payload, Value};
+use itertools::Itertools as _;
 use percent_encoding::percent_decode_str;
 
 use super::format::Format;
+use crate::cells::canonical_integer;
 
 /// Maximum number of entries of a folder and its subfolders.
 const ENTRIES_MAX: usize = 100_000;
@@ -56,10 +58,9 @@ pub fn record_files(folder: &Path, format: Option<Format>) -> anyhow::Result<Vec
         );
     }
     if !skipped.is_empty() {
-        let shown: Vec<String> =
-            skipped.iter().take(SHOWN_MAX).map(|path| path.display().to_string()).collect();
+        let shown = skipped.iter().take(SHOWN_MAX).map(|path| path.display()).join(", ");
         let more = if skipped.len() > SHOWN_MAX { ", .." } else { "" };
-        eprintln!("{name}: skipped {}{more}", shown.join(", "));
+        eprintln!("{name}: skipped {shown}{more}");
     }
     Ok(with_folder_fields(folder, selected))
 }
@@ -115,11 +116,15 @@ fn natural_order(path: &Path) -> Vec<(usize, Vec<u8>)> {
 /// Adds the fields in the names of subfolders. A field is an integer if all its values are integers.
 fn with_folder_fields(folder: &Path, paths: Vec<PathBuf>) -> Vec<RecordFile> {
     let fields: Vec<Vec<(String, String)>> = paths.iter().map(|path| folder_fields(folder, path)).collect();
-    let texts: BTreeSet<&String> =
-        fields.iter().flatten().filter(|(_, text)| integer(text).is_none()).map(|(name, _)| name).collect();
+    let texts: BTreeSet<&String> = fields
+        .iter()
+        .flatten()
+        .filter(|(_, text)| canonical_integer(text).is_none())
+        .map(|(name, _)| name)
+        .collect();
     let files = paths.into_iter().zip(&fields).map(|(path, fields)| {
         let typed = fields.iter().map(|(name, text)| {
-            let number = integer(text).filter(|_| !texts.contains(name));
+            let number = canonical_integer(text).filter(|_| !texts.contains(name));
             (name.clone(), number.map_or_else(|| Value::Text(text.clone()), Value::Int))
         });
         RecordFile { path, fields: typed.collect() }
@@ -138,9 +143,4 @@ fn folder_fields(folder: &Path, path: &Path) -> Vec<(String, String)> {
 
 fn percent_decoded(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
-}
-
-/// Parses an integer without leading zeros.
-fn integer(text: &str) -> Option<i64> {
-    text.parse().ok().filter(|number: &i64| number.to_string() == text)
 }

@@ -15,6 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::csv::ColumnTypes;
 use super::fingerprint::Fingerprint;
 use super::folder::{self, RecordFile};
+use super::format::Format;
 use super::read_options::ReadOptions;
 use super::records::Records;
 use super::row_keys::{HashedFile, RowKeys};
@@ -25,8 +26,8 @@ use crate::json;
 #[derive(Debug)]
 pub struct ImportInput {
     sources: Vec<ImportSource>,
-    /// Name for messages.
-    name: String,
+    /// The name for messages.
+    pub name: String,
 }
 
 impl ImportInput {
@@ -62,14 +63,9 @@ impl ImportInput {
         Ok(ImportInput { sources, name })
     }
 
-    /// Returns the name for messages.
-    pub fn name(&self) -> String {
-        self.name.clone()
-    }
-
     /// Returns the paths of the files. Standard input has none.
     fn paths(&self) -> impl Iterator<Item = &Path> {
-        self.sources.iter().filter_map(ImportSource::path)
+        self.sources.iter().filter_map(|source| source.path.as_deref())
     }
 
     /// Returns whether the input can be read several times.
@@ -79,7 +75,7 @@ impl ImportInput {
 
     /// Returns whether a source is CSV.
     pub fn is_csv(&self) -> bool {
-        self.sources.iter().any(ImportSource::is_csv)
+        self.sources.iter().any(|source| source.format == Format::Csv)
     }
 
     /// Returns the format options as text. With other options, the same files could have other rows.
@@ -99,12 +95,11 @@ impl ImportInput {
     pub fn prescan(&mut self, declared: &BTreeMap<String, FieldType>) -> anyhow::Result<Option<u64>> {
         self.sources.iter_mut().try_for_each(|source| source.prescan(declared))?;
         // The first file selects the form of the records, so it must have some.
-        if self.sources.iter().any(|source| source.rows() != Some(0)) {
-            self.sources.retain(|source| source.rows() != Some(0));
+        if self.sources.iter().any(|source| source.rows != Some(0)) {
+            self.sources.retain(|source| source.rows != Some(0));
         }
-        let whole = self.sources.iter().find(|source| source.has_whole_records());
-        if let Some((whole, other)) =
-            whole.zip(self.sources.iter().find(|source| !source.has_whole_records()))
+        let whole = self.sources.iter().find(|source| source.has_whole_records);
+        if let Some((whole, other)) = whole.zip(self.sources.iter().find(|source| !source.has_whole_records))
         {
             bail!(
                 "{} contains whole records with their keys and vectors, but {} does not: import them separately",
@@ -113,11 +108,11 @@ impl ImportInput {
             );
         }
         let mut types: Vec<&mut ColumnTypes> =
-            self.sources.iter_mut().map(ImportSource::column_types).collect();
+            self.sources.iter_mut().map(|source| &mut source.column_types).collect();
         for column in ColumnTypes::unify(&mut types) {
             eprintln!("column `{column}` is text in all files, because no other type fits all of them");
         }
-        Ok(self.sources.iter().map(ImportSource::rows).sum())
+        Ok(self.sources.iter().map(|source| source.rows).sum())
     }
 
     /// Returns the keys of rows without a key field. Requires [`ImportInput::prescan`].
@@ -130,12 +125,12 @@ impl ImportInput {
         let mut first_row = 0;
         for source in &self.sources {
             // Files with the same content contain different records if their folders add different fields.
-            let fields = source.folder_fields();
+            let fields = &source.folder_fields;
             let seed =
                 if fields.is_empty() { 0 } else { xxh3_64(json::payload_to(fields).to_string().as_bytes()) };
             let file = HashedFile::read(source.content()?, seed, first_row).with_context(|| source.name())?;
             files.push(file.distinct_from(&mut hashes));
-            first_row += source.rows().unwrap_or(0);
+            first_row += source.rows.unwrap_or(0);
         }
         Ok(RowKeys::Files(files))
     }

@@ -30,15 +30,15 @@ pub struct JsonValues {
     file: Input,
     separator: Option<ObjectSeparator>,
     /// Whether the values are in `{"rows": [...]}`.
-    is_wrapped: bool,
+    pub is_wrapped: bool,
     /// Whether the file is an array whose end was not read yet.
     is_array_open: bool,
     /// Text of the last value.
     text: Vec<u8>,
     /// Number of complete lines read so far.
     lines: u64,
-    /// Line at which the last value started, from 1.
-    row_line: u64,
+    /// The line at which the last value started, from 1.
+    pub row_line: u64,
     /// Maximum length of a value in bytes.
     bytes_max: usize,
 }
@@ -63,16 +63,6 @@ impl JsonValues {
         &self.text
     }
 
-    /// Returns the line at which the last value started, from 1.
-    pub fn line(&self) -> u64 {
-        self.row_line
-    }
-
-    /// Returns whether the values are in `{"rows": [...]}`.
-    pub fn is_wrapped(&self) -> bool {
-        self.is_wrapped
-    }
-
     /// Returns whether no text follows the last value. The end of an array is text.
     pub fn is_at_end(&mut self) -> anyhow::Result<bool> {
         Ok(self.peek()?.is_none())
@@ -81,10 +71,9 @@ impl JsonValues {
     /// Reads the text of the next value. Returns false at the end of the file.
     pub fn advance(&mut self) -> anyhow::Result<bool> {
         self.text.clear();
-        if self.separator.is_none() {
-            self.separator = Some(self.detect_separator()?);
-        }
-        match self.separator.unwrap_or(ObjectSeparator::Line) {
+        let separator = self.separator.map_or_else(|| self.detect_separator(), Ok)?;
+        self.separator = Some(separator);
+        match separator {
             ObjectSeparator::Line => self.next_line(),
             ObjectSeparator::Comma if self.is_wrapped => self.next_wrapped_value(),
             ObjectSeparator::Comma => self.next_value(),
@@ -136,22 +125,14 @@ impl JsonValues {
             self.open_wrapper()?;
             return Ok(ObjectSeparator::Comma);
         }
-        loop {
-            let buffer = self.file.fill_buf()?;
-            let Some(byte) = buffer.first().copied() else { return Ok(ObjectSeparator::Line) };
-            match byte {
-                b'[' => {
-                    self.file.consume(1);
-                    self.is_array_open = true;
-                    return Ok(ObjectSeparator::Comma);
-                }
-                b'{' => return self.start_object(),
-                byte if byte.is_ascii_whitespace() => {
-                    self.lines += u64::from(byte == b'\n');
-                    self.file.consume(1);
-                }
-                _ => return Ok(ObjectSeparator::Line),
+        match self.peek()? {
+            Some(b'[') => {
+                self.file.consume(1);
+                self.is_array_open = true;
+                Ok(ObjectSeparator::Comma)
             }
+            Some(b'{') => self.start_object(),
+            _ => Ok(ObjectSeparator::Line),
         }
     }
 

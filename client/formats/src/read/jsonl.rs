@@ -28,13 +28,14 @@ type ObjectResult = Result<Map<String, Json>, InvalidRow>;
 
 /// Streaming JSON reader.
 pub struct JsonlRecordReader {
-    values: JsonValues,
+    pub(super) values: JsonValues,
     options: Arc<ReadOptions>,
-    layout: Layout,
+    /// The layout of the input.
+    pub layout: Layout,
     /// The rows of the last value that were not returned yet.
     pending: VecDeque<ObjectResult>,
     /// The schema of the collection, if the file is an export.
-    collection: Option<Json>,
+    pub collection: Option<Json>,
 }
 
 impl JsonlRecordReader {
@@ -111,7 +112,7 @@ impl JsonlRecordReader {
 
     /// Returns the field of each value that contains the rows.
     fn records_field(&self) -> Option<&str> {
-        self.options.form.records_field.as_deref().filter(|_| !self.values.is_wrapped())
+        self.options.form.records_field.as_deref().filter(|_| !self.values.is_wrapped)
     }
 
     /// Converts the last value to rows. An invalid document is an error, because it can contain any number of
@@ -130,7 +131,7 @@ impl JsonlRecordReader {
                     });
                 }
             }
-            Err(reason) if self.has_documents() => bail!("line {}: {reason}", self.values.line()),
+            Err(reason) if self.has_documents() => bail!("line {}: {reason}", self.values.row_line),
             Err(reason) => self.pending.push_back(Err(InvalidRow::new(reason, self.values.text()))),
         }
         Ok(())
@@ -139,22 +140,7 @@ impl JsonlRecordReader {
     /// Returns the line at which the last row started, from 1. Returns `None` if the row is a part of a
     /// document.
     pub fn line(&self) -> Option<u64> {
-        (!self.has_documents()).then(|| self.values.line())
-    }
-
-    /// Returns the layout of the input.
-    pub fn layout(&self) -> Layout {
-        self.layout
-    }
-
-    /// Returns whether the rows are in `{"rows": [...]}`.
-    pub fn is_wrapped(&self) -> bool {
-        self.values.is_wrapped()
-    }
-
-    /// Returns the schema of the collection, if the file is an export.
-    pub fn collection(&self) -> Option<&Json> {
-        self.collection.as_ref()
+        (!self.has_documents()).then(|| self.values.row_line)
     }
 
     /// Counts the remaining rows by reading the file to its end.
@@ -356,7 +342,7 @@ mod tests {
         let schema = r#"{"name":"c","vectors":{},"fields":{},"partitions":1}"#;
         let record = format!(r#"{{"collection":{schema},"key":1,"payload":{{"a":1}}}}"#);
         let mut file = open(&format!("{record}\n{record}\n"));
-        assert_eq!(file.collection().unwrap().to_string().len(), schema.len());
+        assert_eq!(file.collection.as_ref().unwrap().to_string().len(), schema.len());
         for _ in 0..2 {
             assert_eq!(file.next_record().unwrap(), Some(Ok(Record::new(1).field("a", 1))));
         }
@@ -366,7 +352,7 @@ mod tests {
         for text in [r#"{"collection":{"name":"Winter"},"key":1,"payload":{}}"#, "{\"a\":1}", "nonsense", ""]
         {
             let mut file = open(text);
-            assert_eq!(file.collection(), None);
+            assert_eq!(file.collection.as_ref(), None);
             assert_eq!(file.next_row().unwrap().is_some(), !text.is_empty());
         }
     }

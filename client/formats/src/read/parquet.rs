@@ -19,12 +19,12 @@ use std::collections::HashMap;
 use std::io::{BufReader, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use flotilla_model::record::{Payload, Record, Value};
 use flotilla_model::schema::check_path;
+use itertools::Itertools as _;
 use parquet::basic::Compression;
 use parquet::errors::{ParquetError, Result as ParquetResult};
 use parquet::file::metadata::ParquetMetaData;
@@ -55,7 +55,8 @@ pub use export_layout::ExportLayout;
 /// Streaming Parquet reader.
 pub struct ParquetRecordReader {
     rows: RowIter<'static>,
-    count: u64,
+    /// The number of rows.
+    pub count: u64,
     /// The field path of each column.
     paths: HashMap<String, Vec<String>>,
     /// The types of all columns.
@@ -64,11 +65,12 @@ pub struct ParquetRecordReader {
     int96: Option<Int96Columns<ParquetFile>>,
     /// Schema and special columns, if the file is an export.
     layout: Option<ExportLayout>,
-    /// Whether another program wrote an exported file again.
-    is_edited_export: bool,
+    /// Whether another program wrote an exported file again. Its keys are in the column
+    /// [`EXPORTED_KEY`](super::csv::EXPORTED_KEY).
+    pub is_edited_export: bool,
     range_index: Option<RangeIndex>,
     /// The values of `--skip-field` that match a column.
-    skipped: Vec<String>,
+    pub skipped: Vec<String>,
 }
 
 /// Type information that the row reader does not return with its values.
@@ -98,7 +100,7 @@ impl ParquetRecordReader {
     pub fn open(path: &Path, options: &ReadOptions) -> anyhow::Result<ParquetRecordReader> {
         let file = files::open(path)?;
         let len = file.size()?;
-        let source = ParquetFile { file: Arc::new(file), len };
+        let source = ParquetFile { file, len };
         let reader = catch_panics(|| SerializedFileReader::new(source.clone()))?;
         let metadata = reader.metadata().file_metadata();
         let count = u64::try_from(metadata.num_rows())?;
@@ -126,11 +128,8 @@ impl ParquetRecordReader {
             (name.to_owned(), path)
         });
         let paths = paths.collect();
-        let int96 = if int96.is_empty() {
-            None
-        } else {
-            Some(Int96Columns::new(catch_panics(|| SerializedFileReader::new(source))?, int96))
-        };
+        let second_reader = (!int96.is_empty()).then(|| catch_panics(|| SerializedFileReader::new(source)));
+        let int96 = second_reader.transpose()?.map(|reader| Int96Columns::new(reader, int96));
         Ok(ParquetRecordReader {
             paths,
             tree,
@@ -142,16 +141,6 @@ impl ParquetRecordReader {
             count,
             rows: catch_panics(|| RowIter::from_file_into(Box::new(reader)).project(projection))?,
         })
-    }
-
-    /// Returns the number of rows.
-    pub fn count(&self) -> u64 {
-        self.count
-    }
-
-    /// Returns the values of `--skip-field` that match a column.
-    pub fn skipped(&self) -> &[String] {
-        &self.skipped
     }
 
     /// Returns the next row, or `None` at the end.
@@ -169,19 +158,10 @@ impl ParquetRecordReader {
         Ok(Some(payload.map_err(|reason| InvalidRow::new(reason, b""))))
     }
 
-    /// Returns whether another program wrote an exported file again. Its keys are in the column
-    /// [`EXPORTED_KEY`](super::csv::EXPORTED_KEY).
-    pub fn is_edited_export(&self) -> bool {
-        self.is_edited_export
-    }
-
     /// Returns the columns with vectors of an edited export.
     pub fn exported_vectors(&self) -> Vec<&str> {
         let names = self.paths.keys().map(String::as_str);
-        let mut vectors: Vec<&str> =
-            names.filter(|name| self.is_edited_export && name.starts_with(VECTOR_PREFIX)).collect();
-        vectors.sort_unstable();
-        vectors
+        names.filter(|name| self.is_edited_export && name.starts_with(VECTOR_PREFIX)).sorted().collect()
     }
 
     /// Returns the schema of the collection, if the file is an export.
@@ -383,7 +363,7 @@ fn map_key(key: Value) -> Result<String, String> {
 /// Random access to the file for the Parquet library.
 #[derive(Clone)]
 struct ParquetFile {
-    file: Arc<files::File>,
+    file: files::File,
     len: u64,
 }
 
@@ -397,7 +377,7 @@ impl ChunkReader for ParquetFile {
     type T = BufReader<OffsetReader>;
 
     fn get_read(&self, start: u64) -> ParquetResult<Self::T> {
-        Ok(BufReader::new(OffsetReader { file: Arc::clone(&self.file), offset: start }))
+        Ok(BufReader::new(OffsetReader { file: self.file.clone(), offset: start }))
     }
 
     fn get_bytes(&self, start: u64, length: usize) -> ParquetResult<Bytes> {
@@ -412,7 +392,7 @@ impl ChunkReader for ParquetFile {
 }
 
 struct OffsetReader {
-    file: Arc<files::File>,
+    file: files::File,
     offset: u64,
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use flotilla_model::record::{Key, Payload, Record};
+use smart_default::SmartDefault;
 
 use super::row::{InputFile, InvalidRow, RowPosition, RowResult};
 use super::row_edits::RowEdits;
@@ -13,7 +14,9 @@ use super::source::ImportSource;
 use crate::json;
 
 /// Streaming reader for the rows of all sources of an import.
+#[derive(SmartDefault)]
 pub struct Records {
+    #[default(RowSource::Empty(0))]
     rows: RowSource,
     /// The sources after the open one.
     following: VecDeque<ImportSource>,
@@ -29,20 +32,13 @@ pub struct Records {
 impl Records {
     /// Creates empty records, which only get a key and a vector.
     pub fn empty(rows: u64) -> Records {
-        Records {
-            rows: RowSource::Empty(rows),
-            following: VecDeque::new(),
-            file: None,
-            folder_fields: Payload::new(),
-            edits: RowEdits::default(),
-            row_count: 0,
-        }
+        Records { rows: RowSource::Empty(rows), ..Records::default() }
     }
 
     /// Opens the first source. The others are opened when their rows are needed.
     pub(super) fn of_sources(sources: VecDeque<ImportSource>) -> anyhow::Result<Records> {
         let edits =
-            sources.front().map(|source| RowEdits::new(Arc::clone(source.options()))).unwrap_or_default();
+            sources.front().map(|source| RowEdits::new(Arc::clone(&source.options))).unwrap_or_default();
         let mut records = Records { following: sources, edits, ..Records::empty(0) };
         records.open_next()?;
         Ok(records)
@@ -52,15 +48,15 @@ impl Records {
     fn open_next(&mut self) -> anyhow::Result<bool> {
         let Some(source) = self.following.pop_front() else { return Ok(false) };
         self.rows = source.open()?;
-        match (&mut self.rows, &source.options().key) {
+        match (&mut self.rows, &source.options.key) {
             (RowSource::Csv(file), Some(column)) => file.set_key_column(column),
-            (RowSource::Parquet(file), _) => self.edits.mark_seen(file.skipped()),
+            (RowSource::Parquet(file), _) => self.edits.mark_seen(&file.skipped),
             _ => {}
         }
         if self.file.is_some() || !self.following.is_empty() {
             self.file = Some(Arc::new(InputFile { name: source.name(), first_row: self.row_count }));
         }
-        self.folder_fields = source.folder_fields().clone();
+        self.folder_fields = source.folder_fields;
         Ok(true)
     }
 
@@ -94,8 +90,8 @@ impl Records {
 
     /// Returns whether the rows so far have a layout of Milvus.
     pub fn is_from_milvus(&self) -> bool {
-        self.edits.has_seen_dynamic_fields()
-            || matches!(&self.rows, RowSource::Jsonl(file) if file.is_wrapped())
+        self.edits.has_seen_dynamic_fields
+            || matches!(&self.rows, RowSource::Jsonl(file) if file.values.is_wrapped)
     }
 
     /// Returns whether the file contains the type of each column.
@@ -105,7 +101,7 @@ impl Records {
 
     /// Returns the fields of `--skip-field` and `--json-field` that no row has had yet.
     pub fn unseen_fields(&self) -> &BTreeSet<String> {
-        self.edits.unseen()
+        &self.edits.unseen
     }
 
     /// Returns whether the first row has the form of a whole record. Must be called before the first row is
@@ -133,7 +129,7 @@ impl Records {
     /// other rows.
     pub fn key(&self) -> Option<&Key> {
         match &self.rows {
-            RowSource::Csv(file) => file.key(),
+            RowSource::Csv(file) => file.key.as_ref(),
             RowSource::Jsonl(_) | RowSource::Parquet(_) | RowSource::Empty(_) => None,
         }
     }
@@ -143,7 +139,7 @@ impl Records {
     pub fn starts_with_exported_key(&self) -> bool {
         match &self.rows {
             RowSource::Csv(file) => file.starts_with_exported_key(),
-            RowSource::Parquet(file) => file.is_edited_export(),
+            RowSource::Parquet(file) => file.is_edited_export,
             RowSource::Jsonl(_) | RowSource::Empty(_) => false,
         }
     }
@@ -174,7 +170,7 @@ impl Records {
     pub fn position(&self) -> RowPosition {
         let line = match &self.rows {
             RowSource::Jsonl(file) => file.line(),
-            RowSource::Csv(file) => Some(file.line()),
+            RowSource::Csv(file) => Some(file.line),
             RowSource::Parquet(_) | RowSource::Empty(_) => None,
         };
         RowPosition { row: self.row_count.saturating_sub(1), line, file: self.file.clone() }

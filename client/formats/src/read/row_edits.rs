@@ -19,9 +19,10 @@ const DYNAMIC_FIELDS: &str = "$meta";
 #[derive(Debug, Default)]
 pub struct RowEdits {
     options: Arc<ReadOptions>,
-    /// The fields of the two options that no row has had yet.
-    unseen: BTreeSet<String>,
-    has_seen_dynamic_fields: bool,
+    /// The fields of `--skip-field` and `--json-field` that no row has had yet.
+    pub unseen: BTreeSet<String>,
+    /// Whether a row had the field `$meta`.
+    pub has_seen_dynamic_fields: bool,
 }
 
 impl RowEdits {
@@ -30,19 +31,9 @@ impl RowEdits {
         RowEdits { options, unseen, has_seen_dynamic_fields: false }
     }
 
-    /// Returns the fields of `--skip-field` and `--json-field` that no row has had yet.
-    pub fn unseen(&self) -> &BTreeSet<String> {
-        &self.unseen
-    }
-
     /// Marks fields that a reader has already omitted.
     pub fn mark_seen(&mut self, fields: &[String]) {
         self.unseen.retain(|field| !fields.contains(field));
-    }
-
-    /// Returns whether a row had the field `$meta`.
-    pub fn has_seen_dynamic_fields(&self) -> bool {
-        self.has_seen_dynamic_fields
     }
 
     /// Replaces `$meta` by its fields. Other values than objects remain.

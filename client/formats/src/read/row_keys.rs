@@ -16,8 +16,10 @@ use super::row::RowPosition;
 const BUFFER_BYTES: usize = 1 << 18;
 
 /// Creates the keys of rows without a key field.
+#[derive(Default)]
 pub enum RowKeys {
     /// The row number, from 0.
+    #[default]
     Numbers,
     /// The hash of the file that contains the row, and the row number in this file.
     Files(Vec<HashedFile>),

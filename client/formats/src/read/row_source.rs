@@ -22,7 +22,7 @@ impl RowSource {
     pub fn count(mut self) -> anyhow::Result<u64> {
         match self {
             RowSource::Jsonl(file) => file.count(),
-            RowSource::Parquet(file) => Ok(file.count()),
+            RowSource::Parquet(file) => Ok(file.count),
             RowSource::Empty(rows) => Ok(rows),
             RowSource::Csv(_) => {
                 std::iter::from_fn(|| self.next_row().transpose()).map(|row| row.map(|_| 1)).sum()
@@ -33,12 +33,12 @@ impl RowSource {
     /// Returns whether the file itself shows that it contains whole records.
     pub fn has_whole_records(&self) -> bool {
         self.collection().is_some()
-            || matches!(self, RowSource::Jsonl(file) if file.layout().has_whole_records())
+            || matches!(self, RowSource::Jsonl(file) if file.layout.has_whole_records())
     }
 
     pub fn collection(&self) -> Option<&serde_json::Value> {
         match self {
-            RowSource::Jsonl(file) => file.collection(),
+            RowSource::Jsonl(file) => file.collection.as_ref(),
             RowSource::Parquet(file) => file.collection(),
             RowSource::Csv(_) | RowSource::Empty(_) => None,
         }

@@ -40,18 +40,21 @@ const START_BYTES: u64 = 64 << 10;
 #[derive(Clone, Debug)]
 pub struct ImportSource {
     /// `None` means standard input.
-    path: Option<PathBuf>,
+    pub(super) path: Option<PathBuf>,
     /// The fields that the names of its folders add to each record.
-    folder_fields: Payload,
-    format: Format,
-    options: Arc<ReadOptions>,
+    pub(super) folder_fields: Payload,
+    pub(super) format: Format,
+    /// The options of the import.
+    pub(super) options: Arc<ReadOptions>,
     /// Options of the user, and detected values after [`ImportSource::prescan`].
     delimiter: Option<u8>,
     encoding: Option<Encoding>,
-    column_types: ColumnTypes,
-    /// Results of [`ImportSource::prescan`].
-    rows: Option<u64>,
-    has_whole_records: bool,
+    /// The types of the CSV columns.
+    pub(super) column_types: ColumnTypes,
+    /// The number of rows after [`ImportSource::prescan`]. `None` for standard input.
+    pub(super) rows: Option<u64>,
+    /// Whether [`ImportSource::prescan`] has found records with their own keys and vectors.
+    pub(super) has_whole_records: bool,
 }
 
 impl ImportSource {
@@ -100,16 +103,6 @@ impl ImportSource {
         self.path.as_ref().map_or("standard input".to_owned(), |path| path.display().to_string())
     }
 
-    /// Returns whether the format is CSV.
-    pub fn is_csv(&self) -> bool {
-        self.format == Format::Csv
-    }
-
-    /// Returns the file path, or `None` for standard input.
-    pub fn path(&self) -> Option<&Path> {
-        self.path.as_deref()
-    }
-
     /// Returns the format options as text. With other options, the same file could have other rows.
     pub fn format_key(&self) -> String {
         let format = self.format.to_possible_value();
@@ -124,31 +117,6 @@ impl ImportSource {
             form.whole_records,
             form.conversion_key()
         )
-    }
-
-    /// Returns the options of the import.
-    pub fn options(&self) -> &Arc<ReadOptions> {
-        &self.options
-    }
-
-    /// Returns the fields that the names of its folders add to each record.
-    pub fn folder_fields(&self) -> &Payload {
-        &self.folder_fields
-    }
-
-    /// Returns the number of rows after [`ImportSource::prescan`]. Returns `None` for standard input.
-    pub fn rows(&self) -> Option<u64> {
-        self.rows
-    }
-
-    /// Returns whether [`ImportSource::prescan`] has found records with their own keys and vectors.
-    pub fn has_whole_records(&self) -> bool {
-        self.has_whole_records
-    }
-
-    /// Returns the types of the CSV columns.
-    pub fn column_types(&mut self) -> &mut ColumnTypes {
-        &mut self.column_types
     }
 
     /// Reads a file once to count its rows and to infer CSV column types. `declared` types override inferred
@@ -176,13 +144,13 @@ impl ImportSource {
     /// Prints the layout of JSON if it is unusual and was not set by the user.
     fn print_layout(&self, rows: &RowSource) {
         if let RowSource::Jsonl(file) = rows
-            && file.layout() != Layout::Records
+            && file.layout != Layout::Records
             && self.options.form.layout.is_none()
         {
             eprintln!(
                 "{}: detected layout `{}`; --layout selects another one",
                 self.name(),
-                file.layout().name()
+                file.layout.name()
             );
         }
     }
@@ -200,7 +168,7 @@ impl ImportSource {
         let input = self.file()?;
         let rows = self.column_types.infer(input, delimiter)?;
         self.print_notation(delimiter, detected, self.column_types.has_decimal_comma());
-        self.print_notes(self.column_types.notes());
+        self.print_notes(&self.column_types.notes);
         self.delimiter = Some(delimiter);
         Ok(rows)
     }
@@ -211,9 +179,7 @@ impl ImportSource {
     }
 
     fn default_delimiter(&self) -> u8 {
-        let name = self.path.as_deref().map(uncompressed_name);
-        let extension = name.as_deref().and_then(Path::extension);
-        if extension.is_some_and(|extension| extension == "tsv") { b'\t' } else { b',' }
+        self.path.as_ref().map_or(b',', |path| crate::csv::default_delimiter(&uncompressed_name(path)))
     }
 
     /// Returns the decimal mark, or `None` to detect it. With commas between the cells, a quoted `"1,22"`
@@ -274,7 +240,7 @@ impl ImportSource {
                 let column_types = self.column_types.clone().with_decimal(self.decimal_with(delimiter));
                 let file = CsvRecordReader::open(input, delimiter, column_types, SAMPLE_ROWS)?;
                 self.print_notation(delimiter, encoding, file.has_decimal_comma());
-                self.print_notes(file.notes());
+                self.print_notes(&file.notes);
                 RowSource::Csv(Box::new(file))
             }
         })

@@ -6,12 +6,13 @@
 use clap::ValueEnum;
 use flotilla_model::record::{Value, Vector};
 use half::{bf16, f16};
+use itertools::Itertools as _;
 
 /// The option and its values, for error messages.
 pub const ENCODING_OPTION: &str = "--vector-encoding float16, bfloat16, float32, bits or numbers";
 
 /// Meaning of the bytes of a vector.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum VectorEncoding {
     /// Two bytes are a 16-bit float, little-endian
     Float16,
@@ -22,6 +23,7 @@ pub enum VectorEncoding {
     /// Each byte contains eight components, highest bit first; with --create, the datatype is bit
     Bits,
     /// Each byte is a number
+    #[default]
     Numbers,
 }
 
@@ -31,11 +33,9 @@ impl VectorEncoding {
         match vector {
             vector if self == VectorEncoding::Numbers => Ok(vector),
             Vector::Dense(values) => self.components(&values).map(Vector::Dense),
-            Vector::Multi(vectors) => vectors
-                .iter()
-                .map(|values| self.components(values))
-                .collect::<Result<_, _>>()
-                .map(Vector::Multi),
+            Vector::Multi(vectors) => {
+                vectors.iter().map(|values| self.components(values)).try_collect().map(Vector::Multi)
+            }
             Vector::Sparse(_) => {
                 Err("a sparse vector contains no bytes; remove --vector-encoding".to_owned())
             }

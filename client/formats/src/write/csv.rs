@@ -19,7 +19,7 @@ use flotilla_model::schema::{FieldType, check_path};
 
 use super::export_output::ExportOutput;
 use crate::cells::{cell, for_each_leaf, value_at};
-use crate::csv::{CELLS_MAX, needs_quotes, quoted, write_row};
+use crate::csv::{CELLS_MAX, line, needs_quotes, quoted};
 use crate::json;
 use crate::read::csv::can_mark_as_text;
 
@@ -31,8 +31,8 @@ use cell_types::CellTypes;
 #[derive(Debug, Default)]
 pub struct FieldPaths {
     paths: BTreeSet<String>,
-    /// Fields that are null in some record. In other records, they can have subfields.
-    null_paths: BTreeSet<String>,
+    /// The fields that are null in a record. An import omits them, like all empty cells.
+    pub null_paths: BTreeSet<String>,
     types: BTreeMap<String, CellTypes>,
     /// Values that CSV cannot contain: their kind, and the first example.
     unsupported: BTreeMap<&'static str, String>,
@@ -63,8 +63,7 @@ impl FieldPaths {
         let FieldPaths { mut paths, null_paths, .. } = self;
         // In reverse order, subfields come before their parents, which then need no column.
         for path in declared.cloned().chain(null_paths.into_iter().rev()) {
-            let prefix = format!("{path}.");
-            if !paths.range(prefix.clone()..).next().is_some_and(|next| next.starts_with(&prefix)) {
+            if !has_subfields(&paths, &path) {
                 paths.insert(path);
             }
         }
@@ -104,25 +103,15 @@ impl FieldPaths {
         Ok(())
     }
 
-    /// Returns the fields that are null in a record. An import omits them, like all empty cells.
-    pub fn null_fields(&self) -> &BTreeSet<String> {
-        &self.null_paths
-    }
-
-    fn has_subfields(&self, path: &str) -> bool {
-        let prefix = format!("{path}.");
-        self.paths.range(prefix.clone()..).next().is_some_and(|next| next.starts_with(&prefix))
-    }
-
     /// Returns an error that lists the values that CSV cannot contain.
     pub fn check(&self, declared: &BTreeMap<String, FieldType>) -> anyhow::Result<()> {
         let mut unsupported = self.unsupported.clone();
         for (path, types) in &self.types {
-            let kind = if self.has_subfields(path) && declared.get(path) != Some(&FieldType::Geo)
+            let kind = if has_subfields(&self.paths, path) && declared.get(path) != Some(&FieldType::Geo)
                 || !types.fit_one_column(declared.get(path))
             {
                 "fields with values of several types"
-            } else if types.has_list_as_text() {
+            } else if types.has_list_as_text {
                 "texts that look like lists"
             } else if types.needs_text_mark() && !can_mark_as_text(path) && !declared.contains_key(path) {
                 "texts that look like numbers in a field with a delimiter or a quote in its name"
@@ -143,7 +132,7 @@ impl FieldPaths {
 }
 
 /// The columns of a CSV file.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Columns {
     key: String,
     /// Field paths in column order.
@@ -158,18 +147,8 @@ pub struct Columns {
 impl Columns {
     /// Uses the fields selected by the user.
     pub fn named(key: &str, fields: &[String], vectors: &[&String]) -> anyhow::Result<Columns> {
-        for path in fields {
-            check_path("--fields", path)
-                .map_err(|error| anyhow::anyhow!("--fields: {}", error.description))?;
-        }
-        Columns {
-            key: key.to_owned(),
-            fields: fields.to_vec(),
-            is_all: false,
-            vectors: clone_names(vectors),
-            marked_fields: BTreeSet::new(),
-        }
-        .checked()
+        check_fields(fields)?;
+        Columns { fields: fields.to_vec(), ..Columns::default() }.complete(key, vectors)
     }
 
     /// Uses all fields found in the first pass and all declared fields.
@@ -182,8 +161,7 @@ impl Columns {
         let marked = field_paths.types.iter().filter(|(_, types)| types.needs_text_mark());
         let marked_fields = marked.map(|(path, _)| path.clone()).collect();
         let fields = field_paths.columns(declared);
-        Columns { key: key.to_owned(), fields, is_all: true, vectors: clone_names(vectors), marked_fields }
-            .checked()
+        Columns { fields, is_all: true, marked_fields, ..Columns::default() }.complete(key, vectors)
     }
 
     fn names(&self) -> impl Iterator<Item = String> {
@@ -191,7 +169,10 @@ impl Columns {
         [self.key.clone()].into_iter().chain(self.fields.iter().cloned()).chain(vectors)
     }
 
-    fn checked(self) -> anyhow::Result<Columns> {
+    /// Adds the columns of the key and the vectors, and rejects repeated names and too many columns.
+    fn complete(mut self, key: &str, vectors: &[&String]) -> anyhow::Result<Columns> {
+        self.key = key.to_owned();
+        self.vectors = vectors.iter().copied().cloned().collect();
         let mut indexes = BTreeMap::new();
         for (index, name) in self.names().enumerate() {
             if let Some(other) = indexes.insert(name.clone(), index) {
@@ -213,16 +194,11 @@ impl Columns {
     }
 }
 
-fn clone_names(names: &[&String]) -> Vec<String> {
-    names.iter().map(|name| (*name).clone()).collect()
-}
-
 /// An open CSV file.
 pub struct CsvExporter {
     out: ExportOutput,
     columns: Columns,
     delimiter: char,
-    row: String,
 }
 
 impl CsvExporter {
@@ -236,7 +212,7 @@ impl CsvExporter {
             }
         });
         writeln!(out, "{}", names.collect::<Vec<String>>().join(&delimiter.to_string()))?;
-        Ok(CsvExporter { out, columns, delimiter, row: String::new() })
+        Ok(CsvExporter { out, columns, delimiter })
     }
 
     /// Writes one row. Fails if the columns cannot represent the record.
@@ -244,11 +220,8 @@ impl CsvExporter {
         let fields = if self.columns.is_all { self.all(record)? } else { self.named(record) };
         let vectors = self.columns.vectors.iter().map(|name| record.vectors.get(name));
         let vectors = vectors.map(|vector| Some(json::vector_to(vector?).to_string()));
-        let cells: Vec<Option<String>> =
-            [Some(record.key.to_string())].into_iter().chain(fields).chain(vectors).collect();
-        self.row.clear();
-        write_row(&mut self.row, self.delimiter, cells.iter().map(Option::as_deref));
-        Ok(self.out.write_all(self.row.as_bytes())?)
+        let cells = [Some(record.key.to_string())].into_iter().chain(fields).chain(vectors);
+        Ok(self.out.write_all(line(self.delimiter, cells).as_bytes())?)
     }
 
     fn named(&self, record: &Record) -> Vec<Option<String>> {
@@ -294,6 +267,17 @@ impl CsvExporter {
 
 fn column_index(paths: &[String], path: &str) -> Option<usize> {
     paths.binary_search_by(|field| field.as_str().cmp(path)).ok()
+}
+
+/// Checks the paths of `--fields`.
+pub fn check_fields(fields: &[String]) -> anyhow::Result<()> {
+    let checked = fields.iter().try_for_each(|path| check_path("--fields", path).map(drop));
+    checked.map_err(|error| anyhow::anyhow!("--fields: {}", error.description))
+}
+
+fn has_subfields(paths: &BTreeSet<String>, path: &str) -> bool {
+    let prefix = format!("{path}.");
+    paths.range(prefix.clone()..).next().is_some_and(|next| next.starts_with(&prefix))
 }
 
 #[cfg(test)]

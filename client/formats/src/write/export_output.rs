@@ -14,13 +14,10 @@ pub fn is_stdout(path: &Path) -> bool {
 
 /// An open output.
 pub struct ExportOutput {
-    sink: BufWriter<OutputTarget>,
+    sink: BufWriter<Box<dyn Write + Send>>,
+    /// `None` for standard output.
+    staged: Option<StagedFile>,
     bytes: u64,
-}
-
-enum OutputTarget {
-    Stdout(std::io::Stdout),
-    File(StagedFile),
 }
 
 /// A temporary file, which is renamed when it is complete and otherwise deleted on drop.
@@ -28,26 +25,31 @@ struct StagedFile {
     file: files::File,
     temp_path: PathBuf,
     path: PathBuf,
-    is_whole: bool,
 }
 
 impl ExportOutput {
     /// Opens `path` for writing; `-` is standard output.
     pub fn begin(path: &Path) -> anyhow::Result<ExportOutput> {
-        let sink = if is_stdout(path) {
-            OutputTarget::Stdout(std::io::stdout())
+        let mut staged = None;
+        let sink: Box<dyn Write + Send> = if is_stdout(path) {
+            Box::new(std::io::stdout())
         } else {
-            OutputTarget::File(StagedFile::begin(path)?)
+            let mut temp_path = path.to_owned();
+            // Unique per process, so that concurrent exports to the same path do not conflict.
+            temp_path.as_mut_os_string().push(format!(".part-{}", std::process::id()));
+            let file = files::create(&temp_path)?;
+            staged = Some(StagedFile { file: file.clone(), temp_path, path: path.to_owned() });
+            Box::new(file)
         };
-        Ok(ExportOutput { sink: BufWriter::with_capacity(BUFFER_BYTES, sink), bytes: 0 })
+        Ok(ExportOutput { sink: BufWriter::with_capacity(BUFFER_BYTES, sink), staged, bytes: 0 })
     }
 
     /// Flushes the output. Syncs a file and gives it its final name. Returns the number of bytes.
-    pub fn finish(self) -> anyhow::Result<u64> {
-        let sink = self.sink.into_inner().map_err(std::io::IntoInnerError::into_error)?;
-        match sink {
-            OutputTarget::Stdout(mut stdout) => stdout.flush()?,
-            OutputTarget::File(staged) => staged.finish()?,
+    pub fn finish(mut self) -> anyhow::Result<u64> {
+        self.sink.flush()?;
+        if let Some(staged) = &self.staged {
+            staged.file.sync_all()?;
+            files::rename(&staged.temp_path, &staged.path)?;
         }
         Ok(self.bytes)
     }
@@ -65,50 +67,10 @@ impl Write for ExportOutput {
     }
 }
 
-impl Write for OutputTarget {
-    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        match self {
-            OutputTarget::Stdout(stdout) => stdout.write(bytes),
-            OutputTarget::File(staged) => staged.file.write(bytes),
-        }
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        match self {
-            OutputTarget::Stdout(stdout) => stdout.flush(),
-            OutputTarget::File(staged) => staged.file.flush(),
-        }
-    }
-}
-
-impl StagedFile {
-    fn begin(path: &Path) -> anyhow::Result<StagedFile> {
-        let mut staged = path.as_os_str().to_owned();
-        // Unique per process, so that concurrent exports to the same path do not conflict.
-        staged.push(format!(".part-{}", std::process::id()));
-        let staged = PathBuf::from(staged);
-        Ok(StagedFile {
-            file: files::create(&staged)?,
-            temp_path: staged,
-            path: path.to_owned(),
-            is_whole: false,
-        })
-    }
-
-    fn finish(mut self) -> anyhow::Result<()> {
-        self.file.sync_all()?;
-        files::rename(&self.temp_path, &self.path)?;
-        self.is_whole = true;
-        Ok(())
-    }
-}
-
 impl Drop for StagedFile {
     fn drop(&mut self) {
-        if !self.is_whole {
-            // Ignore errors: the name shows that the file is only partial.
-            let _ = files::remove_file(&self.temp_path);
-        }
+        // A finished file has another name. After other errors, the name shows that the file is only partial.
+        let _ = std::fs::remove_file(&self.temp_path);
     }
 }
 

@@ -280,40 +280,18 @@ fn write_vector_column<'a>(
     let mut defined = Vec::new();
     let mut repeated = Vec::new();
     for vector in vectors {
+        repeated.push(0);
         match vector {
             None => defined.push(0),
             Some([]) => defined.push(1),
             Some(components) => {
                 values.extend_from_slice(components);
                 defined.extend(std::iter::repeat_n(2, components.len()));
-                repeated.push(0);
                 repeated.extend(std::iter::repeat_n(1, components.len() - 1));
-                continue;
             }
         }
-        repeated.push(0);
     }
     write_column::<FloatType>(group, &values, Some(&defined), Some(&repeated))
-}
-
-/// The values of a column, in the vector for its physical type.
-#[derive(Default)]
-struct ColumnValues {
-    integers: Vec<i64>,
-    floats: Vec<f64>,
-    bools: Vec<bool>,
-    texts: Vec<ByteArray>,
-}
-
-impl ColumnValues {
-    fn push(&mut self, element: Element) {
-        match element {
-            Element::Int64(number) => self.integers.push(number),
-            Element::Double(float) => self.floats.push(float),
-            Element::Bool(truth) => self.bools.push(truth),
-            Element::Text(text) => self.texts.push(bytes(text)),
-        }
-    }
 }
 
 /// Writes the column of a declared field. Definition level 0 means missing. In a column of lists, 1 means an
@@ -324,7 +302,10 @@ fn write_field_column(
     column: &FieldColumn,
 ) -> anyhow::Result<()> {
     let value_level = if column.is_list() { 3 } else { 1 };
-    let mut values = ColumnValues::default();
+    let mut integers = Vec::new();
+    let mut floats = Vec::new();
+    let mut bools = Vec::new();
+    let mut texts = Vec::new();
     let mut defined = Vec::new();
     let mut repeated = Vec::new();
     for row in rows {
@@ -336,8 +317,12 @@ fn write_field_column(
         for (position, element) in cell.into_iter().flatten().enumerate() {
             defined.push(value_level - i16::from(element.is_none()));
             repeated.push(i16::from(position > 0));
-            if let Some(element) = element {
-                values.push(element);
+            match element {
+                Some(Element::Int64(number)) => integers.push(number),
+                Some(Element::Double(float)) => floats.push(float),
+                Some(Element::Bool(truth)) => bools.push(truth),
+                Some(Element::Text(text)) => texts.push(bytes(text)),
+                None => {}
             }
         }
     }
@@ -345,12 +330,12 @@ fn write_field_column(
     let repeated = column.is_list().then_some(repeated.as_slice());
     match column.element {
         ElementType::Integer | ElementType::Unsigned | ElementType::Datetime => {
-            write_column::<Int64Type>(group, &values.integers, defined, repeated)
+            write_column::<Int64Type>(group, &integers, defined, repeated)
         }
-        ElementType::Float => write_column::<DoubleType>(group, &values.floats, defined, repeated),
-        ElementType::Bool => write_column::<BoolType>(group, &values.bools, defined, repeated),
+        ElementType::Float => write_column::<DoubleType>(group, &floats, defined, repeated),
+        ElementType::Bool => write_column::<BoolType>(group, &bools, defined, repeated),
         ElementType::Text | ElementType::Json => {
-            write_column::<ByteArrayType>(group, &values.texts, defined, repeated)
+            write_column::<ByteArrayType>(group, &texts, defined, repeated)
         }
     }
 }

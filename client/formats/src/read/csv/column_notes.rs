@@ -126,7 +126,7 @@ mod tests {
         let missing = MissingWords::new(missing.iter().map(|word| (*word).to_owned()).collect());
         let mut types = ColumnTypes::default().with_missing(missing);
         types.infer(input(), b';').unwrap();
-        let notes = types.notes().to_vec();
+        let notes = types.notes.to_vec();
         let mut csv = CsvRecordReader::open(input(), b';', types, 0).unwrap();
         (payload_to(&csv.next_row().unwrap().unwrap().unwrap()).to_string(), notes)
     }

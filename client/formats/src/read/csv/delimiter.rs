@@ -74,12 +74,8 @@ fn candidate(start: &[u8], delimiter: u8, default: u8) -> Option<Candidate> {
 /// Returns the number of cells of the first rows.
 fn widths(start: &[u8], delimiter: u8) -> Vec<usize> {
     let mut reader = CsvReader::new(start, delimiter);
-    let mut widths = Vec::new();
-    while widths.len() < ROWS_MAX
-        && let Ok(Some(row)) = reader.next_row()
-    {
-        widths.push(row.map_or(0, |cells| cells.len()));
-    }
+    let rows = std::iter::from_fn(|| reader.next_row().ok().flatten()).take(ROWS_MAX);
+    let mut widths: Vec<usize> = rows.map(|row| row.map_or(0, |cells| cells.len())).collect();
     // The last row may be incomplete.
     if widths.len() > 2 {
         widths.pop();

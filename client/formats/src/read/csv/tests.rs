@@ -137,7 +137,7 @@ fn rows_must_match_header_width() {
     let mut csv = open("a,b\n1,2\n\n1\n1,2,3\n\"x\ny\",4\n", &[]);
     let mut results = Vec::new();
     while let Some(row) = csv.next_row().unwrap() {
-        results.push((csv.line(), row.map_err(|invalid| (invalid.reason, invalid.text))));
+        results.push((csv.line, row.map_err(|invalid| (invalid.reason, invalid.text))));
     }
     let lines: Vec<u64> = results.iter().map(|(line, _)| *line).collect();
     assert_eq!(lines, [2, 4, 5, 6]);
@@ -245,7 +245,7 @@ fn inferred(
     let declared = declared.iter().map(|(path, kind)| ((*path).to_owned(), kind.clone())).collect();
     let mut kinds = ColumnTypes::declared(&declared);
     kinds.infer(input(text), delimiter).map_err(|error| error.to_string())?;
-    let notes = kinds.notes().to_vec();
+    let notes = kinds.notes.to_vec();
     let csv = CsvRecordReader::open(input(text), delimiter, kinds, 0).unwrap();
     Ok((rows(csv).into_iter().map(Result::unwrap).collect(), notes))
 }
@@ -317,7 +317,7 @@ fn commas_between_groups_of_digits_are_read() {
     assert_eq!(rows[1], Ok(r#"{"m":"3","n":0}"#.to_owned()));
     let mut kinds = ColumnTypes::default().with_decimal(Some(DecimalMark::GroupedPoint));
     kinds.infer(input(text), b';').unwrap();
-    assert!(kinds.notes()[0].contains("`12,50`; write numbers as 1234.5"), "{:?}", kinds.notes());
+    assert!(kinds.notes[0].contains("`12,50`; write numbers as 1234.5"), "{:?}", kinds.notes);
     let declared = open("n\n\"856,096\"\n", &[("n", FieldType::Integer)]);
     let error = "column `n`: \"856,096\" has a comma; set --decimal . if it separates thousands, or --decimal , if it is a \
                  decimal comma";
@@ -352,7 +352,7 @@ fn dates_with_the_year_first_are_datetimes() {
 fn quoted_decimal_commas_need_an_option() {
     let mut kinds = ColumnTypes::default().with_decimal(Some(DecimalMark::Point));
     kinds.infer(input("x\n\"12,50\"\n"), b',').unwrap();
-    assert!(kinds.notes()[0].ends_with("`12,50`; if this is a decimal comma, set `--decimal ,`"));
+    assert!(kinds.notes[0].ends_with("`12,50`; if this is a decimal comma, set `--decimal ,`"));
 }
 
 #[test]
@@ -362,7 +362,7 @@ fn excel_separators_and_empty_columns_are_skipped() {
     assert_eq!(kinds.infer(input(text), b';').unwrap(), 2);
     let mut csv = CsvRecordReader::open(input(text), b';', kinds, 0).unwrap();
     csv.next_row().unwrap().unwrap().unwrap();
-    assert_eq!(csv.line(), 3);
+    assert_eq!(csv.line, 3);
     assert_eq!(rows(csv), [Ok(r#"{"id":2,"name":"B"}"#.to_owned())]);
     // A value after the sample.
     let sampled = CsvRecordReader::open(input("id;\n1;\n2;x\n"), b';', ColumnTypes::default(), 1).unwrap();
@@ -408,8 +408,8 @@ fn keys(text: &str) -> Vec<Option<Key>> {
     csv.set_key_column("id");
     let mut keys = Vec::new();
     while let Some(row) = csv.next_row().unwrap() {
-        assert_eq!(row.unwrap().contains_key("id"), csv.key().is_some(), "{text}");
-        keys.push(csv.key().cloned());
+        assert_eq!(row.unwrap().contains_key("id"), csv.key.is_some(), "{text}");
+        keys.push(csv.key.clone());
     }
     keys
 }
@@ -459,8 +459,8 @@ fn numbers_and_dates_in_other_notations_are_reported() {
     let mut kinds = ColumnTypes::declared(&[("known".to_owned(), FieldType::Keyword)].into());
     kinds.infer(input(text), b';').unwrap();
     let example = |note: &String| note.split('`').skip(1).step_by(2).map(str::to_owned).collect::<Vec<_>>();
-    let examples: Vec<Vec<String>> = kinds.notes().iter().map(example).collect();
+    let examples: Vec<Vec<String>> = kinds.notes.iter().map(example).collect();
     assert_eq!(examples, [["price", "1'234.50"], ["rate", "12 %"], ["when", "1/31/2026"]]);
     let sampled = CsvRecordReader::open(input(text), b';', ColumnTypes::default(), 5).unwrap();
-    assert_eq!(sampled.notes().len(), 4);
+    assert_eq!(sampled.notes.len(), 4);
 }

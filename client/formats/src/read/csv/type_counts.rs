@@ -23,7 +23,8 @@ pub struct TypeCounts {
     cells: u64,
     /// The different words for missing values, such as `NA`.
     missing_words: Vec<String>,
-    repeats_missing_word: bool,
+    /// Whether a word for missing values occurs several times.
+    pub repeats_missing_word: bool,
     integers: u64,
     floats: u64,
     /// Integers and floats with commas between groups of three digits, such as `1,234` and `1,234.56`.
@@ -249,11 +250,6 @@ impl TypeCounts {
     /// groups of digits.
     fn point_numbers(&self) -> u64 {
         self.integers + self.floats + self.grouped_integers + self.grouped_floats
-    }
-
-    /// Returns whether a word for missing values occurs several times.
-    pub fn repeats_missing_word(&self) -> bool {
-        self.repeats_missing_word
     }
 
     /// Returns a number such as `1.500` if all cells are numbers, also with a decimal comma.

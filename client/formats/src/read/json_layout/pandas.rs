@@ -2,13 +2,15 @@
 //!
 //! The labels of the rows become the field `index`, unless they only count the rows from 0.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 
+use itertools::Itertools as _;
 use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, Visitor};
 use serde_json::Value as Json;
 
 use super::{Layout, Object, has_only};
+use crate::cells::canonical_integer;
 
 /// Name of the field with the label of a row.
 pub const INDEX: &str = "index";
@@ -37,21 +39,20 @@ pub fn is_default(object: &Object) -> bool {
     let Some(Json::Object(first)) = object.values().next() else { return false };
     !first.is_empty()
         && (0..first.len()).all(|row| first.contains_key(&row.to_string()))
-        && object.keys().any(|name| integer(name).is_none())
+        && object.keys().any(|name| canonical_integer(name).is_none())
         && object.values().all(|column| column.as_object().is_some_and(|rows| rows.keys().eq(first.keys())))
 }
 
 /// Returns whether all names of an object are integers.
 pub fn has_numbered_rows(object: &Object) -> bool {
-    !object.is_empty() && object.keys().all(|name| integer(name).is_some())
+    !object.is_empty() && object.keys().all(|name| canonical_integer(name).is_some())
 }
 
 /// Returns whether an object consists of several lists, or has two lists of the same length.
 pub fn has_parallel_lists(object: &Object) -> bool {
     let lengths: Vec<usize> = object.values().filter_map(Json::as_array).map(Vec::len).collect();
-    let mut seen = BTreeSet::new();
     lengths.len() > 1 && lengths.len() == object.len()
-        || lengths.iter().any(|length| *length > 1 && !seen.insert(length))
+        || !lengths.iter().filter(|length| **length > 1).all_unique()
 }
 
 /// Converts a list to an object with the names 0, 1 and so on.
@@ -66,9 +67,7 @@ pub fn from_columns(columns: Object, text: &[u8], keeps_index: bool) -> Result<V
     }
     let order: BTreeMap<String, Names> =
         serde_json::from_slice(text).map_err(|_| "each column must be a list or an object".to_owned())?;
-    let mut seen = BTreeSet::new();
-    let labels: Vec<&String> =
-        order.values().flat_map(|names| &names.0).filter(|label| seen.insert(*label)).collect();
+    let labels = order.values().flat_map(|names| &names.0).unique();
     let mut rows: BTreeMap<String, Object> = BTreeMap::new();
     for (name, column) in columns {
         let Json::Object(cells) = column else { continue };
@@ -76,24 +75,20 @@ pub fn from_columns(columns: Object, text: &[u8], keeps_index: bool) -> Result<V
             rows.entry(label).or_default().insert(name.clone(), value);
         }
     }
-    let rows = labels.into_iter().map(|label| (label_value(label), rows.remove(label).unwrap_or_default()));
+    let rows = labels.map(|label| (label_value(label), rows.remove(label).unwrap_or_default()));
     Ok(labeled(rows.collect(), keeps_index))
 }
 
 /// Converts lists of the same length. Each row also gets the values that are not lists.
 fn from_lists(columns: Object) -> Result<Vec<Json>, String> {
     let length = columns.values().find_map(Json::as_array).map_or(0, Vec::len);
-    let shared: Object = columns
-        .iter()
-        .filter(|(_, value)| !value.is_array())
-        .map(|(name, value)| (name.clone(), value.clone()))
-        .collect();
+    let (lists, shared): (Object, Object) = columns.into_iter().partition(|(_, value)| value.is_array());
     let shared_bytes = Json::Object(shared.clone()).to_string().len();
     if shared_bytes.saturating_mul(length) > REPEATED_BYTES_MAX {
         return Err(format!("the values outside the lists would be repeated in {length} rows; remove them"));
     }
     let mut rows = vec![shared; length];
-    for (name, column) in columns {
+    for (name, column) in lists {
         let Json::Array(values) = column else { continue };
         if values.len() != length {
             return Err(format!(
@@ -127,8 +122,7 @@ pub fn from_split(mut document: Object, keeps_index: bool) -> Result<Vec<Json>, 
     };
     let names: Vec<String> =
         columns.iter().map(|name| name.as_str().map_or_else(|| name.to_string(), str::to_owned)).collect();
-    let mut seen = BTreeSet::new();
-    if let Some(name) = names.iter().find(|name| !seen.insert(*name)) {
+    if let Some(name) = names.iter().duplicates().next() {
         return Err(format!("the column `{name}` occurs twice"));
     }
     let labels = match document.remove(INDEX) {
@@ -165,12 +159,7 @@ fn labeled(rows: Vec<(Json, Object)>, keeps_index: bool) -> Vec<Json> {
 }
 
 fn label_value(label: &str) -> Json {
-    integer(label).map_or_else(|| label.into(), Json::from)
-}
-
-/// Parses an integer without leading zeros.
-fn integer(text: &str) -> Option<i64> {
-    text.parse().ok().filter(|number: &i64| number.to_string() == text)
+    canonical_integer(label).map_or_else(|| label.into(), Json::from)
 }
 
 /// The names of an object in the order of the file. Row `i` gets row `i` of a vector file, so the order

@@ -46,10 +46,8 @@ pub fn from_chroma(mut result: Object, vector_name: &str) -> Result<Vec<Json>, S
             add_field(fields, "document", documents.next());
             add_field(fields, "uri", uris.next());
         }
-        let vectors = embeddings
-            .next()
-            .filter(|vector| !vector.is_null())
-            .map(|vector| (vector_name.to_owned(), vector));
+        let vector = embeddings.next().filter(|vector| !vector.is_null());
+        let vectors = vector.map(|vector| (vector_name.to_owned(), vector));
         records.push(record(id, payload, vectors.into_iter().collect()));
     }
     Ok(records)

@@ -27,6 +27,7 @@ pub(super) struct Int96Columns<R: ChunkReader + 'static> {
     columns: Vec<Int96Column>,
 }
 
+#[derive(Default)]
 struct Int96Column {
     /// Index of the column in the file.
     index: usize,
@@ -40,10 +41,7 @@ struct Int96Column {
 impl<R: ChunkReader + 'static> Int96Columns<R> {
     /// Reads the columns with these indexes.
     pub(super) fn new(file: SerializedFileReader<R>, indexes: Vec<usize>) -> Int96Columns<R> {
-        let columns = indexes
-            .into_iter()
-            .map(|index| Int96Column { index, reader: None, values: Vec::new(), next: Cell::new(0) })
-            .collect();
+        let columns = indexes.into_iter().map(|index| Int96Column { index, ..Default::default() }).collect();
         Int96Columns { file, group: 0, records_left: 0, columns }
     }
 

@@ -119,10 +119,8 @@ fn multiply_add(digits: &mut Vec<u8>, factor: u32, addend: u32) {
 
 /// Formats the 16 bytes of a UUID.
 pub fn uuid(bytes: &[u8]) -> Result<Value, String> {
-    let bytes = <[u8; 16]>::try_from(bytes).map_err(|_| format!("a UUID of {} bytes", bytes.len()))?;
-    let digits = format!("{:032x}", u128::from_be_bytes(bytes));
-    let parts = [&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]];
-    Ok(Value::Text(parts.join("-")))
+    let uuid = uuid::Uuid::from_slice(bytes).map_err(|_| format!("a UUID of {} bytes", bytes.len()))?;
+    Ok(Value::Text(uuid.to_string()))
 }
 
 /// Formats a time of day, such as `07:08:09` or `07:08:09.123456`.

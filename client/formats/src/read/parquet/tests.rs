@@ -57,7 +57,7 @@ fn column_types_are_converted() {
     writer.close().unwrap();
 
     let mut file = ParquetRecordReader::open(&path, &ReadOptions::default()).unwrap();
-    assert_eq!(file.count(), 2);
+    assert_eq!(file.count, 2);
     let first = file.next_row().unwrap().unwrap().unwrap();
     assert_eq!(
         crate::json::payload_to(&first).to_string(),

@@ -29,7 +29,8 @@ pub(super) struct CellTypes {
     has_certain_text: bool,
     /// Whether a text is no datetime. The import keeps a column of datetimes as text.
     has_other_than_datetimes: bool,
-    has_list_as_text: bool,
+    /// Whether a text has the form of a JSON list.
+    pub has_list_as_text: bool,
 }
 
 impl CellTypes {
@@ -67,11 +68,6 @@ impl CellTypes {
             Some(FieldType::Keyword | FieldType::Text(_) | FieldType::Uuid) => &[&[Text, TextList]],
         };
         columns.iter().any(|column| self.types.iter().all(|kind| column.contains(kind)))
-    }
-
-    /// Returns whether a text has the form of a JSON list.
-    pub fn has_list_as_text(&self) -> bool {
-        self.has_list_as_text
     }
 
     /// Returns whether the column contains text, but the import could infer another type.
