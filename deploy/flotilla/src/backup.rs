@@ -210,20 +210,15 @@ impl BackupAction {
             BackupAction::List(source) => list(&source).await,
             BackupAction::Show { id, file, source } => show(&source, id, file).await,
             BackupAction::Verify { id, deep, source } => verify(&source, id, deep).await,
-            BackupAction::Delete { id, mode, source } => print_deleted(
-                &source,
-                &mode,
-                &flotilla_backup::delete(&source.open().await?, &id, mode.mode()).await?,
-            ),
+            BackupAction::Delete { id, mode, source } => {
+                let deleted = flotilla_backup::delete(&source.open().await?, &id, mode.mode()).await?;
+                print_deleted(&source, &mode, &deleted)
+            }
             BackupAction::Prune { keep, keep_markers: markers, mode, source } => {
                 let [last, daily, weekly] =
                     [keep.keep_last, keep.keep_daily, keep.keep_weekly].map(Option::unwrap_or_default);
-                let deleted = flotilla_backup::prune(
-                    &source.open().await?,
-                    Retention { last, daily, weekly, markers },
-                    mode.mode(),
-                )
-                .await?;
+                let retention = Retention { last, daily, weekly, markers };
+                let deleted = flotilla_backup::prune(&source.open().await?, retention, mode.mode()).await?;
                 print_deleted(&source, &mode, &deleted)
             }
         }
@@ -236,17 +231,13 @@ fn backup_json(backup: &BackupSummary) -> serde_json::Value {
         "time": time_text(backup.time_ms),
         "collections": backup.collections,
         "is_partial": backup.is_partial,
-        "omitted": omissions_json(&backup.omitted),
+        "omitted": backup.omitted.0.iter().map(omission_json).collect::<Vec<_>>(),
         "has_api_keys": backup.has_api_keys,
         "records": backup.records,
         "bytes": backup.bytes,
         "sent_bytes": backup.sent_bytes,
         "duration_ms": backup.duration_ms,
     })
-}
-
-fn omissions_json(omissions: &Omissions) -> serde_json::Value {
-    omissions.0.iter().map(omission_json).collect()
 }
 
 fn omission_json(omitted: &OmittedCollection) -> serde_json::Value {

@@ -2,7 +2,7 @@
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 
-use crate::{backup, config, demo, mcp, node, open, operator, recover, router, up};
+use crate::{backup, config_command, demo, mcp, node, open, operator, recover, router, up};
 
 mod reference;
 
@@ -58,7 +58,7 @@ enum Command {
     /// Restores collections from a backup, also to a point in time
     Restore(backup::restore::RestoreArgs),
     /// Checks and shows the configuration
-    Config(config::ConfigArgs),
+    Config(config_command::ConfigArgs),
     /// Prints the completion script of a shell
     Completions(reference::CompletionsArgs),
     /// Prints the manual page of a command, or writes all pages to a folder

@@ -5,11 +5,17 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
 use flotilla_cli::output::{self, OutputFormat};
+use flotilla_cli::target;
+use flotilla_security::tls::CertificateRole;
 use serde_json::json;
 
-use super::keys::{KEYS, Key, ValueKind};
-use super::member::{Member, MemberRole};
-use super::{Config, ConfigText, ProblemList, SHARD_KEY, Setting, Settings, unit};
+use crate::config::member::{Member, MemberRole};
+use crate::config::security::{MemberIdentity, Options};
+use crate::config::settings::{ConfigText, SHARD_KEY};
+use crate::config::show::{show, values};
+use crate::config::{Config, ConfigProblem, InvalidConfig, ProblemList, Settings, keys};
+use crate::security::{self, Security};
+use crate::telemetry::Telemetry;
 
 /// Arguments of `flotilla config`.
 #[derive(Args, Debug)]
@@ -108,21 +114,21 @@ pub(super) fn check<E: Iterator<Item = (String, String)>>(
     let mut found = ProblemList::default();
     let member = found.record(Member::of(&own_settings, config.server.bind));
     found.record(config.check_keys(role));
-    found.record(config.check_telemetry());
+    found.record(target::run(1, async { Telemetry::open(&config.telemetry, "flotilla").map(drop) }));
     if !skip_files {
         // A shared file does not determine the node that uses the certificate, and a single process needs no
         // address.
         let is_known = first_shard.is_none() && role != MemberRole::Standalone;
         let own_host = member.as_ref().and_then(|member| member.host.as_deref());
-        found.record(config.check_files(role, own_host.filter(|_| is_known)));
+        found.record(check_files(&config, role, own_host.filter(|_| is_known)));
     }
     let has_host = member.as_ref().is_some_and(|member| member.host.is_some());
     let mut problems = ProblemList::default();
     problems.add(invalid.to_string());
-    found.iter().filter(|problem| !invalid.may_cause(problem)).for_each(|problem| problems.add(problem));
+    found.iter().filter(|problem| !may_cause(&invalid, problem)).for_each(|problem| problems.add(problem));
     problems.into_result()?;
 
-    let mut notes = member.map(|member| config.missing_settings(&member)).unwrap_or_default();
+    let mut notes = member.map(|member| missing_settings(&config, &member)).unwrap_or_default();
     if first_shard.is_some() && role == MemberRole::Shard {
         notes.push("each shard also needs its own SHARD_ID".to_owned());
     }
@@ -130,86 +136,76 @@ pub(super) fn check<E: Iterator<Item = (String, String)>>(
         notes.extend(config.security.certificate_warning());
     }
     if !skip_files && first_shard.is_none() && !has_host {
-        notes.extend(config.certificate_note(role));
+        // Without --advertise, the certificate of a node must contain the address that it listens on.
+        let error = check_files(&config, role, Some(&config.server.bind.to_string())).err();
+        notes.extend(error.map(|error| format!("`flotilla node` also needs --advertise: {error:#}")));
     }
     let valid = format!("{}: valid, {} keys set", file.display(), settings.len());
     Ok([vec![valid], notes].concat().join("; "))
 }
 
-/// Returns the value of each key. A key without a value is null.
-fn values(settings: &Settings) -> serde_json::Value {
-    KEYS.iter()
-        .map(|key| (key.name.to_owned(), value_json(settings, key)))
-        .collect::<serde_json::Map<_, _>>()
-        .into()
+/// Whether `other`, the result of a later check, can be a consequence of the `invalid` settings: it names one
+/// of their keys, or one of them changes the role of the process.
+fn may_cause(invalid: &InvalidConfig, other: &str) -> bool {
+    invalid.0.iter().any(|ConfigProblem { key, .. }| {
+        let is_known = keys::find(key).is_some() || keys::is_section(key);
+        let affects_role = MemberRole::KEYS.iter().any(|name| name.starts_with(key.as_str()));
+        key.is_empty() || is_known && (affects_role || other.contains(key.as_str()))
+    })
 }
 
-fn value_json(settings: &Settings, key: &Key) -> serde_json::Value {
-    let set = settings.get(key.name).map(|(setting, _)| setting.to_string());
-    let text = set.unwrap_or_else(|| key.default.clone());
-    match key.kind {
-        _ if text.is_empty() => json!(null),
-        ValueKind::Number { .. } | ValueKind::Flag => text.parse().unwrap_or_default(),
-        _ => json!(text),
+/// Loads the files with keys and certificates like a server with this role. `host` is the address of a
+/// node for other members, if it is known. Does not create the audit log.
+///
+/// # Errors
+/// If a file is missing or damaged, or the other members would reject the certificate. Contains all
+/// problems.
+fn check_files(config: &Config, role: MemberRole, host: Option<&str>) -> anyhow::Result<()> {
+    let mut problems = ProblemList::default();
+    problems.record(config.models.check_files());
+    let audit_folder = config.security.audit_file.as_deref().and_then(|file| file.parent());
+    let audit_folder = audit_folder.filter(|folder| !folder.as_os_str().is_empty());
+    if let Some(folder) = audit_folder.filter(|folder| !folder.is_dir()) {
+        problems.add(format!("security.audit_file: the folder {} does not exist", folder.display()));
     }
-}
-
-/// Returns a commented YAML file with all keys, which sets the same values again when it is loaded.
-pub(super) fn show(settings: &Settings) -> String {
-    show_keys(KEYS.iter(), settings)
-}
-
-/// Like [`show`], with some keys in the order of [`KEYS`].
-pub(super) fn show_keys<'a>(keys: impl Iterator<Item = &'a Key>, settings: &Settings) -> String {
-    let mut text = String::new();
-    let mut open: Vec<&str> = Vec::new();
-    for key in keys {
-        let steps: Vec<&str> = key.name.split('.').collect();
-        let (sections, leaf) = steps.split_at(steps.len() - 1);
-        let shared = open.iter().zip(sections).take_while(|(a, b)| a == b).count();
-        open.truncate(shared);
-        for section in &sections[shared..] {
-            text.push_str(&format!("{}{section}:\n", "  ".repeat(open.len())));
-            open.push(section);
+    let options = Options { audit_file: None, ..config.security.clone() };
+    let identities: Vec<Option<MemberIdentity>> = match role {
+        // `flotilla node` and `flotilla router` also accept a file without a role.
+        MemberRole::Standalone => {
+            let configured =
+                options.configured_member().and_then(|identity| member_identity(identity.role, host));
+            [None].into_iter().chain(configured.map(Some)).collect()
         }
-        show_key(&mut text, &"  ".repeat(open.len()), leaf.concat().as_str(), key, settings);
-    }
-    text
-}
-
-fn show_key(text: &mut String, indent: &str, leaf: &str, key: &Key, settings: &Settings) {
-    let default =
-        if key.default.is_empty() { "no default".to_owned() } else { format!("default {}", key.default) };
-    text.push_str(&format!("{indent}# {}\n", key.doc));
-    let live_note = if key.is_live { ", can be changed without a restart" } else { "" };
-    text.push_str(&format!("{indent}# {}{}, {default}{live_note}", key.kind.allowed_values(), unit(key)));
-    match settings.get(key.name) {
-        Some((value, source)) => {
-            text.push_str(&format!(". Set by {source}\n{indent}{leaf}: {}\n", yaml(value)))
-        }
-        None => text.push_str(&format!("\n{indent}{leaf}: {}\n", key.default)),
-    }
-}
-
-/// Formats a value for YAML. Quotes text that YAML could read as another type.
-fn yaml(value: &Setting) -> String {
-    let text = match value {
-        Setting::Text(text) => text,
-        Setting::Shards(_) => return format!("\"{value}\""),
-        Setting::Number(_) | Setting::Flag(_) => return value.to_string(),
+        MemberRole::Router => vec![member_identity(CertificateRole::Router, host)],
+        MemberRole::Shard | MemberRole::Replica => vec![member_identity(CertificateRole::Node, host)],
     };
-    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '/' | '.' | '-' | '_'));
-    let is_word = text.contains('/') || KEYS.iter().any(|key| key.default == *text);
-    if is_word && is_plain && !text.starts_with('-') {
-        return text.clone();
-    }
-    format!("\"{}\"", text.chars().map(escape).collect::<String>())
+    target::run(1, async {
+        for identity in identities {
+            problems.record(Security::open(&options, identity.as_ref()));
+        }
+        Ok(())
+    })?;
+    problems.into_result()
 }
 
-fn escape(c: char) -> String {
-    match c {
-        '"' | '\\' => format!("\\{c}"),
-        ' '..='~' => c.to_string(),
-        c => format!("\\U{:08x}", u32::from(c)),
-    }
+/// Returns the settings that a valid configuration lacks, and that flags can provide.
+fn missing_settings(config: &Config, member: &Member) -> Vec<String> {
+    let bind = config.server.bind;
+    let missing = match member.kind {
+        MemberRole::Router if member.nodes.is_empty() => {
+            Some("the router also needs cluster.shards or --node")
+        }
+        MemberRole::Replica if member.seeds.is_empty() && member.router.is_none() => {
+            Some("the replica also needs replication.master_address or --seed")
+        }
+        _ => None,
+    };
+    let is_refused = security::check_bind_address(bind, config.is_protected(member.kind), false).is_err();
+    let unprotected =
+        is_refused.then(|| format!("the address {bind} also needs credentials and TLS, or --insecure-bind"));
+    missing.map(str::to_owned).into_iter().chain(unprotected).collect()
+}
+
+fn member_identity(role: CertificateRole, host: Option<&str>) -> Option<MemberIdentity> {
+    Some(MemberIdentity { role, host: host.map(str::to_owned) })
 }

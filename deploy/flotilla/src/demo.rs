@@ -28,8 +28,10 @@ pub mod text_vector;
 
 use inventory::{HOSTS, Inventory, VCENTERS};
 use queries::QueryResults;
+use smart_default::SmartDefault;
 
 const COLLECTION: &str = "vms";
+const ROWS: u64 = 50_000;
 const SEED: u64 = 20_260_101;
 const BATCH: usize = 500;
 const CONCURRENT_UPSERTS: usize = 4;
@@ -37,7 +39,7 @@ const CONCURRENT_UPSERTS: usize = 4;
 const INDEX_STALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Arguments of `flotilla demo`.
-#[derive(Args, Debug)]
+#[derive(Args, Debug, SmartDefault)]
 #[command(after_help = "Examples:
   flotilla demo                       50,000 machines in a temporary folder, which is removed at the end
   flotilla demo --rows 2000           a shorter demo
@@ -47,17 +49,12 @@ pub struct DemoArgs {
     #[arg(long)]
     keep: bool,
     /// Number of virtual machines to generate
-    #[arg(long, value_name = "N", default_value_t = 50_000, value_parser = clap::value_parser!(u64).range(100..=5_000_000))]
+    #[arg(long, value_name = "N", default_value_t = ROWS, value_parser = clap::value_parser!(u64).range(100..=5_000_000))]
+    #[default(ROWS)]
     rows: u64,
     /// Port to serve on; 0 selects a free port
     #[arg(long, default_value_t = 0)]
     port: u16,
-}
-
-impl Default for DemoArgs {
-    fn default() -> DemoArgs {
-        DemoArgs { keep: false, rows: 50_000, port: 0 }
-    }
 }
 
 impl DemoArgs {

@@ -11,7 +11,7 @@ use flotilla_client::Client;
 use flotilla_node::partition::query_cache;
 use flotilla_node::server::{CollectionDefaults, Node};
 use flotilla_node::storage::vector_cache;
-use flotilla_router::nodes::node_channel::NodeChannel;
+use flotilla_qdrant::QdrantApi;
 use flotilla_router::{Router, server as front};
 use flotilla_trace::MetricsPage;
 use futures::future::try_join_all;
@@ -21,7 +21,10 @@ use tokio::task::JoinHandle;
 
 use crate::backup;
 use crate::config::{Config, ShardingStrategy};
+use crate::lifecycle::wait_for_stop;
+use crate::private_router::PrivateRouter;
 use crate::security::Security;
+use crate::snapshots::SnapshotFolder;
 use crate::telemetry::Telemetry;
 
 /// Settings of an embedded database.
@@ -70,15 +73,9 @@ impl Options {
         let mut options = Options::new(data_dir.to_owned());
         options.listen = Some(SocketAddr::new(config.server.bind, config.server.port));
         options.qdrant_listen = config.qdrant_addresses();
-        options.server = config.server_options(Some(data_dir));
+        options.server = server_options(config, Some(data_dir));
         configure(&mut options.node, config);
-        options.router.limits = config.limits();
-        options.router.bounds = config.port_limits();
-        options.router.hub = config.hub.settings();
-        options.router.slow_query = config.log.slow_query();
-        options.router.server_files = config.server_files.clone();
-        options.router.models = crate::models::open(&config.models)?;
-        options.router.fill_records_per_second = config.models.fill_records_per_second;
+        options.router = router_options(config)?;
         options.backup = config.backup.schedule();
         options.security = Some(Security::open(&config.security, None)?);
         options.telemetry = Some(Telemetry::open(&config.telemetry, "flotilla")?);
@@ -139,6 +136,45 @@ pub fn configure(node: &mut flotilla_node::server::Options, config: &Config) {
     node.healing.balance_after = node.healing.balance_after.filter(|_| config.cluster.auto_balance);
 }
 
+/// Returns the settings for the ports of a router, without their security. Only a single server has a
+/// `data_dir`.
+pub(crate) fn server_options(config: &Config, data_dir: Option<&Path>) -> front::Options {
+    let folder = config.qdrant.snapshots_dir.clone().or(data_dir.map(|dir| dir.join("snapshots")));
+    let snapshots = folder.map(|path| Arc::new(SnapshotFolder::new(path, config.storage.reserve_bytes)) as _);
+    let body_bytes_max = usize::try_from(config.qdrant.body_bytes_max).unwrap_or(usize::MAX);
+    front::Options {
+        http_api: Some(Arc::new(QdrantApi::new(flotilla_qdrant::Options { body_bytes_max, snapshots }))),
+        cors_origins: config.port_limits().browsers.origins,
+        add_console: Some(crate::console::add_routes),
+        mcp_routes: Some(crate::mcp::routes),
+        ..front::Options::default()
+    }
+}
+
+/// Returns the options of a router that serves clients.
+pub(crate) fn router_options(config: &Config) -> anyhow::Result<flotilla_router::Options> {
+    Ok(flotilla_router::Options {
+        limits: config.limits(),
+        bounds: config.port_limits(),
+        hub: config.hub.settings(),
+        slow_query: Duration::from_millis(config.log.slow_ms),
+        server_files: config.server_files.clone(),
+        models: crate::models::open(&config.models)?,
+        fill_records_per_second: config.models.fill_records_per_second,
+        ..Default::default()
+    })
+}
+
+/// Returns a function that applies the live keys of a configuration to a router, while it exists.
+pub(crate) fn config_updater(router: Weak<Router>) -> impl Fn(&Config) + Send + 'static {
+    move |config| {
+        if let Some(router) = router.upgrade() {
+            router.set_limits(config.limits(), config.port_limits());
+            router.set_slow_query(Duration::from_millis(config.log.slow_ms));
+        }
+    }
+}
+
 fn to_usize(n: u64) -> usize {
     usize::try_from(n).unwrap_or(usize::MAX)
 }
@@ -161,21 +197,11 @@ pub struct Embedded {
 pub async fn listen_for_qdrant(addresses: &[SocketAddr]) -> anyhow::Result<Vec<TcpListener>> {
     let mut listeners = Vec::with_capacity(addresses.len());
     for address in addresses {
-        match TcpListener::bind(address).await {
-            Ok(listener) => listeners.push(listener),
-            Err(error) => {
-                anyhow::bail!(
-                    "cannot listen on {address}: {error}; see qdrant.rest_port and qdrant.grpc_port"
-                )
-            }
-        }
+        listeners.push(TcpListener::bind(address).await.map_err(|error| {
+            anyhow::anyhow!("cannot listen on {address}: {error}; see qdrant.rest_port and qdrant.grpc_port")
+        })?);
     }
     Ok(listeners)
-}
-
-async fn wait_for_stop(mut stopping: watch::Receiver<bool>) {
-    // An error means that the sender was dropped, which also ends the wait.
-    let _ = stopping.wait_for(|stop| *stop).await;
 }
 
 impl Embedded {
@@ -220,11 +246,9 @@ impl Embedded {
             fill_records_per_second: options.router.fill_records_per_second,
             ..Default::default()
         };
-        let backups = options
-            .backup
-            .map(|schedule| backup::schedule::start(schedule, node.clone(), private_router.clone(), &page))
-            .transpose()?;
-        let node_channel = NodeChannel::local(node.guarded_routes(), node.shard(), node.maps());
+        let private_router = PrivateRouter { node: node.clone(), options: private_router };
+        let backups = backup::schedule::start(options.backup, private_router.clone(), &page)?;
+        let node_channel = private_router.node_channel();
         let router_options = flotilla_router::Options { memory_bytes, ..options.router };
         let router = Router::start(router_options, Some(node_channel), page)?;
         let weak_router = Arc::downgrade(&router);
@@ -241,7 +265,7 @@ impl Embedded {
             front::listen_unix(listener, router.clone(), options.server, stop_signal)
         });
         let ports = tokio::spawn(try_join_all(ports.chain(private_port).collect::<Vec<_>>()));
-        let fill = crate::fill::start(node.clone(), private_router);
+        let fill = crate::fill::start(private_router);
         let running = tokio::spawn(async move {
             ports.await?.map_err(|error| anyhow::anyhow!("the server failed: {error}"))?;
             in_process.await?;
@@ -256,13 +280,8 @@ impl Embedded {
             }
             Ok(())
         });
-        Ok(Embedded {
-            client: Client::from_channel(channel),
-            router: weak_router,
-            address,
-            stopping,
-            running,
-        })
+        let client = Client::from_channel(channel);
+        Ok(Embedded { client, router: weak_router, address, stopping, running })
     }
 
     /// Returns a client of this database.
@@ -272,13 +291,7 @@ impl Embedded {
 
     /// Returns a function that applies the live keys of a configuration.
     pub fn config_updater(&self) -> impl Fn(&Config) + Send + 'static {
-        let router = self.router.clone();
-        move |config| {
-            if let Some(router) = router.upgrade() {
-                router.set_limits(config.limits(), config.port_limits());
-                router.set_slow_query(config.log.slow_query());
-            }
-        }
+        config_updater(self.router.clone())
     }
 
     /// The address for other processes, if there is one.
@@ -300,14 +313,7 @@ impl Embedded {
 
 /// A running embedded database that stops when its client is closed.
 #[derive(Debug)]
-pub struct OwnedDatabase(tokio::sync::Mutex<Option<Embedded>>);
-
-impl OwnedDatabase {
-    /// Takes ownership of `running`.
-    pub fn new(running: Embedded) -> OwnedDatabase {
-        OwnedDatabase(tokio::sync::Mutex::new(Some(running)))
-    }
-}
+pub struct OwnedDatabase(pub(crate) tokio::sync::Mutex<Option<Embedded>>);
 
 impl flotilla_client::OwnedServer for OwnedDatabase {
     fn close(&self) -> futures::future::BoxFuture<'_, flotilla_client::Result<()>> {

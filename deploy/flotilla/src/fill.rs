@@ -5,36 +5,28 @@ use std::sync::Arc;
 
 use flotilla_model::ids::{CollectionId, PartitionId};
 use flotilla_node::partition::Replica;
-use flotilla_node::server::Node;
 use flotilla_router::Router;
-use flotilla_router::nodes::node_channel::NodeChannel;
 use flotilla_router::records::fill::{self, FillHost, FillReplica, PendingTexts, RecordVersions};
-use prometheus::Registry;
 use tokio::task::JoinHandle;
 use tonic::Status;
 
-/// Starts the fill. Abort the task before the node stops. `router` contains the models and the credentials
+use crate::private_router::PrivateRouter;
+
+/// Starts the fill. Abort the task before the node stops. `host` contains the models and the credentials
 /// for the nodes.
-pub fn start(node: Arc<Node>, router: flotilla_router::Options) -> JoinHandle<()> {
-    let host = FillNode { node, router };
-    tokio::spawn(async move { fill::run(&host, host.node.maps(), host.router.fill_records_per_second).await })
+pub fn start(host: PrivateRouter) -> JoinHandle<()> {
+    let records_per_second = host.options.fill_records_per_second;
+    tokio::spawn(async move { fill::run(&host, host.node.maps(), records_per_second).await })
 }
 
-struct FillNode {
-    node: Arc<Node>,
-    router: flotilla_router::Options,
-}
-
-impl FillHost for FillNode {
+impl FillHost for PrivateRouter {
     fn led_replicas(&self) -> Vec<Arc<dyn FillReplica>> {
         let replicas = self.node.replicas_to_fill().into_iter();
         replicas.map(|replica| Arc::new(LedReplica(replica)) as Arc<dyn FillReplica>).collect()
     }
 
     fn start_router(&self) -> Result<Arc<Router>, Status> {
-        let local = NodeChannel::local(self.node.guarded_routes(), self.node.shard(), self.node.maps());
-        Router::start(self.router.clone(), Some(local), Registry::new())
-            .map_err(|error| Status::internal(format!("cannot start a router: {error}")))
+        self.start().map_err(|error| Status::internal(format!("cannot start a router: {error}")))
     }
 }
 

@@ -40,6 +40,7 @@
 mod backup;
 pub mod cli;
 pub mod config;
+mod config_command;
 mod console;
 pub mod demo;
 pub mod embedded;
@@ -51,10 +52,12 @@ mod models;
 pub mod node;
 mod open;
 mod operator;
+mod private_router;
 pub mod process;
 mod recover;
 pub mod router;
 pub mod security;
+mod server_args;
 mod snapshots;
 pub mod telemetry;
 pub mod up;
@@ -79,7 +82,7 @@ pub async fn open(folder: impl AsRef<Path>) -> anyhow::Result<Client> {
     let options = embedded::Options::new(folder.as_ref().to_owned());
     let running = embedded::Embedded::start(options).await?;
     let client = running.client();
-    Ok(client.with_owned_server(Arc::new(embedded::OwnedDatabase::new(running))))
+    Ok(client.with_owned_server(Arc::new(embedded::OwnedDatabase(Some(running).into()))))
 }
 
 /// Connects to a server, such as `http://127.0.0.1:15002`. The client reconnects automatically.

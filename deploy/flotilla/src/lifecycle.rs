@@ -9,6 +9,7 @@ use std::path::Path;
 use anyhow::Context as _;
 use flotilla_node::server::is_join_fault;
 use flotilla_node::storage::Fault;
+use tokio::sync::watch;
 
 /// Resolves at the first SIGINT or SIGTERM after this call.
 pub fn stop_signal() -> anyhow::Result<impl Future<Output = ()>> {
@@ -90,6 +91,17 @@ fn explain_open_error(fault: &Fault, folder: &Path) -> Option<String> {
         }
         Fault::Damaged { .. } | Fault::Cancelled => None,
     }
+}
+
+/// Waits until the value is true, or its sender is dropped.
+pub async fn wait_for_stop(mut stopping: watch::Receiver<bool>) {
+    // An error means that the sender was dropped, which also ends the wait.
+    let _ = stopping.wait_for(|stop| *stop).await;
+}
+
+/// Explains why a port cannot be opened.
+pub(crate) fn explain_bind_error(error: std::io::Error, listen: SocketAddr) -> anyhow::Error {
+    explain_listen_error(error.kind(), listen).map_or(error.into(), anyhow::Error::msg)
 }
 
 #[cfg(test)]

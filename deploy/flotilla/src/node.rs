@@ -11,7 +11,7 @@ mod port;
 mod scale_in;
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,11 +29,13 @@ use tokio::sync::watch;
 
 use self::port::Readiness;
 use self::scale_in::ScaleInPolicy;
-use crate::config::member::{self, Member};
+use crate::config::member::{self, Member, MemberRole};
 use crate::config::reload::{WatchedConfig, reload_signal};
-use crate::models::ModelArgs;
+use crate::lifecycle::wait_for_stop;
+use crate::private_router::PrivateRouter;
 use crate::security::{self, MemberIdentity, Security};
-use crate::telemetry::{self, Telemetry};
+use crate::server_args::ServerArgs;
+use crate::telemetry::Telemetry;
 use crate::{backup, embedded, lifecycle};
 
 /// Timeout for joining the cluster and opening the replicas.
@@ -50,7 +52,7 @@ const ROUTER_RETRY_PAUSE: Duration = Duration::from_millis(500);
 const ROUTER_BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Arguments of `flotilla node` and `flotilla replica`.
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 #[command(after_help = "Examples:
   flotilla node --data ./n1                                                  creates a cluster, or restarts its first node
   flotilla node --data ./n2 --port 0 --peer-port 0 --seed 127.0.0.1:15003    joins it
@@ -79,9 +81,6 @@ pub struct NodeArgs {
     /// Create a cluster if all seeds answer that they belong to none. Set it on one node only
     #[arg(long)]
     bootstrap: bool,
-    /// Address to listen on [default: 127.0.0.1]
-    #[arg(long, value_name = "ADDRESS")]
-    bind: Option<String>,
     /// Host name or address under which other members reach this node [default: the address it listens on]
     #[arg(long, value_name = "HOST")]
     advertise: Option<String>,
@@ -100,56 +99,33 @@ pub struct NodeArgs {
     #[arg(long, value_name = "NAME")]
     scale_in_policy: Option<String>,
     #[command(flatten)]
-    models: ModelArgs,
-    /// Allow a non-loopback address without credentials and TLS: everyone on the network has full access
-    #[arg(long)]
-    insecure_bind: bool,
+    server: ServerArgs,
 }
 
 impl NodeArgs {
     /// Returns the arguments for [`NodeArgs::run_with`] if the configuration of `flotilla up` describes a
     /// node.
-    pub fn configured(insecure_bind: bool) -> NodeArgs {
-        NodeArgs {
-            data: None,
-            config: None,
-            port: None,
-            peer_port: None,
-            seed: Vec::new(),
-            bootstrap: false,
-            bind: None,
-            advertise: None,
-            zone: String::new(),
-            weight: None,
-            shard_id: None,
-            scale_in_policy: None,
-            models: ModelArgs::default(),
-            insecure_bind,
-        }
+    pub(crate) fn configured(server: ServerArgs) -> NodeArgs {
+        NodeArgs { server, ..NodeArgs::default() }
     }
 
     /// Serves as a shard node, or as a read replica, until the process receives a signal.
     pub fn run(self, is_replica: bool) -> anyhow::Result<()> {
-        let watched = WatchedConfig::load(self.config.clone(), self.flags())?;
+        let mut flags = self.server.flags(self.data.as_deref(), self.port);
+        flags.extend(self.shard_id.clone().map(|id| ("cluster.shard_id", "--shard-id", id)));
+        let watched = WatchedConfig::load(self.config.clone(), flags)?;
         self.run_with(watched, is_replica)
     }
 
     /// Like [`NodeArgs::run`], with a configuration that is already loaded.
     pub fn run_with(self, watched: WatchedConfig, is_replica: bool) -> anyhow::Result<()> {
         let config = watched.config();
-        telemetry::set_log_format(config.log.format);
-        security::check_bind_address(
-            config.server.bind,
-            config.security.is_peer_port_protected(),
-            self.insecure_bind,
-        )?;
-        let Some(folder) = config.storage.data_dir.clone() else {
-            anyhow::bail!("no data folder: set --data DIR, or storage.data_dir in the --config file");
-        };
+        self.server.prepare(&config, MemberRole::Shard)?;
+        let folder = config.data_dir()?;
         let mut member = self.member(&watched, is_replica)?;
         config.check_keys(member.kind)?;
         let has_cluster = belongs_to_cluster(&folder);
-        if member.kind == member::MemberRole::Replica
+        if member.kind == MemberRole::Replica
             && member.seeds.is_empty()
             && member.router.is_none()
             && !has_cluster
@@ -166,29 +142,14 @@ impl NodeArgs {
         target::run(config.performance.threads, serve(watched, folder, member, self.zone, policy))
     }
 
-    fn flags(&self) -> Vec<(&'static str, &'static str, String)> {
-        let folder = self.data.as_ref().map(|data| data.display().to_string());
-        let flags = [
-            ("storage.data_dir", "--data", folder),
-            ("server.port", "--port", self.port.map(|port| port.to_string())),
-            ("server.bind", "--bind", self.bind.clone()),
-            ("cluster.shard_id", "--shard-id", self.shard_id.clone()),
-        ];
-        flags
-            .into_iter()
-            .filter_map(|(key, flag, value)| Some((key, flag, value?)))
-            .chain(self.models.flag())
-            .collect()
-    }
-
     /// Returns the configured role, with the flags applied.
     fn member(&self, watched: &WatchedConfig, is_replica: bool) -> anyhow::Result<Member> {
         let mut member = watched.member()?;
-        if member.kind == member::MemberRole::Router {
+        if member.kind == MemberRole::Router {
             anyhow::bail!("cluster.mode is router: start it with flotilla router or flotilla up");
         }
         if is_replica {
-            member.kind = member::MemberRole::Replica;
+            member.kind = MemberRole::Replica;
         }
         if let Some(port) = self.peer_port {
             member.peer_address.set_port(port);
@@ -260,13 +221,11 @@ fn bind_port(address: SocketAddr) -> anyhow::Result<TcpSocket> {
         socket.bind(address)?;
         Ok(socket)
     });
-    bound_socket.map_err(|error| lifecycle::explain_start_error(error.into(), address, Path::new("")))
+    bound_socket.map_err(|error| lifecycle::explain_bind_error(error, address))
 }
 
 fn listen(socket: TcpSocket, address: SocketAddr) -> anyhow::Result<TcpListener> {
-    socket
-        .listen(BACKLOG)
-        .map_err(|error| lifecycle::explain_start_error(error.into(), address, Path::new("")))
+    socket.listen(BACKLOG).map_err(|error| lifecycle::explain_bind_error(error, address))
 }
 
 /// Stops a node that cannot serve as a member, and returns the error for the exit.
@@ -291,7 +250,7 @@ async fn serve(
     let stop = lifecycle::stop_signal()?;
     let reloads = reload_signal()?;
     let config = watched.config();
-    let is_replica = member.kind == member::MemberRole::Replica;
+    let is_replica = member.kind == MemberRole::Replica;
     let bind = config.server.bind;
     let host = member.host.clone().unwrap_or_else(|| bind.to_string());
     let identity = MemberIdentity { role: CertificateRole::Node, host: Some(host.clone()) };
@@ -341,10 +300,10 @@ async fn serve(
     let data = listen(data, data_address)?;
     let (closing, closed) = watch::channel(false);
     let routes = node.guarded_peer_routes().into_axum_router();
-    let closed_signal = wait_until_closed(closed.clone());
+    let closed_signal = wait_for_stop(closed.clone());
     let peer_server = tokio::spawn(async move { peer_port.listen(peers, routes, closed_signal).await });
     let port = port::DataPort::new(&node, &ports, &security, &telemetry)?;
-    models.register(port.metrics_page().registry())?;
+    models.register(port.page.registry())?;
     let routers_folder = Some(folder.join(ROUTERS_FOLDER));
     let server_files = ServerFiles { routers_folder, ..config.server_files.clone() };
     let router = flotilla_router::Options {
@@ -354,17 +313,13 @@ async fn serve(
         fill_records_per_second: config.models.fill_records_per_second,
         ..Default::default()
     };
-    let fill = crate::fill::start(node.clone(), router.clone());
-    let backups = config
-        .backup
-        .schedule()
-        .map(|schedule| backup::schedule::start(schedule, node.clone(), router, port.metrics_page()))
-        .transpose()?;
+    let router = PrivateRouter { node: node.clone(), options: router };
+    let fill = crate::fill::start(router.clone());
+    let backups = backup::schedule::start(config.backup.schedule(), router, &port.page)?;
     let config_watcher = tokio::spawn(
         watched.follow(reloads, security.reload_trigger(), move |config| ports.set(config.port_limits())),
     );
-    let data_server =
-        tokio::spawn(port.clone().serve(data_port, data, node.clone(), wait_until_closed(closed)));
+    let data_server = tokio::spawn(port.clone().serve(data_port, data, node.clone(), wait_for_stop(closed)));
     let policy_updater = policy.map(|policy| tokio::spawn(policy.follow(node.clone())));
 
     let is_ready = tokio::select! {
@@ -403,11 +358,6 @@ async fn serve(
     drop(security);
     telemetry.close().await;
     Ok(())
-}
-
-async fn wait_until_closed(mut closed: watch::Receiver<bool>) {
-    // An error means that the sender was dropped, which also ends the wait.
-    let _ = closed.wait_for(|closed| *closed).await;
 }
 
 fn host_and_port(host: &str, port: u16) -> String {

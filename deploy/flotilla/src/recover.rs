@@ -3,17 +3,17 @@
 //!
 //! The command works on the data folder of a stopped node. Without `--yes`, it prints the report and fails.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use flotilla_cli::ctl::RecoverArgs;
 use flotilla_cli::output::{self, OutputFormat};
-use flotilla_cli::table::{Align, Table};
+use flotilla_cli::table::ItemTable;
 use flotilla_cli::target;
 use flotilla_model::ids::NodeId;
 use flotilla_model::placement::Node;
 use flotilla_node::server::recovery::{AffectedGroup, Recovery, RecoveryPlan};
+use itertools::Itertools as _;
 use serde_json::json;
 use tokio::net::TcpStream;
 
@@ -124,11 +124,14 @@ fn report(plan: &RecoveryPlan) -> String {
 }
 
 /// Whether a partition has lost all its records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 enum TotalLoss {
+    #[serde(rename = "no")]
     No,
     /// Only the folder of another node shows it.
+    #[serde(rename = "possibly")]
     Possible,
+    #[serde(rename = "yes")]
     Certain,
 }
 
@@ -153,33 +156,29 @@ fn partition_loss(node: NodeId, group: &AffectedGroup, voters: &[NodeId]) -> Tot
     }
 }
 
-fn table(columns: &[&str]) -> Table {
-    Table::new(&columns.iter().map(|name| (*name, Align::Left, COLUMN_WIDTH_MAX)).collect::<Vec<_>>())
-}
-
 fn nodes_table(plan: &RecoveryPlan) -> String {
-    let mut table = table(&["node", "peer address", "state"]);
-    for node in &plan.map.nodes {
-        let state = if plan.lost.contains(&node.id) { "lost" } else { "survives" };
-        table.row([node.id.to_string(), node.peer_address.clone(), state.to_owned()]);
-    }
-    table.render()
+    ItemTable::new(&plan.map.nodes)
+        .left("node", COLUMN_WIDTH_MAX, |node| node.id)
+        .left("peer address", COLUMN_WIDTH_MAX, |node| &node.peer_address)
+        .left(
+            "state",
+            COLUMN_WIDTH_MAX,
+            |node| if plan.lost.contains(&node.id) { "lost" } else { "survives" },
+        )
+        .render()
 }
 
 fn groups_table(groups: &[AffectedGroup]) -> String {
-    let mut table = table(&["group", "collection", "surviving nodes", "last log index here"]);
-    for group in groups {
-        let name =
-            if group.collection.is_some() { format!("partition {}", group.id) } else { "meta".to_owned() };
-        let survivors: Vec<String> = group.survivors.iter().map(NodeId::to_string).collect();
-        table.row([
-            name,
-            group.collection.clone().unwrap_or_else(|| "-".to_owned()),
-            if survivors.is_empty() { "none".to_owned() } else { survivors.join(", ") },
-            group.last_index.map_or_else(|| "-".to_owned(), |index| index.to_string()),
-        ]);
-    }
-    table.render()
+    ItemTable::new(groups)
+        .left("group", COLUMN_WIDTH_MAX, |group| {
+            if group.collection.is_some() { format!("partition {}", group.id) } else { "meta".to_owned() }
+        })
+        .left("collection", COLUMN_WIDTH_MAX, |group| output::or_dash(group.collection.as_ref()))
+        .left("surviving nodes", COLUMN_WIDTH_MAX, |group| {
+            if group.survivors.is_empty() { "none".to_owned() } else { group.survivors.iter().join(", ") }
+        })
+        .left("last log index here", COLUMN_WIDTH_MAX, |group| output::or_dash(group.last_index))
+        .render()
 }
 
 fn report_json(plan: &RecoveryPlan) -> serde_json::Value {
@@ -190,14 +189,10 @@ fn report_json(plan: &RecoveryPlan) -> serde_json::Value {
         json!({
             "group": group.id.0,
             "collection": group.collection,
-            "survivors": node_ids(&group.survivors),
+            "survivors": group.survivors,
             "last_log_index": group.last_index,
             "damage": group.damage,
-            "loses_all_records": match total_loss(plan, group) {
-                TotalLoss::No => "no",
-                TotalLoss::Possible => "possibly",
-                TotalLoss::Certain => "yes",
-            },
+            "loses_all_records": total_loss(plan, group),
         })
     });
     json!({
@@ -206,10 +201,6 @@ fn report_json(plan: &RecoveryPlan) -> serde_json::Value {
         "nodes": nodes.collect::<Vec<_>>(),
         "groups": groups.collect::<Vec<_>>(),
     })
-}
-
-fn node_ids(nodes: &BTreeSet<NodeId>) -> Vec<u64> {
-    nodes.iter().map(|node| node.0).collect()
 }
 
 #[cfg(test)]

@@ -4,7 +4,8 @@
 //! `flotilla router ready on http://127.0.0.1:15010`.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -12,18 +13,17 @@ use clap::Args;
 use flotilla_cli::target;
 use flotilla_router::{Router, server};
 use flotilla_security::tls::CertificateRole;
-use futures::FutureExt as _;
 use futures::future::try_join_all;
 use prometheus::Registry;
 use tokio::net::TcpListener;
 
 use crate::config::member::{self, MemberRole};
 use crate::config::reload::{WatchedConfig, reload_signal};
-use crate::embedded::listen_for_qdrant;
-use crate::lifecycle;
-use crate::models::ModelArgs;
+use crate::embedded::{config_updater, listen_for_qdrant, router_options, server_options};
+use crate::lifecycle::{self, wait_for_stop};
 use crate::security::{self, MemberIdentity, Security};
-use crate::telemetry::{self, Telemetry};
+use crate::server_args::ServerArgs;
+use crate::telemetry::Telemetry;
 
 /// Default port. Differs from that of a node, so that both can run on one machine.
 const PORT: u16 = 15_010;
@@ -31,7 +31,7 @@ const PORT: u16 = 15_010;
 const READY_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Arguments of `flotilla router`.
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 #[command(after_help = "Examples:
   flotilla router --node 127.0.0.1:15002                        on 127.0.0.1:15010
   flotilla router --node db-0.db:15002 --node db-1.db:15002     each of them returns the addresses of all nodes
@@ -50,9 +50,6 @@ pub struct RouterArgs {
     /// Port of gRPC and HTTP [default: 15010]; 0 selects a free port
     #[arg(long)]
     port: Option<u16>,
-    /// Address to listen on [default: 127.0.0.1]
-    #[arg(long, value_name = "ADDRESS")]
-    bind: Option<String>,
     /// Zone of this router; reads that several replicas may answer prefer those in this zone
     #[arg(long, default_value = "", hide_default_value = true)]
     zone: String,
@@ -60,40 +57,26 @@ pub struct RouterArgs {
     #[arg(long, value_name = "SECONDS", default_value_t = 0)]
     lame_duck: u64,
     #[command(flatten)]
-    models: ModelArgs,
-    /// Allow a non-loopback address without credentials and TLS: everyone on the network has full access
-    #[arg(long)]
-    insecure_bind: bool,
+    server: ServerArgs,
 }
 
 impl RouterArgs {
     /// Returns the arguments for [`RouterArgs::run_with`] if the configuration of `flotilla up` describes a
     /// router.
-    pub fn configured(insecure_bind: bool) -> RouterArgs {
-        RouterArgs {
-            node: Vec::new(),
-            config: None,
-            port: None,
-            bind: None,
-            zone: String::new(),
-            lame_duck: 0,
-            models: ModelArgs::default(),
-            insecure_bind,
-        }
+    pub(crate) fn configured(server: ServerArgs) -> RouterArgs {
+        RouterArgs { server, ..RouterArgs::default() }
     }
 
     /// Serves until the process receives a signal.
     pub fn run(self) -> anyhow::Result<()> {
-        let watched = WatchedConfig::load(self.config.clone(), self.flags())?;
+        let watched = WatchedConfig::load(self.config.clone(), self.server.flags(None, self.port))?;
         self.run_with(watched)
     }
 
     /// Like [`RouterArgs::run`], with a configuration that is already loaded.
     pub fn run_with(self, watched: WatchedConfig) -> anyhow::Result<()> {
         let config = watched.config();
-        telemetry::set_log_format(config.log.format);
-        let is_protected = config.security.is_public_api_protected();
-        security::check_bind_address(config.server.bind, is_protected, self.insecure_bind)?;
+        self.server.prepare(&config, MemberRole::Router)?;
         config.check_keys(MemberRole::Router)?;
         member::check_addresses("--node", &self.node)?;
         let mut nodes = self.node.clone();
@@ -102,18 +85,6 @@ impl RouterArgs {
             anyhow::bail!("no shard node: set --node HOST:PORT, or cluster.shards in the --config file");
         }
         target::run(config.performance.threads, self.serve(watched, nodes))
-    }
-
-    fn flags(&self) -> Vec<(&'static str, &'static str, String)> {
-        let flags = [
-            ("server.port", "--port", self.port.map(|port| port.to_string())),
-            ("server.bind", "--bind", self.bind.clone()),
-        ];
-        flags
-            .into_iter()
-            .filter_map(|(key, flag, value)| Some((key, flag, value?)))
-            .chain(self.models.flag())
-            .collect()
     }
 
     async fn serve(self, watched: WatchedConfig, nodes: Vec<String>) -> anyhow::Result<()> {
@@ -127,21 +98,15 @@ impl RouterArgs {
         let address = SocketAddr::new(config.server.bind, port);
         let listener = TcpListener::bind(address)
             .await
-            .map_err(|error| lifecycle::explain_start_error(error.into(), address, Path::new("")))?;
+            .map_err(|error| lifecycle::explain_bind_error(error, address))?;
         let address = listener.local_addr()?;
         let qdrant_listeners = listen_for_qdrant(&config.qdrant_addresses()).await?;
         let options = flotilla_router::Options {
             nodes,
-            limits: config.limits(),
-            bounds: config.port_limits(),
             memory_bytes: config.memory_limit(),
             trust: security.trust.clone(),
-            hub: config.hub.settings(),
-            slow_query: config.log.slow_query(),
-            server_files: config.server_files.clone(),
-            models: crate::models::open(&config.models)?,
             zone: self.zone,
-            ..Default::default()
+            ..router_options(&config)?
         };
         let registry = Registry::new();
         options.models.register(&registry)?;
@@ -149,25 +114,19 @@ impl RouterArgs {
         security.register(&registry)?;
         telemetry.register(&registry)?;
         let router = Router::start(options, None, registry)?;
-        let mut server_options =
-            server::Options { lame_duck: Duration::from_secs(self.lame_duck), ..config.server_options(None) };
+        let mut server_options = server::Options {
+            lame_duck: Duration::from_secs(self.lame_duck),
+            ..server_options(&config, None)
+        };
         security.guard(&mut server_options);
         let scheme = security::scheme(security.public_tls.as_ref());
         tokio::pin!(stop);
-        let (shutdown, shutdown_requested) = tokio::sync::oneshot::channel::<()>();
-        let shutdown_signal = async move {
-            let _ = shutdown_requested.await;
-        };
-        let shutdown_signal = shutdown_signal.shared();
-        let configured_router = router.clone();
-        let config_watcher =
-            tokio::spawn(watched.follow(reloads, security.reload_trigger(), move |config| {
-                configured_router.set_limits(config.limits(), config.port_limits());
-                configured_router.set_slow_query(config.log.slow_query());
-            }));
+        let (shutdown, stopping) = tokio::sync::watch::channel(false);
+        let updater = config_updater(Arc::downgrade(&router));
+        let config_watcher = tokio::spawn(watched.follow(reloads, security.reload_trigger(), updater));
         let file_sender = tokio::spawn(router.clone().share_server_files());
         let ports = std::iter::once(listener).chain(qdrant_listeners).map(|listener| {
-            server::listen(listener, router.clone(), server_options.clone(), shutdown_signal.clone())
+            server::listen(listener, router.clone(), server_options.clone(), wait_for_stop(stopping.clone()))
         });
         let server_task = tokio::spawn(try_join_all(ports.collect::<Vec<_>>()));
         tokio::select! {

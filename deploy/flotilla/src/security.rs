@@ -23,8 +23,9 @@ use flotilla_security::tls::{
 use flotilla_security::{ClientAuthenticator, ClusterTrust, Reloaded, SecurityMetrics};
 use prometheus::Registry;
 
-pub use crate::config::security::{Jwt, MemberIdentity, Options, TlsFiles};
-use crate::config::{Config, ProblemList};
+use crate::config::ProblemList;
+pub use crate::config::security::MemberIdentity;
+use crate::config::security::{Jwt, Options, TlsFiles};
 
 /// Returns an error for a non-loopback address without credentials and TLS, unless `is_allowed`.
 pub fn check_bind_address(bind: IpAddr, is_protected: bool, is_allowed: bool) -> anyhow::Result<()> {
@@ -33,16 +34,6 @@ pub fn check_bind_address(bind: IpAddr, is_protected: bool, is_allowed: bool) ->
             "refusing to listen on {bind} without credentials and TLS: anyone on the network would have full access, and \
              the traffic would not be encrypted; set security.api_keys_file and security.tls (for a node: \
              security.peer_tls), bind to 127.0.0.1, or use --insecure-bind"
-        );
-    }
-    Ok(())
-}
-
-/// Returns an error if tenants are enabled but callers are not identified.
-pub fn check_tenant_authentication(config: &Config) -> anyhow::Result<()> {
-    if config.hub.enabled && !config.security.identifies_callers() {
-        anyhow::bail!(
-            "hub.enabled requires authentication: set security.api_keys_file, or a key of security.jwt"
         );
     }
     Ok(())
@@ -75,29 +66,25 @@ impl Security {
     /// Contains all problems.
     pub fn open(options: &Options, member: Option<&MemberIdentity>) -> anyhow::Result<Security> {
         let metrics = SecurityMetrics::new()?;
-        let mut watched = Vec::new();
         let mut problems = ProblemList::default();
         let audit = options.audit_file.as_deref();
         let audit = audit.map(|path| AuditLog::open(path, options.audit_bytes_max, &metrics)).transpose();
         let audit = problems.record(audit.context("security.audit_file")).flatten().map(Arc::new);
-        watched.extend(audit.clone().map(|audit| audit as Arc<dyn Reload>));
+        let watched = Vec::from_iter(audit.clone().map(|audit| audit as Arc<dyn Reload>));
         let recorder = AuditRecorder::new(audit, metrics.clone());
+        let mut loader = CredentialLoader { recorder, metrics: metrics.clone(), watched };
         let is_public = member.is_none_or(|member| member.role != CertificateRole::Node);
-        let callers = if is_public {
-            callers(options, &recorder, &mut watched)
-        } else {
-            metrics_readers(options, &recorder, &mut watched)
-        };
+        let callers = if is_public { loader.callers(options) } else { loader.metrics_readers(options) };
         let callers = problems.record(callers).flatten();
-        let public_tls = if is_public { public_tls(options, &metrics, &mut watched) } else { Ok(None) };
+        let public_tls = if is_public { loader.public_tls(options) } else { Ok(None) };
         let public_tls = problems.record(public_tls).flatten();
         let (trust, member_tls) = match member {
-            Some(member) => members(options, member, recorder, &metrics, &mut watched, &mut problems),
+            Some(member) => loader.members(options, member, &mut problems),
             None => (ClusterTrust::default(), None),
         };
         problems.into_result()?;
         let metrics_open = options.metrics_open;
-        let reload_task = start_reloading(watched, metrics.clone());
+        let reload_task = start_reloading(loader.watched, metrics.clone());
         Ok(Security { callers, public_tls, trust, member_tls, metrics_open, metrics, reload_task })
     }
 
@@ -122,69 +109,6 @@ impl Security {
     }
 }
 
-/// Returns the authenticator of the public API, or `None` if neither credentials nor an audit log are
-/// configured.
-fn callers(
-    options: &Options,
-    recorder: &AuditRecorder,
-    watched: &mut Vec<Arc<dyn Reload>>,
-) -> anyhow::Result<Option<Arc<dyn Authenticator>>> {
-    let keys = options.api_keys_file.clone().map(|file| {
-        Reloaded::open("keys", vec![file], |bytes| {
-            Keys::parse(bytes.first().map_or(&[], |bytes| bytes.as_slice()))
-        })
-    });
-    let mut problems = ProblemList::default();
-    let keys = problems.record(keys.transpose().context("security.api_keys_file")).flatten();
-    watched.extend(keys.clone().map(|keys| keys as Arc<dyn Reload>));
-    let jwt = options.jwt();
-    let tokens = jwt.is_configured().then(|| TokenValidator::open(&jwt)).transpose();
-    let tokens = problems.record(tokens.context("security.jwt")).flatten();
-    problems.into_result()?;
-    watched.extend(tokens.as_ref().map(TokenValidator::watched));
-    let needs_certificate = options.tls.client_ca_file.is_some();
-    if keys.is_none() && tokens.is_none() && !needs_certificate && options.audit_file.is_none() {
-        return Ok(None);
-    }
-    Ok(Some(Arc::new(ClientAuthenticator { keys, tokens, needs_certificate, recorder: recorder.clone() })))
-}
-
-/// Returns the authenticator for the metrics page of a node: the API keys and tokens of the public API.
-/// `None` if none are configured, if none of their files exists on this node, or if `/metrics` is open.
-fn metrics_readers(
-    options: &Options,
-    recorder: &AuditRecorder,
-    watched: &mut Vec<Arc<dyn Reload>>,
-) -> anyhow::Result<Option<Arc<dyn Authenticator>>> {
-    if options.metrics_open || !options.identifies_callers() {
-        return Ok(None);
-    }
-    let mut missing = Vec::new();
-    let readers = Options {
-        api_keys_file: existing_file(&options.api_keys_file, &mut missing),
-        jwt: Jwt {
-            hs_secret_file: existing_file(&options.jwt.hs_secret_file, &mut missing),
-            rs_public_key_file: existing_file(&options.jwt.rs_public_key_file, &mut missing),
-            es_public_key_file: existing_file(&options.jwt.es_public_key_file, &mut missing),
-            ..options.jwt.clone()
-        },
-        // The node checks client certificates with another authority than the public API.
-        tls: TlsFiles::default(),
-        ..options.clone()
-    };
-    if !missing.is_empty() {
-        let files = missing.join(", ");
-        tracing::warn!(
-            files,
-            "/metrics does not accept the credentials in files that do not exist on this node"
-        );
-    }
-    if !readers.identifies_callers() {
-        return Ok(None);
-    }
-    callers(&readers, recorder, watched)
-}
-
 /// Returns the file if it exists. Otherwise adds its path to `missing`.
 fn existing_file(file: &Option<PathBuf>, missing: &mut Vec<String>) -> Option<PathBuf> {
     let file = file.clone()?;
@@ -195,86 +119,146 @@ fn existing_file(file: &Option<PathBuf>, missing: &mut Vec<String>) -> Option<Pa
     None
 }
 
-/// Returns the TLS configuration of the public API, if there is one.
-fn public_tls(
-    options: &Options,
-    metrics: &SecurityMetrics,
-    watched: &mut Vec<Arc<dyn Reload>>,
-) -> anyhow::Result<Option<TlsServer>> {
-    let Some(certificate) = options.tls.certificate()? else { return Ok(None) };
-    let clients = options
-        .tls
-        .client_ca_file
-        .clone()
-        .map_or(ClientCertificates::NotRequested, ClientCertificates::Optional);
-    let server = TlsServer::new(&certificate, &clients, metrics.clone()).context("security.tls")?;
-    watched.push(server.watched());
-    Ok(Some(server))
-}
-
 /// TLS of a node's data port and of its peer port. `None` for a router, and without certificates.
 pub type MemberTls = Option<(TlsServer, TlsServer)>;
-
-/// Returns the credentials of a cluster member and, for a node, the TLS configuration of its ports.
-fn members(
-    options: &Options,
-    member: &MemberIdentity,
-    recorder: AuditRecorder,
-    metrics: &SecurityMetrics,
-    watched: &mut Vec<Arc<dyn Reload>>,
-    problems: &mut ProblemList,
-) -> (ClusterTrust, MemberTls) {
-    let key = options.cluster_key_file.clone().map(ClusterTrust::load_key).transpose();
-    let key = problems.record(key.context("security.cluster_key_file")).flatten();
-    watched.extend(key.clone().map(|key| key as Arc<dyn Reload>));
-    let tls = problems.record(member_tls(options, member, metrics, watched)).flatten();
-    let (client, servers) = tls.unzip();
-    (ClusterTrust::new(key, client, recorder), servers.flatten())
-}
-
-/// Returns the TLS configuration of a cluster member for its calls and, for a node, for its ports. `None`
-/// without certificates.
-fn member_tls(
-    options: &Options,
-    member: &MemberIdentity,
-    metrics: &SecurityMetrics,
-    watched: &mut Vec<Arc<dyn Reload>>,
-) -> anyhow::Result<Option<(TlsClient, MemberTls)>> {
-    let Some((certificate, ca_file)) = options.peer_certificate()? else { return Ok(None) };
-    let client_options = TlsClientOptions {
-        ca_file: ca_file.clone(),
-        own: Some(certificate.clone()),
-        expected_role: Some(CertificateRole::Node),
-    };
-    let mut problems = ProblemList::default();
-    let client = problems.record(TlsClient::new(&client_options).context("security.peer_tls"));
-    let role = member.role;
-    let host = member.host.as_deref();
-    let requirements = MemberCertificate { own: &certificate, ca_file: &ca_file, role, host };
-    // If a file is missing or damaged, the client has returned the same error.
-    for problem in requirements.check().unwrap_or_default().problems {
-        problems.add(format!("security.peer_tls.cert_file: {}: {problem}", certificate.cert_file.display()));
-    }
-    problems.into_result()?;
-    let Some(client) = client else { return Ok(None) };
-    if let Some(warning) = options.certificate_warning() {
-        tracing::warn!("{warning}");
-    }
-    watched.push(client.watched());
-    if role == CertificateRole::Router {
-        return Ok(Some((client, None)));
-    }
-    let server =
-        |clients| TlsServer::new(&certificate, &clients, metrics.clone()).context("security.peer_tls");
-    let data = server(ClientCertificates::Optional(ca_file.clone()))?;
-    let peers = server(ClientCertificates::Required(ca_file))?;
-    watched.extend([data.watched(), peers.watched()]);
-    Ok(Some((client, Some((data, peers)))))
-}
 
 /// Returns the URL scheme: `https` with TLS, else `http`.
 pub fn scheme(tls: Option<&TlsServer>) -> &'static str {
     if tls.is_some() { "https" } else { "http" }
+}
+
+/// Opens the files with keys and certificates, and collects them for later reloads.
+struct CredentialLoader {
+    recorder: AuditRecorder,
+    metrics: SecurityMetrics,
+    watched: Vec<Arc<dyn Reload>>,
+}
+
+impl CredentialLoader {
+    /// Returns the authenticator of the public API, or `None` if neither credentials nor an audit log are
+    /// configured.
+    fn callers(&mut self, options: &Options) -> anyhow::Result<Option<Arc<dyn Authenticator>>> {
+        let keys = options.api_keys_file.clone().map(|file| {
+            Reloaded::open("keys", vec![file], |bytes| {
+                Keys::parse(bytes.first().map_or(&[], |bytes| bytes.as_slice()))
+            })
+        });
+        let mut problems = ProblemList::default();
+        let keys = problems.record(keys.transpose().context("security.api_keys_file")).flatten();
+        self.watched.extend(keys.clone().map(|keys| keys as Arc<dyn Reload>));
+        let jwt = options.jwt();
+        let tokens = jwt.is_configured().then(|| TokenValidator::open(&jwt)).transpose();
+        let tokens = problems.record(tokens.context("security.jwt")).flatten();
+        problems.into_result()?;
+        self.watched.extend(tokens.as_ref().map(TokenValidator::watched));
+        let needs_certificate = options.tls.client_ca_file.is_some();
+        if keys.is_none() && tokens.is_none() && !needs_certificate && options.audit_file.is_none() {
+            return Ok(None);
+        }
+        let recorder = self.recorder.clone();
+        Ok(Some(Arc::new(ClientAuthenticator { keys, tokens, needs_certificate, recorder })))
+    }
+
+    /// Returns the authenticator for the metrics page of a node: the API keys and tokens of the public API.
+    /// `None` if none are configured, if none of their files exists on this node, or if `/metrics` is open.
+    fn metrics_readers(&mut self, options: &Options) -> anyhow::Result<Option<Arc<dyn Authenticator>>> {
+        if options.metrics_open || !options.identifies_callers() {
+            return Ok(None);
+        }
+        let mut missing = Vec::new();
+        let readers = Options {
+            api_keys_file: existing_file(&options.api_keys_file, &mut missing),
+            jwt: Jwt {
+                hs_secret_file: existing_file(&options.jwt.hs_secret_file, &mut missing),
+                rs_public_key_file: existing_file(&options.jwt.rs_public_key_file, &mut missing),
+                es_public_key_file: existing_file(&options.jwt.es_public_key_file, &mut missing),
+                ..options.jwt.clone()
+            },
+            // The node checks client certificates with another authority than the public API.
+            tls: TlsFiles::default(),
+            ..options.clone()
+        };
+        if !missing.is_empty() {
+            let files = missing.join(", ");
+            tracing::warn!(
+                files,
+                "/metrics does not accept the credentials in files that do not exist on this node"
+            );
+        }
+        if !readers.identifies_callers() {
+            return Ok(None);
+        }
+        self.callers(&readers)
+    }
+
+    /// Returns the TLS configuration of the public API, if there is one.
+    fn public_tls(&mut self, options: &Options) -> anyhow::Result<Option<TlsServer>> {
+        let Some(certificate) = options.tls.certificate()? else { return Ok(None) };
+        let clients = options
+            .tls
+            .client_ca_file
+            .clone()
+            .map_or(ClientCertificates::NotRequested, ClientCertificates::Optional);
+        let server = TlsServer::new(&certificate, &clients, self.metrics.clone()).context("security.tls")?;
+        self.watched.push(server.watched());
+        Ok(Some(server))
+    }
+
+    /// Returns the credentials of a cluster member and, for a node, the TLS configuration of its ports.
+    fn members(
+        &mut self,
+        options: &Options,
+        member: &MemberIdentity,
+        problems: &mut ProblemList,
+    ) -> (ClusterTrust, MemberTls) {
+        let key = options.cluster_key_file.clone().map(ClusterTrust::load_key).transpose();
+        let key = problems.record(key.context("security.cluster_key_file")).flatten();
+        self.watched.extend(key.clone().map(|key| key as Arc<dyn Reload>));
+        let tls = problems.record(self.member_tls(options, member)).flatten();
+        let (client, servers) = tls.unzip();
+        (ClusterTrust::new(key, client, self.recorder.clone()), servers.flatten())
+    }
+
+    /// Returns the TLS configuration of a cluster member for its calls and, for a node, for its ports. `None`
+    /// without certificates.
+    fn member_tls(
+        &mut self,
+        options: &Options,
+        member: &MemberIdentity,
+    ) -> anyhow::Result<Option<(TlsClient, MemberTls)>> {
+        let Some((certificate, ca_file)) = options.peer_certificate()? else { return Ok(None) };
+        let client_options = TlsClientOptions {
+            ca_file: ca_file.clone(),
+            own: Some(certificate.clone()),
+            expected_role: Some(CertificateRole::Node),
+        };
+        let mut problems = ProblemList::default();
+        let client = problems.record(TlsClient::new(&client_options).context("security.peer_tls"));
+        let role = member.role;
+        let host = member.host.as_deref();
+        let requirements = MemberCertificate { own: &certificate, ca_file: &ca_file, role, host };
+        // If a file is missing or damaged, the client has returned the same error.
+        for problem in requirements.check().unwrap_or_default().problems {
+            problems
+                .add(format!("security.peer_tls.cert_file: {}: {problem}", certificate.cert_file.display()));
+        }
+        problems.into_result()?;
+        let Some(client) = client else { return Ok(None) };
+        if let Some(warning) = options.certificate_warning() {
+            tracing::warn!("{warning}");
+        }
+        self.watched.push(client.watched());
+        if role == CertificateRole::Router {
+            return Ok(Some((client, None)));
+        }
+        let server = |clients| {
+            TlsServer::new(&certificate, &clients, self.metrics.clone()).context("security.peer_tls")
+        };
+        let data = server(ClientCertificates::Optional(ca_file.clone()))?;
+        let peers = server(ClientCertificates::Required(ca_file))?;
+        self.watched.extend([data.watched(), peers.watched()]);
+        Ok(Some((client, Some((data, peers)))))
+    }
 }
 
 #[cfg(test)]

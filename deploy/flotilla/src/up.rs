@@ -14,15 +14,14 @@ use anyhow::Context as _;
 use clap::Args;
 use flotilla_cli::target;
 
-use crate::config::member;
+use crate::config::member::MemberRole;
 use crate::config::reload::{WatchedConfig, reload_signal};
 use crate::embedded::{Embedded, Options};
 use crate::lifecycle::{announce_ready, explain_start_error, stop_signal};
-use crate::models::ModelArgs;
 use crate::node::NodeArgs;
 use crate::router::RouterArgs;
 use crate::security::{self, Security};
-use crate::telemetry;
+use crate::server_args::ServerArgs;
 
 /// Arguments of `flotilla up`.
 #[derive(Args, Debug)]
@@ -45,56 +44,26 @@ pub struct UpArgs {
     /// Port of gRPC and HTTP [default: 15002]; 0 selects a free port
     #[arg(long)]
     port: Option<u16>,
-    /// Address to listen on [default: 127.0.0.1]
-    #[arg(long, value_name = "ADDRESS")]
-    bind: Option<String>,
     #[command(flatten)]
-    models: ModelArgs,
-    /// Allow a non-loopback address without credentials and TLS: everyone on the network has full access
-    #[arg(long)]
-    insecure_bind: bool,
+    server: ServerArgs,
 }
 
 impl UpArgs {
     /// Serves until the process receives a signal.
     pub fn run(self) -> anyhow::Result<()> {
-        let watched = WatchedConfig::load(self.config.clone(), self.flags())?;
+        let flags = self.server.flags(self.data.as_deref(), self.port);
+        let watched = WatchedConfig::load(self.config, flags)?;
         match watched.member()?.kind {
-            member::MemberRole::Standalone => {}
-            kind @ (member::MemberRole::Shard | member::MemberRole::Replica) => {
-                let args = NodeArgs::configured(self.insecure_bind);
-                return args.run_with(watched, kind == member::MemberRole::Replica);
-            }
-            member::MemberRole::Router => {
-                return RouterArgs::configured(self.insecure_bind).run_with(watched);
-            }
+            MemberRole::Standalone => {}
+            MemberRole::Shard => return NodeArgs::configured(self.server).run_with(watched, false),
+            MemberRole::Replica => return NodeArgs::configured(self.server).run_with(watched, true),
+            MemberRole::Router => return RouterArgs::configured(self.server).run_with(watched),
         }
         let config = watched.config();
-        telemetry::set_log_format(config.log.format);
-        security::check_bind_address(
-            config.server.bind,
-            config.security.is_public_api_protected(),
-            self.insecure_bind,
-        )?;
-        config.check_keys(member::MemberRole::Standalone)?;
-        let Some(folder) = config.storage.data_dir.clone() else {
-            anyhow::bail!("no data folder: set --data DIR, or storage.data_dir in the --config file");
-        };
+        self.server.prepare(&config, MemberRole::Standalone)?;
+        config.check_keys(MemberRole::Standalone)?;
+        let folder = config.data_dir()?;
         target::run(config.performance.threads, serve(watched, folder))
-    }
-
-    fn flags(&self) -> Vec<(&'static str, &'static str, String)> {
-        let folder = self.data.as_ref().map(|data| data.display().to_string());
-        let flags = [
-            ("storage.data_dir", "--data", folder),
-            ("server.port", "--port", self.port.map(|port| port.to_string())),
-            ("server.bind", "--bind", self.bind.clone()),
-        ];
-        flags
-            .into_iter()
-            .filter_map(|(key, flag, value)| Some((key, flag, value?)))
-            .chain(self.models.flag())
-            .collect()
     }
 }
 
@@ -137,9 +106,7 @@ mod tests {
             data: Some("/nowhere".into()),
             config: None,
             port: None,
-            bind: Some("0.0.0.0".into()),
-            models: ModelArgs::default(),
-            insecure_bind: false,
+            server: ServerArgs { bind: Some("0.0.0.0".into()), ..ServerArgs::default() },
         };
         let error = args.run().unwrap_err().to_string();
         assert!(error.contains("--insecure-bind"), "{error}");

@@ -42,15 +42,11 @@ impl RepositoryArgs {
     /// Opens the repository at `url`, the value of the option `flag`.
     pub async fn open(&self, flag: &'static str, url: &str, may_create: bool) -> anyhow::Result<Repository> {
         check_location(url).context(flag)?;
+        let key = self.key_file.as_deref().map(EncryptionKey::read).transpose().context("--key-file")?;
+        let ca = self.ca_file.as_deref().map(StoreCa::read).transpose().context("--ca-file")?;
         let options = RepositoryOptions {
-            key: self.key_file.as_deref().map(EncryptionKey::read).transpose().context("--key-file")?,
-            ca: self
-                .ca_file
-                .as_deref()
-                .map(StoreCa::read)
-                .transpose()
-                .context("--ca-file")?
-                .unwrap_or_default(),
+            key,
+            ca: ca.unwrap_or_default(),
             bytes_per_second: self.bytes_per_second,
             parallelism: self.parallel.into(),
             retry_time: self.timeout,

@@ -7,16 +7,15 @@ use std::time::Duration;
 use flotilla_backup::{BackupJobs, Connection, RouterKeys, Schedule, ScheduleHost, ScheduleMetrics};
 use flotilla_client::Client;
 use flotilla_node::partition::backup_runner::BackupRunner;
-use flotilla_node::server::Node;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::server_files::{API_KEYS_FILE, ROUTER_SETTINGS_FILE};
 use flotilla_proto::{shard, v1};
-use flotilla_router::nodes::node_channel::NodeChannel;
-use flotilla_router::{Router, server};
+use flotilla_router::server;
 use flotilla_trace::MetricsPage;
-use prometheus::Registry;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+
+use crate::private_router::PrivateRouter;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -26,25 +25,24 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// # Errors
 /// If `page` already has the metrics.
 pub fn start(
-    schedule: Schedule,
-    node: Arc<Node>,
-    router: flotilla_router::Options,
+    schedule: Option<Schedule>,
+    router: PrivateRouter,
     page: &MetricsPage,
-) -> anyhow::Result<JoinHandle<()>> {
+) -> anyhow::Result<Option<JoinHandle<()>>> {
+    let Some(schedule) = schedule else { return Ok(None) };
     let metrics = ScheduleMetrics::new(&schedule)?;
     page.register(Box::new(metrics.clone()))?;
-    let jobs = BackupJobs::open(schedule.clone(), node.data_dir());
-    let host = Arc::new(HostNode { node, router, metrics, jobs });
-    host.node.set_backup_runner(&host);
-    Ok(tokio::spawn(async move {
+    let jobs = BackupJobs::open(schedule.clone(), router.node.data_dir());
+    let host = Arc::new(HostNode { router, metrics, jobs });
+    host.router.node.set_backup_runner(&host);
+    Ok(Some(tokio::spawn(async move {
         tokio::join!(Box::pin(schedule.run(&*host, &host.metrics)), Box::pin(host.jobs.run(&*host)));
-    }))
+    })))
 }
 
 /// The node that runs the schedule and the jobs.
 struct HostNode {
-    node: Arc<Node>,
-    router: flotilla_router::Options,
+    router: PrivateRouter,
     metrics: ScheduleMetrics,
     jobs: BackupJobs,
 }
@@ -73,21 +71,20 @@ impl BackupRunner for HostNode {
 
 impl ScheduleHost for HostNode {
     fn is_leader(&self) -> bool {
-        self.node.leads_cluster()
+        self.router.node.leads_cluster()
     }
 
     fn connect(&self) -> anyhow::Result<Connection> {
-        let local = NodeChannel::local(self.node.guarded_routes(), self.node.shard(), self.node.maps());
-        let router = Router::start(self.router.clone(), Some(local), Registry::new())?;
+        let router = self.router.start()?;
         let (stop, stopped) = oneshot::channel();
         let (channel, _) =
             server::in_process_until(router, server::Options::default(), async { drop(stopped.await) });
-        let client = Client::from_channel(channel).with_owned_server(Arc::new(PrivateRouter { _stop: stop }));
+        let client = Client::from_channel(channel).with_owned_server(Arc::new(RouterGuard { _stop: stop }));
         Ok(Connection::new(client, TIMEOUT))
     }
 
     fn router_keys(&self) -> RouterKeys {
-        match &self.router.server_files.routers_folder {
+        match &self.router.options.server_files.routers_folder {
             Some(folder) if folder.join(API_KEYS_FILE).exists() => RouterKeys::Received,
             Some(folder) if !folder.join(ROUTER_SETTINGS_FILE).exists() => RouterKeys::Unknown,
             _ => RouterKeys::NotUsed,
@@ -97,11 +94,11 @@ impl ScheduleHost for HostNode {
 
 /// Stops the router when its last client is dropped.
 #[derive(Debug)]
-struct PrivateRouter {
+struct RouterGuard {
     _stop: oneshot::Sender<()>,
 }
 
-impl flotilla_client::OwnedServer for PrivateRouter {
+impl flotilla_client::OwnedServer for RouterGuard {
     fn close(&self) -> futures::future::BoxFuture<'_, flotilla_client::Result<()>> {
         Box::pin(std::future::ready(Ok(())))
     }

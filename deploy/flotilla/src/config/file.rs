@@ -3,9 +3,10 @@
 use serde_json::Value as Json;
 
 use super::keys::{self, Key, ValueKind};
-use super::member::{Shard, check_unique};
+use super::problem_list::ConfigProblem;
+use super::shards::{Shard, check_unique};
+use super::value::{Setting, setting_from_text};
 use super::yaml::{self, Yaml};
-use super::{ConfigProblem, Setting, setting_from_text};
 
 /// The values in a file, in its order, and its problems.
 #[derive(Debug, Default)]

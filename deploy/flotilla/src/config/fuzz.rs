@@ -1,7 +1,11 @@
 //! Fuzz target for configuration files.
 
-use super::command::show;
-use super::{Config, Setting, Settings, ValueKind, keys, member};
+use super::keys::{self, ValueKind};
+use super::sections::Config;
+use super::settings::Settings;
+use super::shards::check_unique;
+use super::show::show;
+use super::value::Setting;
 
 /// Input: the text of a configuration file.
 ///
@@ -33,7 +37,7 @@ pub fn config(bytes: &[u8]) {
                 ),
                 Setting::Text(text),
             ) => !text.is_empty(),
-            (Some(ValueKind::Shards), Setting::Shards(shards)) => member::check_unique(shards).is_ok(),
+            (Some(ValueKind::Shards), Setting::Shards(shards)) => check_unique(shards).is_ok(),
             _ => false,
         };
         assert!(is_valid, "{name}: {setting:?}");

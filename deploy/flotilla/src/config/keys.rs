@@ -7,7 +7,7 @@ use flotilla_model::similar_names::most_similar;
 use schemars::generate::SchemaSettings;
 use serde_json::Value as Json;
 
-use super::Config;
+use super::sections::Config;
 
 /// All keys, in the order of the fields.
 pub static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
@@ -16,12 +16,8 @@ pub static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
         SchemaSettings::default().for_serialize().with(|settings| settings.inline_subschemas = true);
     let schema = settings.into_generator().into_root_schema_for::<Config>();
     let mut keys = Vec::new();
-    add_section(
-        "",
-        schema.as_value(),
-        &serde_json::to_value(Config::default()).unwrap_or_default(),
-        &mut keys,
-    );
+    let defaults = serde_json::to_value(Config::default()).unwrap_or_default();
+    add_section("", schema.as_value(), &defaults, &mut keys);
     keys
 });
 
@@ -68,6 +64,13 @@ pub struct Key {
     pub doc: String,
     /// Whether changes in the file take effect without a restart.
     pub is_live: bool,
+}
+
+impl Key {
+    /// Describes the allowed values, with their unit.
+    pub fn allowed_values(&self) -> String {
+        format!("{} {}", self.kind.allowed_values(), self.unit).trim_end().to_owned()
+    }
 }
 
 /// The type of a key's value.
@@ -136,28 +139,26 @@ impl ValueKind {
 
     /// Describes the allowed values.
     pub fn allowed_values(&self) -> String {
-        match self {
-            ValueKind::Number { min, max } => format!("{min} to {max}"),
-            ValueKind::Flag => "true | false".to_owned(),
-            ValueKind::Word(words) => words.join(" | "),
-            ValueKind::Address => "an IP address".to_owned(),
-            ValueKind::Ratio => "0 to 1".to_owned(),
-            ValueKind::Path => "a path".to_owned(),
-            ValueKind::Text => "a text".to_owned(),
-            ValueKind::Origins => {
-                "a list of origins such as http://localhost:5173, without a path, or *".to_owned()
-            }
+        let text: &str = match self {
+            ValueKind::Number { min, max } => &format!("{min} to {max}"),
+            ValueKind::Flag => "true | false",
+            ValueKind::Word(words) => &words.join(" | "),
+            ValueKind::Address => "an IP address",
+            ValueKind::Ratio => "0 to 1",
+            ValueKind::Path => "a path",
+            ValueKind::Text => "a text",
+            ValueKind::Origins => "a list of origins such as http://localhost:5173, without a path, or *",
             ValueKind::Hosts => {
                 "a list of host names such as db.example.com or *.example.com, without a port, or *"
-                    .to_owned()
             }
-            ValueKind::HubModels => "a list of ORG/NAME or ORG/NAME@REVISION".to_owned(),
-            ValueKind::LocalModels => "a map of names to {hub or folder, ...}".to_owned(),
-            ValueKind::Endpoints => "a map of names to {url, model, api_key_file, ...}".to_owned(),
+            ValueKind::HubModels => "a list of ORG/NAME or ORG/NAME@REVISION",
+            ValueKind::LocalModels => "a map of names to {hub or folder, ...}",
+            ValueKind::Endpoints => "a map of names to {url, model, api_key_file, ...}",
             ValueKind::Shards => {
-                "a list of {id, address, weight}, or ID=HOST:PORT*WEIGHT with commas between".to_owned()
+                "a list of {id, address, weight}, or ID=HOST:PORT*WEIGHT with commas between"
             }
-        }
+        };
+        text.to_owned()
     }
 }
 
@@ -168,11 +169,7 @@ pub fn find(name: &str) -> Option<&'static Key> {
 
 /// Whether the name is a section that contains keys.
 pub fn is_section(name: &str) -> bool {
-    KEYS.iter().any(|key| nested_in(key.name, name))
-}
-
-fn nested_in(name: &str, section: &str) -> bool {
-    name.strip_prefix(section).is_some_and(|rest| rest.starts_with('.'))
+    KEYS.iter().any(|key| key.name.strip_prefix(name).is_some_and(|rest| rest.starts_with('.')))
 }
 
 /// Returns the most similar known key, if one is similar enough.

@@ -11,97 +11,15 @@ use std::net::{IpAddr, SocketAddr};
 use anyhow::{Context as _, anyhow};
 use flotilla_node::server::Bootstrap;
 
-use super::{ClusterMode, Config, ProblemList, ReplicationRole, Settings};
+use super::problem_list::ProblemList;
+use super::sections::{ClusterMode, Config, ReplicationRole};
+use super::settings::Settings;
+use super::shards::host_and_port;
 
 /// Default port for other nodes.
 pub const PEER_PORT: u16 = 15_003;
-/// Maximum number of shards in one file.
-pub const SHARDS_MAX: usize = 1_024;
 
-/// One entry of `cluster.shards`.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Shard {
-    /// The shard's id.
-    pub id: u32,
-    /// Address of the shard's data API, as `host:port`.
-    pub address: String,
-    /// Relative share of the replicas, above 0.
-    pub weight: f64,
-}
-
-impl Shard {
-    /// Checks and creates an entry.
-    ///
-    /// # Errors
-    /// Describes the problem, with the limit and the value.
-    pub fn new(id: u32, address: &str, weight: f64) -> Result<Shard, String> {
-        if !(weight.is_finite() && weight > 0.0) {
-            return Err(format!("weight must be above 0, got {weight}"));
-        }
-        host_and_port(address).map_err(|error| format!("address {error}"))?;
-        Ok(Shard { id, address: address.to_owned(), weight })
-    }
-
-    fn host(&self) -> &str {
-        self.address.rsplit_once(':').map_or(self.address.as_str(), |(host, _)| host)
-    }
-}
-
-/// The one-line form: `0=db-0:15002`, or `0=db-0:15002*2` with a weight.
-impl std::fmt::Display for Shard {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Shard { id, address, weight } = self;
-        if *weight == 1.0 { write!(f, "{id}={address}") } else { write!(f, "{id}={address}*{weight}") }
-    }
-}
-
-/// Parses a comma-separated list of shards.
-///
-/// # Errors
-/// Describes the problem, with the limit and the value.
-pub fn shards(text: &str) -> Result<Vec<Shard>, String> {
-    let shards = text.split(',').map(|text| parse_shard(text.trim())).collect::<Result<Vec<_>, _>>()?;
-    check_unique(&shards)?;
-    Ok(shards)
-}
-
-fn parse_shard(text: &str) -> Result<Shard, String> {
-    let (id, rest) = text.split_once('=').ok_or_else(|| format!("expected ID=HOST:PORT, got {text}"))?;
-    let id = id.trim().parse().map_err(|_| format!("id must be a whole number, got {id}"))?;
-    let (address, weight) = match rest.rsplit_once('*') {
-        Some((address, weight)) => {
-            (address, weight.trim().parse().map_err(|_| format!("weight must be a number, got {weight}"))?)
-        }
-        None => (rest, 1.0),
-    };
-    Shard::new(id, address.trim(), weight)
-}
-
-/// Checks the length of the list, and that all ids and addresses are unique.
-///
-/// # Errors
-/// Names the two conflicting shards.
-pub fn check_unique(shards: &[Shard]) -> Result<(), String> {
-    if shards.is_empty() || shards.len() > SHARDS_MAX {
-        return Err(format!("must be 1 to {SHARDS_MAX} shards, got {}", shards.len()));
-    }
-    for (index, shard) in shards.iter().enumerate() {
-        if let Some(other) =
-            shards[..index].iter().find(|other| other.id == shard.id || other.address == shard.address)
-        {
-            return Err(format!("{shard} and {other} have the same id or the same address"));
-        }
-    }
-    Ok(())
-}
-
-fn host_and_port(text: &str) -> Result<(&str, u16), String> {
-    let parts = text.rsplit_once(':').filter(|(host, _)| !host.is_empty() && !host.contains('/'));
-    let parts = parts.and_then(|(host, port)| Some((host, port.parse().ok()?)));
-    parts.ok_or_else(|| format!("must be host:port, got {text}"))
-}
-
-/// Checks the addresses of a flag such as `--seed`.
+/// Checks the addresses of a key, or of a flag such as `--seed`.
 ///
 /// # Errors
 /// If one of them is not `host:port`, for example because it contains a scheme.
@@ -147,14 +65,6 @@ impl MemberRole {
             (ClusterMode::Shard, ReplicationRole::Master) => MemberRole::Shard,
         }
     }
-}
-
-/// Returns the value of a key that contains `host:port`, if it is set. With `allows_scheme`, it can be a URL.
-fn optional_address(name: &str, text: Option<String>, allows_scheme: bool) -> anyhow::Result<Option<String>> {
-    let Some(text) = text else { return Ok(None) };
-    let address = text.split_once("://").filter(|_| allows_scheme).map_or(text.as_str(), |(_, rest)| rest);
-    host_and_port(address).map_err(|error| anyhow!("{name}: {error}"))?;
-    Ok(Some(text))
 }
 
 /// The configured role of this process in the cluster.
@@ -217,12 +127,13 @@ impl Member {
         // All shards use the same peer port.
         let others = shards.iter().filter(|shard| Some(shard.id) != ordinal);
         let others = others.map(|shard| format!("{}:{}", shard.host(), peer_address.port()));
-        let master = problems
-            .record(optional_address("replication.master_address", replication.master_address, false))
-            .flatten();
-        let router = problems
-            .record(optional_address("cluster.router_address", cluster.router_address, true))
-            .flatten();
+        let master = replication.master_address;
+        problems.record(check_addresses("replication.master_address", master.as_slice()));
+        let router = cluster.router_address;
+        if let Some(url) = &router {
+            let address = url.split_once("://").map_or(url.as_str(), |(_, rest)| rest);
+            problems.record(check_addresses("cluster.router_address", &[address.to_owned()]));
+        }
         // Without the list, the first shard cannot ask the others. A router without a map also occurs in an
         // outage.
         let first_shard = shards.iter().map(|shard| shard.id).min();

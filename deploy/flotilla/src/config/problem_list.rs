@@ -1,5 +1,7 @@
 //! Collects the problems of a configuration, so that one run reports all of them.
 
+use itertools::Itertools as _;
+
 /// Problems of a configuration, each in one line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProblemList(Vec<String>);
@@ -32,3 +34,31 @@ impl ProblemList {
         if self.0.is_empty() { Ok(()) } else { Err(anyhow::Error::msg(self.0.join("\n"))) }
     }
 }
+
+/// A problem in the configuration, with its location.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{location}: {message}")]
+pub struct ConfigProblem {
+    /// `file:line`, the environment variable or the flag.
+    pub location: String,
+    /// The key or section with the problem, which therefore counts as not set. For an unknown key, the most
+    /// similar known one. Empty: the whole file.
+    pub key: String,
+    /// Description with the key, the limit and the value.
+    pub message: String,
+}
+
+impl ConfigProblem {
+    pub(super) fn new(
+        location: impl Into<String>,
+        key: impl Into<String>,
+        message: impl Into<String>,
+    ) -> ConfigProblem {
+        ConfigProblem { location: location.into(), key: key.into(), message: message.into() }
+    }
+}
+
+/// All problems of a configuration.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", .0.iter().join("\n"))]
+pub struct InvalidConfig(pub Vec<ConfigProblem>);

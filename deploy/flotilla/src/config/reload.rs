@@ -16,7 +16,9 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::keys::KEYS;
 use super::member::Member;
-use super::{Config, ConfigProblem, ConfigText, Settings};
+use super::problem_list::{ConfigProblem, InvalidConfig};
+use super::sections::Config;
+use super::settings::{ConfigText, Settings};
 
 /// Interval between two checks of the file.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,7 +46,7 @@ impl WatchedConfig {
     pub fn load(
         file: Option<PathBuf>,
         flags: Vec<(&'static str, &'static str, String)>,
-    ) -> Result<WatchedConfig, super::InvalidConfig> {
+    ) -> Result<WatchedConfig, InvalidConfig> {
         let last_text = file.as_deref().map(ConfigText::read);
         let settings = Settings::parse(last_text.as_ref(), std::env::vars(), &flags)?;
         let file = file.filter(|path| path.is_file());
@@ -143,10 +145,7 @@ impl WatchedConfig {
 }
 
 fn value_text(settings: &Settings, name: &str) -> String {
-    match settings.get(name) {
-        Some((value, _)) => value.to_string(),
-        None => "the default".to_owned(),
-    }
+    settings.get(name).map_or_else(|| "the default".to_owned(), |(value, _)| value.to_string())
 }
 
 #[cfg(test)]

@@ -3,7 +3,9 @@
 use std::path::Path;
 
 use super::keys::{self, KEYS};
-use super::{Setting, Settings, command};
+use super::settings::Settings;
+use super::show::show_keys;
+use super::value::{Setting, setting_from_text};
 
 /// The keys that describe the place and the role of one process. A new installation has its own values.
 pub(super) const PROCESS_KEYS: [&str; 12] = [
@@ -55,7 +57,7 @@ impl RestoredSettings {
                 self.skipped.push(format!("{variable}={text}: this version has no such key"));
                 continue;
             };
-            match super::setting_from_text(key, text) {
+            match setting_from_text(key, text) {
                 Ok(_) if PROCESS_KEYS.contains(&key.name) => {
                     self.skipped.push(format!("{}: {text} describes the former process", key.name));
                 }
@@ -81,6 +83,6 @@ impl RestoredSettings {
     /// Returns the file, with a comment for each key that is set. It omits the defaults, because routers and
     /// nodes have different ones.
     pub fn to_yaml(&self) -> String {
-        command::show_keys(KEYS.iter().filter(|key| self.settings.get(key.name).is_some()), &self.settings)
+        show_keys(KEYS.iter().filter(|key| self.settings.get(key.name).is_some()), &self.settings)
     }
 }

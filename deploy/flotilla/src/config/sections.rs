@@ -6,20 +6,18 @@
 //! `live` marks a key that needs no restart.
 
 use std::net::SocketAddr;
-use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_model::schema::{Hnsw, IndexKind, Lsh, Quantization};
 use flotilla_port::{BrowserPolicy, PortLimits};
-use flotilla_qdrant::QdrantApi;
+use flotilla_router::ServerFiles;
 use flotilla_router::request::admission::Limits;
-use flotilla_router::{ServerFiles, server};
+use itertools::Itertools as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::snapshots::SnapshotFolder;
-use crate::{security, telemetry};
+use super::security;
+use crate::telemetry;
 
 mod cluster;
 mod data;
@@ -30,13 +28,6 @@ pub use cluster::*;
 pub use data::*;
 pub use models::*;
 pub use serving::*;
-
-pub(super) const KIB: u64 = 1 << 10;
-pub(super) const MIB: u64 = 1 << 20;
-const GIB: u64 = 1 << 30;
-pub(super) const TIB: u64 = 1 << 40;
-/// Upper bound of keys without a natural one.
-const UNLIMITED: u64 = 1 << 60;
 
 /// The whole configuration, with all defaults filled in.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -126,32 +117,11 @@ impl Config {
         flotilla_node::resources::Options { memory_bytes, ..Default::default() }.memory_limit()
     }
 
-    /// Returns the settings for the ports of a router, without their security. Only a single server has a
-    /// `data_dir`.
-    pub fn server_options(&self, data_dir: Option<&Path>) -> server::Options {
-        let folder = self.qdrant.snapshots_dir.clone().or(data_dir.map(|dir| dir.join("snapshots")));
-        let snapshots =
-            folder.map(|path| Arc::new(SnapshotFolder::new(path, self.storage.reserve_bytes)) as _);
-        let body_bytes_max = usize::try_from(self.qdrant.body_bytes_max).unwrap_or(usize::MAX);
-        server::Options {
-            http_api: Some(Arc::new(QdrantApi::new(flotilla_qdrant::Options { body_bytes_max, snapshots }))),
-            cors_origins: list_entries(self.server.cors_origins.as_deref()),
-            add_console: Some(crate::console::add_routes),
-            mcp_routes: Some(crate::mcp::routes),
-            ..server::Options::default()
-        }
-    }
-
     /// Returns the addresses of the further ports that are enabled.
     pub fn qdrant_addresses(&self) -> Vec<SocketAddr> {
-        let mut ports = vec![self.qdrant.rest_port, self.qdrant.grpc_port];
         // A single port can serve both APIs.
-        ports.dedup();
-        ports
-            .into_iter()
-            .filter(|port| *port != 0)
-            .map(|port| SocketAddr::new(self.server.bind, port))
-            .collect()
+        let ports = [self.qdrant.rest_port, self.qdrant.grpc_port].into_iter().dedup();
+        ports.filter(|port| *port != 0).map(|port| SocketAddr::new(self.server.bind, port)).collect()
     }
 
     /// Returns the quantization for vectors with a given index type but without a quantization setting.

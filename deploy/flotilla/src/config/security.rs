@@ -9,8 +9,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use smart_default::SmartDefault;
 
-use super::ProblemList;
-use super::sections::{KIB, MIB, TIB};
+use super::problem_list::ProblemList;
+use super::units::{KIB, MIB, TIB};
 
 /// `security.*`
 #[derive(Clone, Debug, SmartDefault, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -91,11 +91,7 @@ pub struct PeerTlsFiles {
 impl Options {
     /// Whether the public API requires credentials and is encrypted.
     pub fn is_public_api_protected(&self) -> bool {
-        let jwt = &[&self.jwt.hs_secret_file, &self.jwt.rs_public_key_file, &self.jwt.es_public_key_file];
-        let has_credentials = self.api_keys_file.is_some()
-            || self.tls.client_ca_file.is_some()
-            || jwt.iter().any(|file| file.is_some());
-        has_credentials && self.tls.cert_file.is_some()
+        (self.identifies_callers() || self.tls.client_ca_file.is_some()) && self.tls.cert_file.is_some()
     }
 
     /// Whether the public API identifies its callers by keys or tokens.

@@ -1,16 +1,29 @@
-//! Checks that concern several keys or the files that they name. The commands that start a server and
+//! Checks that concern several keys. The commands that start a server and
 //! `flotilla config check` share them.
 
-use anyhow::Context as _;
-use flotilla_cli::target;
-use flotilla_security::tls::CertificateRole;
+use std::path::PathBuf;
 
-use super::member::{Member, MemberRole};
-use super::{Config, ProblemList};
-use crate::security::{self, MemberIdentity, Security};
-use crate::telemetry::Telemetry;
+use anyhow::Context as _;
+
+use super::member::MemberRole;
+use super::problem_list::ProblemList;
+use super::sections::Config;
 
 impl Config {
+    /// Whether the ports of a process with this role require credentials and are encrypted.
+    pub fn is_protected(&self, role: MemberRole) -> bool {
+        match role {
+            MemberRole::Standalone | MemberRole::Router => self.security.is_public_api_protected(),
+            MemberRole::Shard | MemberRole::Replica => self.security.is_peer_port_protected(),
+        }
+    }
+
+    /// Returns the data folder, or an error that explains how to set it.
+    pub fn data_dir(&self) -> anyhow::Result<PathBuf> {
+        let folder = self.storage.data_dir.clone();
+        folder.context("no data folder: set --data DIR, or storage.data_dir in the --config file")
+    }
+
     /// Checks combinations of keys for a process with this role.
     ///
     /// # Errors
@@ -37,89 +50,12 @@ impl Config {
         }
         problems.record(self.models.check_names());
         let serves_api = matches!(role, MemberRole::Standalone | MemberRole::Router);
-        if serves_api {
-            problems.record(security::check_tenant_authentication(self));
+        if serves_api && self.hub.enabled && !self.security.identifies_callers() {
+            problems.add(
+                "hub.enabled requires authentication: set security.api_keys_file, or a key of security.jwt",
+            );
         }
         problems.record(self.security.check_keys(serves_api));
         problems.into_result()
     }
-
-    /// Checks the address of the trace collector.
-    ///
-    /// # Errors
-    /// If the address is invalid.
-    pub(super) fn check_telemetry(&self) -> anyhow::Result<()> {
-        target::run(1, async { Telemetry::open(&self.telemetry, "flotilla").map(drop) })
-    }
-
-    /// Loads the files with keys and certificates like a server with this role. `host` is the address of a
-    /// node for other members, if it is known. Does not create the audit log.
-    ///
-    /// # Errors
-    /// If a file is missing or damaged, or the other members would reject the certificate. Contains all
-    /// problems.
-    pub(super) fn check_files(&self, role: MemberRole, host: Option<&str>) -> anyhow::Result<()> {
-        let mut problems = ProblemList::default();
-        problems.record(self.models.check_files());
-        let audit_folder = self.security.audit_file.as_deref().and_then(|file| file.parent());
-        let audit_folder = audit_folder.filter(|folder| !folder.as_os_str().is_empty());
-        if let Some(folder) = audit_folder.filter(|folder| !folder.is_dir()) {
-            problems.add(format!("security.audit_file: the folder {} does not exist", folder.display()));
-        }
-        let options = security::Options { audit_file: None, ..self.security.clone() };
-        let identities: Vec<Option<MemberIdentity>> = match role {
-            // `flotilla node` and `flotilla router` also accept a file without a role.
-            MemberRole::Standalone => {
-                let configured =
-                    options.configured_member().and_then(|identity| member_identity(identity.role, host));
-                [None].into_iter().chain(configured.map(Some)).collect()
-            }
-            MemberRole::Router => vec![member_identity(CertificateRole::Router, host)],
-            MemberRole::Shard | MemberRole::Replica => vec![member_identity(CertificateRole::Node, host)],
-        };
-        target::run(1, async {
-            for identity in identities {
-                problems.record(Security::open(&options, identity.as_ref()));
-            }
-            Ok(())
-        })?;
-        problems.into_result()
-    }
-
-    /// Returns why other members would reject the certificate of a node that does not set its address with a
-    /// flag, if this is the only problem.
-    pub(super) fn certificate_note(&self, role: MemberRole) -> Option<String> {
-        let address = self.server.bind.to_string();
-        Some(format!(
-            "`flotilla node` also needs --advertise: {:#}",
-            self.check_files(role, Some(&address)).err()?
-        ))
-    }
-
-    /// Returns the settings that a valid configuration lacks, and that flags can provide.
-    pub(super) fn missing_settings(&self, member: &Member) -> Vec<String> {
-        let bind = self.server.bind;
-        let security = &self.security;
-        let (is_protected, missing) = match member.kind {
-            MemberRole::Standalone => (security.is_public_api_protected(), None),
-            MemberRole::Router => (
-                security.is_public_api_protected(),
-                member.nodes.is_empty().then_some("the router also needs cluster.shards or --node"),
-            ),
-            MemberRole::Shard => (security.is_peer_port_protected(), None),
-            MemberRole::Replica => (
-                security.is_peer_port_protected(),
-                (member.seeds.is_empty() && member.router.is_none())
-                    .then_some("the replica also needs replication.master_address or --seed"),
-            ),
-        };
-        let is_refused = security::check_bind_address(bind, is_protected, false).is_err();
-        let unprotected = is_refused
-            .then(|| format!("the address {bind} also needs credentials and TLS, or --insecure-bind"));
-        missing.map(str::to_owned).into_iter().chain(unprotected).collect()
-    }
-}
-
-fn member_identity(role: CertificateRole, host: Option<&str>) -> Option<MemberIdentity> {
-    Some(MemberIdentity { role, host: host.map(str::to_owned) })
 }

@@ -7,7 +7,9 @@ use std::time::Duration;
 use flotilla_model::schema::IndexKind;
 use flotilla_node::meta::autoscale;
 
+use super::keys::{KEYS, ValueKind};
 use super::*;
+use crate::config_command;
 
 fn load(text: &str) -> Result<Settings, String> {
     let dir = tempfile::tempdir().unwrap();
@@ -38,7 +40,7 @@ fn check_uses_the_shard_id_of_the_environment() {
     let check = |text: &str, variables: &[(&str, &str)]| {
         std::fs::write(&path, text).unwrap();
         let variables = || variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        command::check(&path, false, variables).map_err(|error| format!("{error:#}"))
+        config_command::check(&path, false, variables).map_err(|error| format!("{error:#}"))
     };
     assert!(check(shards, &[("SHARD_ID", "db-5")]).unwrap().ends_with("valid, 3 keys set"));
     let error = check(shards, &[("SHARD_ID", "6")]).unwrap_err();
@@ -55,7 +57,7 @@ fn check_rejects_configurations_that_cannot_start() {
     let path = dir.path().join("f.yaml");
     let check = |text: &str| {
         std::fs::write(&path, text).unwrap();
-        command::check(&path, false, std::iter::empty).map_err(|error| format!("{error:#}"))
+        config_command::check(&path, false, std::iter::empty).map_err(|error| format!("{error:#}"))
     };
     for (text, expected) in [
         ("hub: {enabled: true}", "hub.enabled requires authentication"),
@@ -89,7 +91,7 @@ fn check_reports_all_problems_at_once() {
     let path = dir.path().join("f.yaml");
     let problems = |text: &str, skip_files| {
         std::fs::write(&path, text).unwrap();
-        let result = command::check(&path, skip_files, std::iter::empty);
+        let result = config_command::check(&path, skip_files, std::iter::empty);
         result.map_or_else(|error| format!("{error:#}"), |_| String::new())
     };
     let text = "server:\n  port: 70000\nautoscale: {nodes_min: 5, nodes_max: 2}\nhub: {enabled: true}\n\
@@ -246,10 +248,10 @@ fn default_index_is_the_balanced_preset() {
 #[test]
 fn config_show_round_trips() {
     let settings = load("server:\n  port: 16000\nstorage:\n  data_dir: /tmp/x\n  sync: false\n").unwrap();
-    let reloaded = load(&command::show(&settings)).unwrap();
+    let reloaded = load(&show::show(&settings)).unwrap();
     assert_eq!(Config::from(&reloaded), Config::from(&settings));
     for key in KEYS.iter() {
-        assert!(command::show(&settings).contains(&key.doc));
+        assert!(show::show(&settings).contains(&key.doc));
     }
 }
 
@@ -286,12 +288,12 @@ fn config_show_quotes_any_path() {
     {
         let settings =
             load(&format!("storage:\n  data_dir: {}\n", serde_json::to_string(name).unwrap())).unwrap();
-        let yaml = command::show(&settings);
+        let yaml = show::show(&settings);
         let reloaded = load(&yaml).unwrap_or_else(|error| panic!("{name:?}: {error}"));
         assert_eq!(Config::from(&reloaded).storage.data_dir, Some(name.into()), "{yaml}");
     }
     let settings = load("server:\n  bind: \"::\"\n").unwrap();
-    assert_eq!(Config::from(&load(&command::show(&settings)).unwrap()), Config::from(&settings));
+    assert_eq!(Config::from(&load(&show::show(&settings)).unwrap()), Config::from(&settings));
 }
 
 #[test]

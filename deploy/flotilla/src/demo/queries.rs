@@ -6,8 +6,9 @@
 
 use anyhow::{Context as _, ensure};
 use flotilla_cli::output;
+use flotilla_client::filter::{Combine as _, eq, gte};
 use flotilla_client::{Client, CountResult, RecordParts, Scan, ScanPage, Search, SearchResult};
-use flotilla_model::filter::{Bounds, Filter};
+use flotilla_model::filter::Filter;
 use flotilla_model::record::{Key, Record};
 use flotilla_node::env::clock;
 use flotilla_proto::v1::Coverage;
@@ -45,33 +46,26 @@ pub struct QueryResults {
 impl QueryResults {
     pub async fn run(client: &Client) -> anyhow::Result<QueryResults> {
         let scan = Scan::new().filter(owned_and_huge()).limit(LIMIT).with(RecordParts::PAYLOAD);
+        let near = Search::new(text_vector(TEXT)).limit(LIMIT);
+        let large = near.clone().filter(on_and_large());
         Ok(QueryResults {
-            near: timed(client.search(COLLECTION, vector_search(None, false))).await?,
-            near_and_large: timed(client.search(COLLECTION, vector_search(Some(on_and_large()), false)))
-                .await?,
+            near: timed(client.search(COLLECTION, near.clone().with_payload())).await?,
+            near_and_large: timed(client.search(COLLECTION, large.clone().with_payload())).await?,
             page: timed(client.scan(COLLECTION, scan)).await?,
             count: timed(client.count(COLLECTION, Some(&on_and_large()))).await?,
             exact: [
-                client.search(COLLECTION, vector_search(None, true)).await?,
-                client.search(COLLECTION, vector_search(Some(on_and_large()), true)).await?,
+                client.search(COLLECTION, near.exact()).await?,
+                client.search(COLLECTION, large.exact()).await?,
             ],
         })
     }
 
     /// Formats queries and results as tables.
     pub fn tables(&self) -> String {
-        let near = &self.near;
-        let large = &self.near_and_large;
         let page = self.page.result.records.iter().take(ROWS_SHOWN).map(|record| (record, None));
         [
-            title(&format!("nearest to \"{TEXT}\""), near.millis, Some(&near.result.coverage)),
-            hits_table(&near.result),
-            title(
-                "the same, where power_state is on and cpu >= 8",
-                large.millis,
-                Some(&large.result.coverage),
-            ),
-            hits_table(&large.result),
+            hits_table(&format!("nearest to \"{TEXT}\""), &self.near),
+            hits_table("the same, where power_state is on and cpu >= 8", &self.near_and_large),
             title("a page: owner is platform and memory_mb >= 262144", self.page.millis, None),
             output::records_table(page, &FIELDS),
             title("count: power_state is on and cpu >= 8", self.count.millis, None),
@@ -109,9 +103,9 @@ impl QueryResults {
     }
 }
 
-fn hits_table(hits: &SearchResult) -> String {
-    let rows = hits.hits.iter().take(ROWS_SHOWN).map(|hit| (&hit.record, Some(hit.score)));
-    output::records_table(rows, &FIELDS)
+fn hits_table(description: &str, search: &Timed<SearchResult>) -> String {
+    let rows = search.result.hits.iter().take(ROWS_SHOWN).map(|hit| (&hit.record, Some(hit.score)));
+    title(description, search.millis, Some(&search.result.coverage)) + &output::records_table(rows, &FIELDS)
 }
 
 fn unversioned(items: &[Record]) -> Vec<(&Key, &flotilla_model::record::Payload)> {
@@ -143,27 +137,12 @@ fn title(description: &str, millis: f64, coverage: Option<&Coverage>) -> String 
     format!("\n{description} ({millis:.1} ms{coverage})\n")
 }
 
-fn vector_search(filter: Option<Filter>, exact: bool) -> Search {
-    let search = Search::new(text_vector(TEXT)).limit(LIMIT);
-    let search = match filter {
-        Some(filter) => search.filter(filter),
-        None => search,
-    };
-    if exact { search.exact() } else { search.with_payload() }
-}
-
 fn on_and_large() -> Filter {
-    let on = Filter::Equal("power_state".to_owned(), "on".into());
-    Filter::All(vec![on, at_least("cpu", 8)])
+    eq("power_state", "on").and(gte("cpu", 8))
 }
 
 fn owned_and_huge() -> Filter {
-    let owned = Filter::Equal("owner".to_owned(), "platform".into());
-    Filter::All(vec![owned, at_least("memory_mb", 262_144)])
-}
-
-fn at_least(field: &str, bound: i64) -> Filter {
-    Filter::Range(field.to_owned(), Bounds { gte: Some(bound.into()), ..Bounds::default() })
+    eq("owner", "platform").and(gte("memory_mb", 262_144))
 }
 
 #[cfg(test)]

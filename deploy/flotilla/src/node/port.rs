@@ -22,10 +22,12 @@ use flotilla_port::{PortServer, Ports};
 use flotilla_proto::access::{Authenticator, Rights};
 use flotilla_router::server::check_metrics_access;
 use flotilla_trace::MetricsPage;
+use futures::FutureExt as _;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tonic_health::ServingStatus;
-use tonic_health::server::HealthReporter;
+use tonic_health::pb::health_server::HealthServer;
+use tonic_health::server::{HealthReporter, HealthService};
 use tower::util::MapRequestLayer;
 
 use crate::security::Security;
@@ -59,7 +61,8 @@ pub enum Readiness {
 /// The data port of one node.
 #[derive(Clone)]
 pub struct DataPort {
-    page: MetricsPage,
+    /// The page `/metrics`.
+    pub page: MetricsPage,
     health: HealthReporter,
     readiness: Arc<watch::Sender<Readiness>>,
     members: Option<Arc<dyn Authenticator>>,
@@ -94,11 +97,6 @@ impl DataPort {
         Ok(DataPort { page, health, readiness, members, readers, operators })
     }
 
-    /// Returns the page `/metrics`.
-    pub fn metrics_page(&self) -> &MetricsPage {
-        &self.page
-    }
-
     /// Sets the readiness for gRPC health and `/readyz`.
     pub async fn set_readiness(&self, readiness: Readiness) {
         self.readiness.send_replace(readiness);
@@ -115,22 +113,16 @@ impl DataPort {
         node: Arc<Node>,
         shutdown: impl Future<Output = ()> + Send + 'static,
     ) {
-        let health = tonic_health::pb::health_server::HealthServer::new(
-            tonic_health::server::HealthService::from_health_reporter(self.health.clone()),
-        );
+        let health = HealthServer::new(HealthService::from_health_reporter(self.health.clone()));
         let calls =
             node.routes().add_service(health).into_axum_router().layer(MapRequestLayer::new(check_call));
         let calls = guarded(calls.into(), Rights::DATA, self.members.clone());
         let downscale = downscale::route(node.clone(), self.operators.clone());
         let routes = calls.into_axum_router().merge(self.pages(node)).merge(downscale);
-        let (closing, closed) = watch::channel(false);
-        let shutdown_signal = async move {
-            shutdown.await;
-            closing.send_replace(true);
-        };
+        let shutdown = shutdown.shared();
         tokio::select! {
-            () = port.listen(listener, routes, shutdown_signal) => {}
-            () = drain_timeout(closed) => {}
+            () = port.listen(listener, routes, shutdown.clone()) => {}
+            () = shutdown.then(|()| tokio::time::sleep(DRAIN_TIMEOUT)) => {}
         }
     }
 
@@ -172,15 +164,5 @@ fn metrics(
     match page.render(request.headers()) {
         Ok((kind, text)) => (StatusCode::OK, [(CONTENT_TYPE, kind)], text),
         Err(e) => (StatusCode::INTERNAL_SERVER_ERROR, [(CONTENT_TYPE, "text/plain")], format!("{e}\n")),
-    }
-}
-
-/// Completes [`DRAIN_TIMEOUT`] after the drain started, because a router's watch of the map never ends by
-/// itself.
-async fn drain_timeout(mut closed: watch::Receiver<bool>) {
-    if closed.wait_for(|is_closing| *is_closing).await.is_ok() {
-        tokio::time::sleep(DRAIN_TIMEOUT).await;
-    } else {
-        std::future::pending().await
     }
 }

@@ -1,7 +1,6 @@
 //! Sections for the data of one process: files, memory and indexes.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use flotilla_node::storage::Compression;
 use flotilla_node::storage::vector_cache::Eviction;
@@ -9,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use smart_default::SmartDefault;
 
-use super::{GIB, KIB, MIB, UNLIMITED};
+use crate::config::units::{GIB, KIB, MIB, UNLIMITED};
 use crate::telemetry::LogFormat;
 
 /// `storage.*`
@@ -93,13 +92,6 @@ pub struct Log {
     #[default(1_000)]
     #[schemars(range(max = 3_600_000), extend("unit" = "ms", "live" = true))]
     pub slow_ms: u64,
-}
-
-impl Log {
-    /// Returns the time above which the router logs a query; zero disables this.
-    pub fn slow_query(&self) -> Duration {
-        Duration::from_millis(self.slow_ms)
-    }
 }
 
 /// `memory.*`

@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use smart_default::SmartDefault;
 
-use super::{GIB, MIB, TIB, UNLIMITED};
+use crate::config::units::{GIB, MIB, TIB, UNLIMITED};
 
 /// `server.*`
 #[derive(Clone, Debug, SmartDefault, PartialEq, Serialize, Deserialize, JsonSchema)]

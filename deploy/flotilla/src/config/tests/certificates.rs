@@ -43,7 +43,7 @@ impl CertificateFolder {
         let file = self.dir.path().join("f.yaml");
         std::fs::write(&file, text).unwrap();
         let variables = || shard_id.map(|id| ("SHARD_ID".to_owned(), id.to_owned())).into_iter();
-        command::check(&file, false, variables).map_err(|error| format!("{error:#}"))
+        config_command::check(&file, false, variables).map_err(|error| format!("{error:#}"))
     }
 }
 

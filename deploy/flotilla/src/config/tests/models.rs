@@ -1,6 +1,7 @@
 //! The section `models`.
 
 use super::*;
+use crate::config::member::MemberRole;
 
 #[test]
 fn documented_models_survive_show_and_a_backup() {
@@ -10,7 +11,7 @@ fn documented_models_survive_show_and_a_backup() {
     let config = Config::from(&settings);
     assert_eq!(config.models.local_models().unwrap().len(), 2);
     assert_eq!(config.models.endpoints().unwrap().len(), 3);
-    assert_eq!(Config::from(&load(&command::show(&settings)).unwrap()), config);
+    assert_eq!(Config::from(&load(&show::show(&settings)).unwrap()), config);
     let mut restored = RestoredSettings::default();
     restored.add(&config.server_files.settings);
     assert_eq!(Config::from(&load(&restored.to_yaml()).unwrap()), config);
