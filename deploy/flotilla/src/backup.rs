@@ -6,7 +6,6 @@ mod arguments;
 pub mod restore;
 pub mod schedule;
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -149,6 +148,17 @@ impl DeletionArgs {
             (false, false) => DeletionMode::Locked,
         }
     }
+
+    fn print(&self, source: &SourceArgs, deleted: &Deleted) -> anyhow::Result<()> {
+        let Deleted { backups, kept, bytes } = deleted;
+        let verb = if self.dry_run { "would delete" } else { "deleted" };
+        let mut text: String = backups.iter().map(|id| format!("{verb} {id}\n")).collect();
+        text += &format!("kept {}", counted(*kept as u64, "backup"));
+        if !self.dry_run {
+            text += &format!(", freed {}", size_text(*bytes));
+        }
+        source.print(&text, &json!({ "deleted": backups, "kept": kept, "freed_bytes": bytes }))
+    }
 }
 
 /// An existing repository.
@@ -211,15 +221,14 @@ impl BackupAction {
             BackupAction::Show { id, file, source } => show(&source, id, file).await,
             BackupAction::Verify { id, deep, source } => verify(&source, id, deep).await,
             BackupAction::Delete { id, mode, source } => {
-                let deleted = flotilla_backup::delete(&source.open().await?, &id, mode.mode()).await?;
-                print_deleted(&source, &mode, &deleted)
+                mode.print(&source, &flotilla_backup::delete(&source.open().await?, &id, mode.mode()).await?)
             }
             BackupAction::Prune { keep, keep_markers: markers, mode, source } => {
                 let [last, daily, weekly] =
                     [keep.keep_last, keep.keep_daily, keep.keep_weekly].map(Option::unwrap_or_default);
                 let retention = Retention { last, daily, weekly, markers };
                 let deleted = flotilla_backup::prune(&source.open().await?, retention, mode.mode()).await?;
-                print_deleted(&source, &mode, &deleted)
+                mode.print(&source, &deleted)
             }
         }
     }
@@ -247,13 +256,11 @@ fn omission_json(omitted: &OmittedCollection) -> serde_json::Value {
 
 fn warn_about_omissions(omissions: &Omissions) {
     for OmittedCollection { name, state_ms, .. } in &omissions.0 {
-        match state_ms {
-            0 => eprintln!("warning: `{name}` was not available: the backup does not contain it"),
-            _ => eprintln!(
-                "warning: `{name}` was not available: the backup contains its state at {}",
-                time_text(*state_ms)
-            ),
-        }
+        let content = match state_ms {
+            0 => "does not contain it".to_owned(),
+            _ => format!("contains its state at {}", time_text(*state_ms)),
+        };
+        eprintln!("warning: `{name}` was not available: the backup {content}");
     }
 }
 
@@ -370,10 +377,9 @@ async fn verify(source: &SourceArgs, id: Option<String>, is_deep: bool) -> anyho
     }
     let continued = continued.map(|newest| newest.backup).filter(|backup| *backup != id);
     let scratch = is_deep.then(scratch_folder).transpose()?;
-    let folder: Option<PathBuf> = scratch.as_ref().map(|folder| folder.path().to_owned());
+    let folder = scratch.as_ref().map(tempfile::TempDir::path);
     let verified = with_progress("verify", async |progress| {
-        let mut verified =
-            flotilla_backup::verify(&repository, &timeline, &id, folder.as_deref(), progress).await?;
+        let mut verified = flotilla_backup::verify(&repository, &timeline, &id, folder, progress).await?;
         if let Some(earlier) = &continued {
             let more = flotilla_backup::verify(&repository, &timeline, earlier, None, progress).await?;
             verified.objects += more.objects;
@@ -386,11 +392,8 @@ async fn verify(source: &SourceArgs, id: Option<String>, is_deep: bool) -> anyho
     })
     .await?;
     let text = if verified.problems.is_empty() {
-        format!(
-            "backup {id} is intact: {}, {}\n",
-            counted(verified.objects, "object"),
-            counted(verified.markers, "marker")
-        )
+        let objects = counted(verified.objects, "object");
+        format!("backup {id} is intact: {objects}, {}\n", counted(verified.markers, "marker"))
     } else {
         verified.problems.join("\n") + "\n"
     };
@@ -419,17 +422,4 @@ fn scratch_folder() -> anyhow::Result<tempfile::TempDir> {
         .permissions(private)
         .tempdir()
         .context("cannot create a folder in TMPDIR")
-}
-
-fn print_deleted(source: &SourceArgs, mode: &DeletionArgs, deleted: &Deleted) -> anyhow::Result<()> {
-    let verb = if mode.dry_run { "would delete" } else { "deleted" };
-    let mut text: String = deleted.backups.iter().map(|id| format!("{verb} {id}\n")).collect();
-    text += &format!("kept {}", counted(deleted.kept as u64, "backup"));
-    if !mode.dry_run {
-        text += &format!(", freed {}", size_text(deleted.bytes));
-    }
-    source.print(
-        &text,
-        &json!({ "deleted": deleted.backups, "kept": deleted.kept, "freed_bytes": deleted.bytes }),
-    )
 }

@@ -78,8 +78,7 @@ impl DemoArgs {
         running.stop().await.context("stopping")?;
         let running = self.reopen(&folder, &before).await?;
         if self.keep {
-            let kept_folder = temporary.keep();
-            return serve_on(running, &kept_folder).await;
+            return serve_on(running, &temporary.keep()).await;
         }
         running.stop().await.context("stopping")?;
         print_text(&format!("{NEXT_STEPS}\n  {} demo --keep --port 15002", program()))
@@ -177,7 +176,6 @@ pub fn collection(name: &str) -> CollectionSpec {
         vectors: [("default".to_owned(), vector)].into(),
         fields: fields.map(|(path, kind)| (path.to_owned(), kind)).collect(),
         partitions: flotilla_model::limits::PARTITIONS_DEFAULT,
-        strict: false,
         ..Default::default()
     }
 }
@@ -199,11 +197,8 @@ async fn wait_for_index(client: &Client, rows: u64) -> anyhow::Result<()> {
             progress.finish();
             return Ok(());
         }
-        ensure!(
-            last_progress.elapsed() < INDEX_STALL_TIMEOUT,
-            "indexing made no progress for {} s",
-            INDEX_STALL_TIMEOUT.as_secs()
-        );
+        let seconds = INDEX_STALL_TIMEOUT.as_secs();
+        ensure!(last_progress.elapsed() < INDEX_STALL_TIMEOUT, "indexing made no progress for {seconds} s");
     }
 }
 

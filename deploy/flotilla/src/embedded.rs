@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use flotilla_client::Client;
+use flotilla_client::{Client, Error, ErrorKind};
 use flotilla_node::partition::query_cache;
 use flotilla_node::server::{CollectionDefaults, Node};
 use flotilla_node::storage::vector_cache;
@@ -141,7 +141,7 @@ pub fn configure(node: &mut flotilla_node::server::Options, config: &Config) {
 pub(crate) fn server_options(config: &Config, data_dir: Option<&Path>) -> front::Options {
     let folder = config.qdrant.snapshots_dir.clone().or(data_dir.map(|dir| dir.join("snapshots")));
     let snapshots = folder.map(|path| Arc::new(SnapshotFolder::new(path, config.storage.reserve_bytes)) as _);
-    let body_bytes_max = usize::try_from(config.qdrant.body_bytes_max).unwrap_or(usize::MAX);
+    let body_bytes_max = to_usize(config.qdrant.body_bytes_max);
     front::Options {
         http_api: Some(Arc::new(QdrantApi::new(flotilla_qdrant::Options { body_bytes_max, snapshots }))),
         cors_origins: config.port_limits().browsers.origins,
@@ -318,12 +318,10 @@ pub struct OwnedDatabase(pub(crate) tokio::sync::Mutex<Option<Embedded>>);
 impl flotilla_client::OwnedServer for OwnedDatabase {
     fn close(&self) -> futures::future::BoxFuture<'_, flotilla_client::Result<()>> {
         Box::pin(async {
-            match self.0.lock().await.take() {
-                Some(running) => running.stop().await.map_err(|error| {
-                    flotilla_client::Error::new(flotilla_client::ErrorKind::Internal, format!("{error:#}"))
-                }),
-                None => Ok(()),
-            }
+            // A concurrent call waits for the lock until the database has stopped.
+            let mut database = self.0.lock().await;
+            let Some(running) = database.take() else { return Ok(()) };
+            running.stop().await.map_err(|error| Error::new(ErrorKind::Internal, format!("{error:#}")))
         })
     }
 }

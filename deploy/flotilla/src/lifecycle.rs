@@ -48,12 +48,8 @@ fn notify_systemd(state: &str) {
 }
 
 pub(crate) fn explain_start_error(error: anyhow::Error, listen: SocketAddr, folder: &Path) -> anyhow::Error {
-    let explanation = match (cause::<std::io::Error>(&error), cause::<Fault>(&error)) {
-        (Some(io), _) => explain_listen_error(io.kind(), listen),
-        (None, Some(fault)) => explain_open_error(fault, folder),
-        (None, None) => None,
-    };
-    explanation.map_or(error, anyhow::Error::msg)
+    let Some(io) = cause::<std::io::Error>(&error) else { return explain_folder_error(error, folder) };
+    explain_listen_error(io.kind(), listen).map_or(error, anyhow::Error::msg)
 }
 
 /// Like [`explain_start_error`], for a database without a port.

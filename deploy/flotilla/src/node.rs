@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use clap::Args;
 use flotilla_cli::target;
 use flotilla_node::server::{Bootstrap, ClusterOptions, Node, Options, belongs_to_cluster};
@@ -125,15 +125,11 @@ impl NodeArgs {
         let mut member = self.member(&watched, is_replica)?;
         config.check_keys(member.kind)?;
         let has_cluster = belongs_to_cluster(&folder);
-        if member.kind == MemberRole::Replica
-            && member.seeds.is_empty()
-            && member.router.is_none()
-            && !has_cluster
-        {
-            anyhow::bail!(
-                "a replica needs a cluster member to join: set --seed HOST:PORT, or replication.master_address"
-            );
-        }
+        let can_join = has_cluster || !member.seeds.is_empty() || member.router.is_some();
+        ensure!(
+            can_join || member.kind != MemberRole::Replica,
+            "a replica needs a cluster member to join: set --seed HOST:PORT, or replication.master_address"
+        );
         if has_cluster {
             // The data folder contains the addresses of its cluster.
             member.router = None;
@@ -154,10 +150,8 @@ impl NodeArgs {
         if let Some(port) = self.peer_port {
             member.peer_address.set_port(port);
         }
-        if self.bootstrap && is_replica {
-            anyhow::bail!("--bootstrap: a read replica cannot create a cluster");
-        }
         if self.bootstrap {
+            ensure!(!is_replica, "--bootstrap: a read replica cannot create a cluster");
             member.bootstrap = Bootstrap::AllSeedsNew;
         } else if is_replica || !self.seed.is_empty() {
             member.bootstrap = Bootstrap::Never;
@@ -166,9 +160,8 @@ impl NodeArgs {
         member.seeds.splice(0..0, self.seed.iter().cloned());
         member.host = self.advertise.clone().or(member.host);
         member.weight = self.weight.unwrap_or(member.weight);
-        if !(member.weight.is_finite() && member.weight > 0.0) {
-            anyhow::bail!("--weight: must be above 0, got {}", member.weight);
-        }
+        let weight = member.weight;
+        ensure!(weight.is_finite() && weight > 0.0, "--weight: must be above 0, got {weight}");
         Ok(member)
     }
 }

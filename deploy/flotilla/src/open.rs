@@ -85,9 +85,9 @@ impl OpenArgs {
         if self.serve {
             return server::run(self.folder, self.config, &self.models);
         }
-        let (mut lease, mut notice) = self
-            .acquire()
-            .with_context(|| format!("cannot open the data folder {}", self.folder.display()))?;
+        let folder = self.folder.display();
+        let (mut lease, mut notice) =
+            self.acquire().with_context(|| format!("cannot open the data folder {folder}"))?;
         let lock = ServerLock::open(&self.folder)?;
         if let Some(Notice::Ready { socket, pid, models }) = notice {
             if lease.server.is_none()
@@ -113,10 +113,7 @@ impl OpenArgs {
             Some(Notice::Released | Notice::Stopped) => Ok(()),
             Some(Notice::Failed(reason)) => bail!(reason),
             _ if lock.is_detached(&self.folder) => {
-                bail!(
-                    "the server has ended, because its folder {} was deleted or moved",
-                    self.folder.display()
-                )
+                bail!("the server has ended, because its folder {folder} was deleted or moved")
             }
             _ => bail!("the server has ended unexpectedly; see {}", self.folder.join(LOG_FILE).display()),
         }

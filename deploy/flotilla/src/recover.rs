@@ -34,7 +34,8 @@ The same applies to the meta group: the latest changes of collections, aliases a
 pub fn run(args: &RecoverArgs, format: OutputFormat) -> anyhow::Result<()> {
     target::run(1, async {
         let lost = args.lost.iter().copied().map(NodeId).collect();
-        let recovery = Recovery::prepare(&args.data_dir, &lost).await.with_context(|| failure(args))?;
+        let failure = format!("cannot recover {}", args.data_dir.display());
+        let recovery = Recovery::prepare(&args.data_dir, &lost).await.context(failure.clone())?;
         if let Err(error) = confirm(recovery.plan(), args.yes, format).await {
             recovery.cancel().await;
             return Err(error);
@@ -45,14 +46,10 @@ pub fn run(args: &RecoverArgs, format: OutputFormat) -> anyhow::Result<()> {
         } else {
             "Run this command on all other surviving nodes, then start all of them"
         };
-        recovery.apply().await.with_context(|| failure(args))?;
+        recovery.apply().await.context(failure)?;
         eprintln!("node {node} is recovered. {next_step}");
         Ok(())
     })
-}
-
-fn failure(args: &RecoverArgs) -> String {
-    format!("cannot recover {}", args.data_dir.display())
 }
 
 /// Prints the report. Returns an error unless the recovery may proceed.
@@ -82,12 +79,9 @@ async fn check_stopped(node: &Node) -> anyhow::Result<()> {
 }
 
 fn report(plan: &RecoveryPlan) -> String {
-    let nodes = format!(
-        "Nodes in the placement map of node {} (epoch {}):\n{}",
-        plan.node,
-        plan.map.epoch,
-        nodes_table(plan)
-    );
+    let RecoveryPlan { node, map, .. } = plan;
+    let nodes =
+        format!("Nodes in the placement map of node {node} (epoch {}):\n{}", map.epoch, nodes_table(plan));
     if plan.groups.is_empty() {
         return format!("{nodes}\n{OLD_COPY}");
     }
@@ -136,10 +130,8 @@ enum TotalLoss {
 }
 
 fn total_loss(plan: &RecoveryPlan, group: &AffectedGroup) -> TotalLoss {
-    match plan.map.partition(group.id) {
-        Some((_, partition)) => partition_loss(plan.node, group, &partition.replicas),
-        None => TotalLoss::No,
-    }
+    let Some((_, partition)) = plan.map.partition(group.id) else { return TotalLoss::No };
+    partition_loss(plan.node, group, &partition.replicas)
 }
 
 /// A replica that was being added survives even if it has not received any data yet.

@@ -114,10 +114,8 @@ impl RouterArgs {
         security.register(&registry)?;
         telemetry.register(&registry)?;
         let router = Router::start(options, None, registry)?;
-        let mut server_options = server::Options {
-            lame_duck: Duration::from_secs(self.lame_duck),
-            ..server_options(&config, None)
-        };
+        let lame_duck = Duration::from_secs(self.lame_duck);
+        let mut server_options = server::Options { lame_duck, ..server_options(&config, None) };
         security.guard(&mut server_options);
         let scheme = security::scheme(security.public_tls.as_ref());
         tokio::pin!(stop);

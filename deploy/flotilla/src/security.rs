@@ -185,20 +185,14 @@ impl CredentialLoader {
                 "/metrics does not accept the credentials in files that do not exist on this node"
             );
         }
-        if !readers.identifies_callers() {
-            return Ok(None);
-        }
-        self.callers(&readers)
+        if readers.identifies_callers() { self.callers(&readers) } else { Ok(None) }
     }
 
     /// Returns the TLS configuration of the public API, if there is one.
     fn public_tls(&mut self, options: &Options) -> anyhow::Result<Option<TlsServer>> {
         let Some(certificate) = options.tls.certificate()? else { return Ok(None) };
-        let clients = options
-            .tls
-            .client_ca_file
-            .clone()
-            .map_or(ClientCertificates::NotRequested, ClientCertificates::Optional);
+        let ca_file = options.tls.client_ca_file.clone();
+        let clients = ca_file.map_or(ClientCertificates::NotRequested, ClientCertificates::Optional);
         let server = TlsServer::new(&certificate, &clients, self.metrics.clone()).context("security.tls")?;
         self.watched.push(server.watched());
         Ok(Some(server))

@@ -35,11 +35,7 @@ pub async fn remove_member(client: &Client, node: u64) -> flotilla_client::Resul
 impl DatabaseState {
     /// Combines the responses of the database. Ignores a status that is newer than `map`, which may then lack
     /// a member.
-    pub fn new(
-        map: &PlacementMap,
-        nodes: &v1::NodesResponse,
-        status: Option<&v1::StatusResponse>,
-    ) -> DatabaseState {
+    pub fn new(map: &PlacementMap, nodes: &v1::NodesResponse, status: Option<&v1::StatusResponse>) -> Self {
         let status = status.filter(|status| status.epoch <= map.epoch.0);
         let shard_nodes = map.nodes.iter().filter(|node| node.role == NodeKind::Shard);
         let factors = map.collections.iter().map(|collection| collection.spec.replication_factor);

@@ -112,13 +112,10 @@ pub fn decide(observation: &Observation, spec: &Spec) -> Decision {
         .into_iter()
         .flatten()
         .min_by_key(|proposal| (proposal.step.is_none(), !proposal.reason.is_warning()));
+    let steady = format!("all shard nodes ({}) are ready and up to date", observation.set.replicas);
     most_urgent.unwrap_or_else(|| match rollout::unavailable_pod(observation) {
         Some(problem) => Decision::wait(Reason::Waiting, format!("waiting: {problem}")),
-        None => {
-            let explanation =
-                format!("all shard nodes ({}) are ready and up to date", observation.set.replicas);
-            Decision::wait(Reason::Steady, explanation)
-        }
+        None => Decision::wait(Reason::Steady, steady),
     })
 }
 

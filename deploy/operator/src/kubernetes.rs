@@ -88,10 +88,8 @@ impl Operator {
             if is_ready.load(Ordering::Relaxed) {
                 return (StatusCode::OK, "ready\n");
             }
-            (
-                StatusCode::SERVICE_UNAVAILABLE,
-                "the rollout has not finished: see the events of the StatefulSet\n",
-            )
+            let text = "the rollout has not finished: see the events of the StatefulSet\n";
+            (StatusCode::SERVICE_UNAVAILABLE, text)
         });
         axum::Router::new().route("/livez", get(|| async { "alive\n" })).route("/readyz", readiness)
     }

@@ -75,9 +75,7 @@ pub struct RestoreArgs {
 
 fn parse_time(text: &str) -> Result<u64, String> {
     let micros = datetime_text_micros(text).and_then(|micros| u64::try_from(micros).ok());
-    micros
-        .map(|micros| micros / 1_000)
-        .ok_or_else(|| "must be a time after 1970, such as 2026-12-21T10:00:00Z".to_owned())
+    Ok(micros.ok_or("must be a time after 1970, such as 2026-12-21T10:00:00Z")? / 1_000)
 }
 
 impl RestoreArgs {
@@ -102,12 +100,8 @@ impl RestoreArgs {
     }
 
     async fn connect(&self) -> anyhow::Result<Client> {
-        match &self.data {
-            Some(folder) => {
-                crate::open(folder).await.map_err(|error| lifecycle::explain_folder_error(error, folder))
-            }
-            None => self.target.client().await,
-        }
+        let Some(folder) = &self.data else { return self.target.client().await };
+        crate::open(folder).await.map_err(|error| lifecycle::explain_folder_error(error, folder))
     }
 
     async fn select_point(&self, repository: &Repository) -> anyhow::Result<RestorePoint> {
@@ -118,11 +112,8 @@ impl RestoreArgs {
             None => timeline.at(at, &self.collection)?,
         };
         let markers = counted(point.marker_count() as u64, "marker");
-        eprintln!(
-            "restoring the state at {}: backup {} and {markers}",
-            time_text(point.time_ms),
-            point.backup
-        );
+        let time = time_text(point.time_ms);
+        eprintln!("restoring the state at {time}: backup {} and {markers}", point.backup);
         if let Some(seconds @ GAP_SECONDS_MIN..) = self.at.map(|at| (at - point.time_ms) / 1_000) {
             eprintln!(
                 "warning: this state is {seconds} s older than --at; the repository has none in between"

@@ -122,11 +122,10 @@ fn with_commas(list: &[Yaml]) -> Result<String, String> {
 
 /// Parses the entries of `cluster.shards`.
 fn shards(list: &[Yaml]) -> Result<Setting, String> {
-    let shards = list
-        .iter()
-        .enumerate()
-        .map(|(index, entry)| shard(entry).map_err(|error| format!("{index}: {error}")));
-    let shards = shards.collect::<Result<Vec<_>, _>>()?;
+    let mut shards = Vec::new();
+    for (index, entry) in list.iter().enumerate() {
+        shards.push(shard(entry).map_err(|error| format!("{index}: {error}"))?);
+    }
     check_unique(&shards).map(|()| Setting::Shards(shards))
 }
 

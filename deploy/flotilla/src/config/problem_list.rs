@@ -49,11 +49,7 @@ pub struct ConfigProblem {
 }
 
 impl ConfigProblem {
-    pub(super) fn new(
-        location: impl Into<String>,
-        key: impl Into<String>,
-        message: impl Into<String>,
-    ) -> ConfigProblem {
+    pub(super) fn new(location: impl Into<String>, key: &str, message: impl Into<String>) -> Self {
         ConfigProblem { location: location.into(), key: key.into(), message: message.into() }
     }
 }

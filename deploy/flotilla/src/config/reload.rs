@@ -87,11 +87,8 @@ impl WatchedConfig {
                 }
                 else => return,
             }
-            let check = tokio::task::spawn_blocking(move || {
-                let is_changed = self.check_file();
-                (self, is_changed)
-            });
-            let Ok((watched, is_changed)) = check.await else { return };
+            let check = tokio::task::spawn_blocking(move || (self.check_file(), self));
+            let Ok((is_changed, watched)) = check.await else { return };
             self = watched;
             if is_changed {
                 apply(&self.config());
@@ -128,15 +125,11 @@ impl WatchedConfig {
         for key in KEYS.iter() {
             let old = value_text(&self.settings, key.name);
             let new = value_text(&settings, key.name);
-            match (old == new, key.is_live) {
-                (true, _) => {}
-                (false, true) => {
-                    is_changed = true;
-                    tracing::info!(key = key.name, old, new, "configuration key changed");
-                }
-                (false, false) => {
-                    tracing::warn!(key = key.name, old, new, "this configuration key requires a restart");
-                }
+            if old != new && key.is_live {
+                is_changed = true;
+                tracing::info!(key = key.name, old, new, "configuration key changed");
+            } else if old != new {
+                tracing::warn!(key = key.name, old, new, "this configuration key requires a restart");
             }
         }
         self.settings = settings;

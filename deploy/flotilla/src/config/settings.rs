@@ -103,10 +103,8 @@ impl Settings {
                     }
                 }
                 None if variable.starts_with("FLOTILLA_") => {
-                    problems.extend(
-                        suggest_variable(&variable)
-                            .map(|message| ConfigProblem::new(location, variable, message)),
-                    );
+                    let suggestion = suggest_variable(&variable);
+                    problems.extend(suggestion.map(|text| ConfigProblem::new(location, &variable, text)));
                 }
                 None => {}
             }
@@ -117,7 +115,7 @@ impl Settings {
         for (name, flag, text) in flags {
             match keys::find(name) {
                 Some(key) => self.take(key, text, (*flag).to_owned(), problems),
-                None => problems.push(ConfigProblem::new(*flag, *name, format!("unknown key `{name}`"))),
+                None => problems.push(ConfigProblem::new(*flag, name, format!("unknown key `{name}`"))),
             }
         }
     }
@@ -169,10 +167,8 @@ impl Settings {
         let config: Config = serde_json::from_value(tree)?;
         // Secrets are always in separate files, so the variables contain none.
         let api_keys_file = config.security.api_keys_file.clone();
-        Ok(Config {
-            server_files: ServerFiles { settings: variables, api_keys_file, routers_folder: None },
-            ..config
-        })
+        let server_files = ServerFiles { settings: variables, api_keys_file, routers_folder: None };
+        Ok(Config { server_files, ..config })
     }
 }
 

@@ -53,12 +53,8 @@ pub fn parse(text: &str) -> Result<Vec<Shard>, String> {
 fn parse_shard(text: &str) -> Result<Shard, String> {
     let (id, rest) = text.split_once('=').ok_or_else(|| format!("expected ID=HOST:PORT, got {text}"))?;
     let id = id.trim().parse().map_err(|_| format!("id must be a whole number, got {id}"))?;
-    let (address, weight) = match rest.rsplit_once('*') {
-        Some((address, weight)) => {
-            (address, weight.trim().parse().map_err(|_| format!("weight must be a number, got {weight}"))?)
-        }
-        None => (rest, 1.0),
-    };
+    let (address, weight) = rest.rsplit_once('*').unwrap_or((rest, "1"));
+    let weight = weight.trim().parse().map_err(|_| format!("weight must be a number, got {weight}"))?;
     Shard::new(id, address.trim(), weight)
 }
 

@@ -50,12 +50,10 @@ fn show_key(text: &mut String, indent: &str, leaf: &str, key: &Key, settings: &S
     text.push_str(&format!("{indent}# {}\n", key.doc));
     let live_note = if key.is_live { ", can be changed without a restart" } else { "" };
     text.push_str(&format!("{indent}# {}, {default}{live_note}", key.allowed_values()));
-    match settings.get(key.name) {
-        Some((value, source)) => {
-            text.push_str(&format!(". Set by {source}\n{indent}{leaf}: {}\n", yaml(value)))
-        }
-        None => text.push_str(&format!("\n{indent}{leaf}: {}\n", key.default)),
-    }
+    *text += &match settings.get(key.name) {
+        Some((value, source)) => format!(". Set by {source}\n{indent}{leaf}: {}\n", yaml(value)),
+        None => format!("\n{indent}{leaf}: {}\n", key.default),
+    };
 }
 
 /// Formats a value for YAML. Quotes text that YAML could read as another type.

@@ -9,7 +9,7 @@ use super::sections::{is_hub_model, parse_endpoints, parse_local_models};
 use super::shards::{self, Shard};
 
 /// The value of a key.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, derive_more::Display)]
 pub enum Setting {
     /// A whole number within the key's bounds.
     Number(u64),
@@ -18,18 +18,8 @@ pub enum Setting {
     /// Text: one of the key's allowed words, an address or a path.
     Text(String),
     /// The shards of a cluster.
+    #[display("{}", _0.iter().join(","))]
     Shards(Vec<Shard>),
-}
-
-impl std::fmt::Display for Setting {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Setting::Number(number) => number.fmt(f),
-            Setting::Flag(flag) => flag.fmt(f),
-            Setting::Text(text) => text.fmt(f),
-            Setting::Shards(shards) => shards.iter().join(",").fmt(f),
-        }
-    }
 }
 
 /// Parses the value of `key`. The error contains the allowed values and the text.
@@ -63,17 +53,17 @@ fn single_line(text: &str) -> Setting {
 /// Whether a browser can send this origin. Any other text would silently match no page.
 fn is_origin(text: &str) -> bool {
     let Some((scheme, host)) = text.split_once("://") else { return text == "*" };
-    [scheme, host].iter().all(|part| {
-        !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || "-._:[]".contains(c))
-    })
+    is_word(scheme, "-._:[]") && is_word(host, "-._:[]")
 }
 
 fn is_host_pattern(text: &str) -> bool {
     let mut labels = text.strip_prefix("*.").unwrap_or(text).split('.');
-    text == "*"
-        || labels.all(|label| {
-            !label.is_empty() && label.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
-        })
+    text == "*" || labels.all(|label| is_word(label, "-_"))
+}
+
+/// Whether the text is not empty, and consists of ASCII letters, digits and `symbols`.
+fn is_word(text: &str, symbols: &str) -> bool {
+    !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || symbols.contains(c))
 }
 
 fn text_if(text: &str, is_valid: bool) -> Option<Setting> {

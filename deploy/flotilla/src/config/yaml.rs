@@ -8,13 +8,18 @@ use serde_saphyr::{NonFiniteFloatPolicy, Spanned};
 /// Maximum number of keys and values, after aliases are expanded. The largest list of shards has about 7,200.
 const NODES_MAX: usize = 20_000;
 
-/// A value of a YAML document.
+/// A value of a YAML document. `Display` describes it for a message.
+#[derive(derive_more::Display)]
 pub(super) enum Yaml {
+    #[display("nothing")]
     Null,
     /// A number or a boolean.
     Literal(String),
+    #[display("the text \"{_0}\"")]
     Text(String),
+    #[display("a list")]
     List(Vec<Yaml>),
+    #[display("nested keys")]
     Map(Vec<(Spanned<Yaml>, Yaml)>),
 }
 
@@ -30,19 +35,6 @@ pub(super) fn parse(text: &str) -> Result<Spanned<Yaml>, Box<serde_saphyr::Error
         with_snippet: false,
     };
     serde_saphyr::from_str_with_options(text, options).map_err(Box::new)
-}
-
-/// Describes the value for a message.
-impl fmt::Display for Yaml {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Yaml::Null => f.write_str("nothing"),
-            Yaml::Literal(literal) => f.write_str(literal),
-            Yaml::Text(text) => write!(f, "the text \"{text}\""),
-            Yaml::List(_) => f.write_str("a list"),
-            Yaml::Map(_) => f.write_str("nested keys"),
-        }
-    }
 }
 
 impl<'de> Deserialize<'de> for Yaml {

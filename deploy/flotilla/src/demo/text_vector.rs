@@ -38,10 +38,8 @@ pub fn text_vector(text: &str) -> Vec<f32> {
 fn features(text: &str) -> BTreeMap<String, u32> {
     let mut counts = BTreeMap::new();
     let lower = text.to_lowercase();
-    for word in lower.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty()) {
-        if STOP_WORDS.contains(&word) {
-            continue;
-        }
+    let words = lower.split(|c: char| !c.is_alphanumeric());
+    for word in words.filter(|word| !word.is_empty() && !STOP_WORDS.contains(word)) {
         *counts.entry(word.to_owned()).or_insert(0) += 1;
         let marked: Vec<char> = ['<'].into_iter().chain(word.chars()).chain(['>']).collect();
         for piece in marked.windows(3) {

@@ -40,11 +40,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// no share itself.
 fn check_call(request: Request) -> Request {
     let is_health_check = request.uri().path().starts_with("/grpc.health.");
-    check_messages(
-        request,
-        &FLOTILLA_LAYOUTS,
-        if is_health_check { Owner::Anonymous } else { Owner::Everyone },
-    )
+    let owner = if is_health_check { Owner::Anonymous } else { Owner::Everyone };
+    check_messages(request, &FLOTILLA_LAYOUTS, owner)
 }
 
 /// Whether a node accepts requests.
@@ -130,11 +127,9 @@ impl DataPort {
         let page = self.page.clone();
         let readers = self.readers.clone();
         let readiness = self.readiness.subscribe();
+        let metrics = get(move |request| async move { metrics(&page, readers.as_deref(), &request) });
         flotilla_port::pages::index(None)
-            .route(
-                "/metrics",
-                get(move |request| async move { metrics(&page, readers.as_deref(), &request) }),
-            )
+            .route("/metrics", metrics)
             .route("/livez", get(|| async { "alive\n" }))
             .route("/readyz", get(move || async move { readiness_response(&readiness, &node) }))
     }

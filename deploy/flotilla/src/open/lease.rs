@@ -38,15 +38,9 @@ pub(super) struct ServerLock(pub File);
 
 impl ServerLock {
     pub fn open(folder: &Path) -> io::Result<ServerLock> {
-        let path = folder.join(LOCK_FILE);
-        File::options()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(0o600)
-            .open(path)
-            .map(ServerLock)
+        let mut options = File::options();
+        options.read(true).write(true).create(true).truncate(false).mode(0o600);
+        options.open(folder.join(LOCK_FILE)).map(ServerLock)
     }
 
     /// Returns `false` if a server holds the lock. Otherwise removes the sockets of a killed server.

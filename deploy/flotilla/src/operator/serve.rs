@@ -42,11 +42,8 @@ impl OperatorArgs {
         telemetry::set_log_format(config.log.format);
         let identity = MemberIdentity { role: CertificateRole::Router, host: None };
         let security = Security::open(&config.security, Some(&identity))?;
-        let options = flotilla_router::Options {
-            nodes: self.node,
-            trust: security.trust.clone(),
-            ..Default::default()
-        };
+        let trust = security.trust.clone();
+        let options = flotilla_router::Options { nodes: self.node, trust, ..Default::default() };
         let router = Router::start(options, None, Registry::new())?;
         let database = Client::from_channel(server::in_process(router, server::Options::default()));
         let operator = Operator::new(api, database, prometheus, spec, self.revision);

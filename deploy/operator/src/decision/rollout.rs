@@ -28,16 +28,12 @@ pub(super) fn propose(observation: &Observation) -> Option<Decision> {
         let member = observation.member(ordinal)?;
         (!member.stop_blocked_by.is_empty()).then(|| member.stop_blocked_by.clone())
     });
-    Some(match obstacle {
-        Some(obstacle) => {
-            Decision::wait(Reason::RolloutWaiting, format!("not restarting shard {ordinal} yet: {obstacle}"))
-        }
-        None => {
-            let explanation =
-                format!("restarting shard {ordinal}: it is outdated, and its data is fully replicated");
-            Decision::act(Step::RestartPod(ordinal), Reason::Restarting, explanation)
-        }
-    })
+    if let Some(obstacle) = obstacle {
+        let explanation = format!("not restarting shard {ordinal} yet: {obstacle}");
+        return Some(Decision::wait(Reason::RolloutWaiting, explanation));
+    }
+    let explanation = format!("restarting shard {ordinal}: it is outdated, and its data is fully replicated");
+    Some(Decision::act(Step::RestartPod(ordinal), Reason::Restarting, explanation))
 }
 
 pub(super) fn outdated_pods(observation: &Observation) -> impl Iterator<Item = &ShardPod> {

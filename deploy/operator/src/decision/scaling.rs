@@ -169,8 +169,6 @@ fn shrink_new_cluster(observation: &Observation, target: &Target) -> Decision {
 }
 
 fn wait_for_database(nodes: u32) -> Decision {
-    Decision::wait(
-        Reason::Waiting,
-        format!("not scaling to {nodes} shard nodes yet: the database does not answer"),
-    )
+    let explanation = format!("not scaling to {nodes} shard nodes yet: the database does not answer");
+    Decision::wait(Reason::Waiting, explanation)
 }

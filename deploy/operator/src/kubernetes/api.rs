@@ -167,12 +167,10 @@ impl ShardSetApi {
         decision: &Decision,
     ) -> anyhow::Result<()> {
         let now = Timestamp::now();
+        // As in the events of Kubernetes, the names sort by time.
+        let name = Some(format!("{}.{:x}", self.name, now.as_nanosecond()));
         let event = Event {
-            // As in the events of Kubernetes, the names sort by time.
-            metadata: ObjectMeta {
-                name: Some(format!("{}.{:x}", self.name, now.as_nanosecond())),
-                ..Default::default()
-            },
+            metadata: ObjectMeta { name, ..Default::default() },
             involved_object: ObjectReference {
                 api_version: Some("apps/v1".to_owned()),
                 kind: Some("StatefulSet".to_owned()),

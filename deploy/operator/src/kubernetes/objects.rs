@@ -55,6 +55,7 @@ impl Objects {
     pub fn observation(&self, first_pods: &[String]) -> Observation {
         let replicas = self.set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(0);
         let observed_generation = self.set.status.as_ref().and_then(|status| status.observed_generation);
+        let pods = self.pods.iter().map(|(ordinal, pod)| self.observe_pod(*ordinal, pod, first_pods));
         Observation {
             set: ShardSet {
                 replicas: u32::try_from(replicas).unwrap_or(0),
@@ -62,11 +63,7 @@ impl Objects {
                 is_status_stale: observed_generation < self.set.metadata.generation,
                 ..ShardSet::default()
             },
-            pods: self
-                .pods
-                .iter()
-                .map(|(ordinal, pod)| self.observe_pod(*ordinal, pod, first_pods))
-                .collect(),
+            pods: pods.collect(),
             claims: self.claims.iter().map(|(ordinal, claim)| self.observe_claim(*ordinal, claim)).collect(),
             ..Observation::default()
         }

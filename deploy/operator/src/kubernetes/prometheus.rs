@@ -40,12 +40,7 @@ impl PrometheusSource {
     ///
     /// # Errors
     /// If `url` is not an HTTP or HTTPS URL.
-    pub fn new(
-        url: &str,
-        namespace: &str,
-        release: &str,
-        age_max: Duration,
-    ) -> anyhow::Result<PrometheusSource> {
+    pub fn new(url: &str, namespace: &str, release: &str, age_max: Duration) -> anyhow::Result<Self> {
         super::install_crypto_provider();
         let mut query_url = Url::parse(&format!("{}/api/v1/query", url.trim_end_matches('/')))
             .ok()
@@ -74,12 +69,10 @@ impl PrometheusSource {
         let response =
             self.query().await.with_context(|| format!("Prometheus at {server} is unavailable"))?;
         let samples = latest_samples(&response);
+        let seconds = self.age_max.as_secs();
         let loads = pods.iter().map(|(ordinal, pod)| {
             shard_load(&samples, *ordinal, pod).map_err(|gauge| {
-                anyhow!(
-                    "Prometheus has no value of {gauge} for {pod} from the last {} s",
-                    self.age_max.as_secs()
-                )
+                anyhow!("Prometheus has no value of {gauge} for {pod} from the last {seconds} s")
             })
         });
         loads.collect()

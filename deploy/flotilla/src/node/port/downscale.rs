@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::extract::Request;
-use axum::http::StatusCode;
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
+use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use flotilla_node::server::{DecommissionStatus, Node};
@@ -29,14 +29,6 @@ const META_GROUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Value of `Retry-After`, in seconds, while replicas move.
 const RETRY_SECONDS: &str = "5";
 
-/// The requested operation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum DownscaleOperation {
-    Query,
-    Drain,
-    Cancel,
-}
-
 /// State of the endpoint. `released` is the Unix time in seconds since when the node can be removed, or 0.
 struct Downscale {
     node: Arc<Node>,
@@ -47,58 +39,37 @@ struct Downscale {
 /// Returns the route of the endpoint for this node.
 pub fn route(node: Arc<Node>, operators: Option<Arc<dyn Authenticator>>) -> axum::Router {
     let state = Arc::new(Downscale { node, operators, released: AtomicU64::new(0) });
-    let handler = |operation: DownscaleOperation| {
-        let state = state.clone();
-        move |request: Request| {
-            let access = state.check_access(operation, &request);
-            async move {
-                match access {
-                    Ok(()) => state.execute(operation).await,
-                    Err(error) => denied(&error),
-                }
+    let handler = move |request: Request| {
+        let method = request.method().clone();
+        let access = match method {
+            Method::POST | Method::DELETE => check_admin_access(state.operators.as_deref(), &request),
+            _ => check_metrics_access(state.operators.as_deref(), &request),
+        };
+        async move {
+            match access {
+                Ok(()) => state.execute(method).await.unwrap_or_else(|error| unavailable(&error)),
+                Err(error) => denied(&error),
             }
         }
     };
-    axum::Router::new().route(
-        PATH,
-        get(handler(DownscaleOperation::Query))
-            .post(handler(DownscaleOperation::Drain))
-            .delete(handler(DownscaleOperation::Cancel)),
-    )
+    axum::Router::new().route(PATH, get(handler.clone()).post(handler.clone()).delete(handler))
 }
 
 impl Downscale {
-    fn check_access(&self, operation: DownscaleOperation, request: &Request) -> Result<(), ApiError> {
-        let authenticator = self.operators.as_deref();
-        match operation {
-            DownscaleOperation::Query => check_metrics_access(authenticator, request),
-            DownscaleOperation::Drain | DownscaleOperation::Cancel => {
-                check_admin_access(authenticator, request)
-            }
-        }
-    }
-
-    async fn execute(&self, operation: DownscaleOperation) -> Response {
-        let status = match operation {
-            DownscaleOperation::Query => self.node.decommission_status(META_GROUP_TIMEOUT).await,
-            DownscaleOperation::Drain => self.node.leave(META_GROUP_TIMEOUT).await,
-            DownscaleOperation::Cancel => self.node.stay(META_GROUP_TIMEOUT).await,
+    async fn execute(&self, method: Method) -> Result<Response, ApiError> {
+        let status = match method {
+            Method::POST => self.node.leave(META_GROUP_TIMEOUT).await?,
+            Method::DELETE => self.node.stay(META_GROUP_TIMEOUT).await?,
+            _ => self.node.decommission_status(META_GROUP_TIMEOUT).await?,
         };
-        match status {
-            Ok(status) => self.response(operation, status),
-            Err(error) => unavailable(&error),
-        }
-    }
-
-    fn response(&self, operation: DownscaleOperation, status: DecommissionStatus) -> Response {
         let released = self.released_since(status.is_released);
         let body = body(status, released);
         let content_type = (CONTENT_TYPE, "application/json");
-        if operation == DownscaleOperation::Drain && released.is_none() {
-            return (StatusCode::SERVICE_UNAVAILABLE, [content_type, (RETRY_AFTER, RETRY_SECONDS)], body)
-                .into_response();
+        if method == Method::POST && released.is_none() {
+            let headers = [content_type, (RETRY_AFTER, RETRY_SECONDS)];
+            return Ok((StatusCode::SERVICE_UNAVAILABLE, headers, body).into_response());
         }
-        (StatusCode::OK, [content_type], body).into_response()
+        Ok((StatusCode::OK, [content_type], body).into_response())
     }
 
     /// Returns the time since when the node can be removed. The value stays the same while that is the case.
