@@ -15,11 +15,8 @@ pub fn cell(value: &Value) -> Option<String> {
         Value::Float(_) => {
             // A CSV import reads `1e+20` as a number, and `1e20` as text, because it could be a code.
             let number = json::value_to(value).to_string();
-            Some(if number.contains(['+', '.']) || number.contains("e-") {
-                number
-            } else {
-                number.replace('e', "e+")
-            })
+            let is_unambiguous = number.contains(['+', '.']) || number.contains("e-");
+            Some(if is_unambiguous { number } else { number.replace('e', "e+") })
         }
         other => Some(json::value_to(other).to_string()),
     }

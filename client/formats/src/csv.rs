@@ -156,12 +156,8 @@ impl<R: BufRead> CsvReader<R> {
 
     /// Describes a misplaced quote.
     fn quote_error(&self, problem: &str) -> String {
-        let advice = if self.is_quoting_uncertain() {
-            "; if quotes are part of the text, set --quotes none"
-        } else {
-            ""
-        };
-        format!("{problem}{advice}")
+        let advice = "if quotes are part of the text, set --quotes none";
+        if self.is_quoting_uncertain() { format!("{problem}; {advice}") } else { problem.to_owned() }
     }
 
     /// Appends the next line to `bytes`. Returns false at the end of the source.

@@ -50,8 +50,7 @@ pub fn value_to(value: &Value) -> serde_json::Value {
 
 /// Converts a payload to JSON.
 pub fn payload_to(payload: &Payload) -> serde_json::Value {
-    let fields = payload.iter().map(|(name, value)| (name.clone(), value_to(value)));
-    serde_json::Value::Object(fields.collect())
+    payload.iter().map(|(name, value)| (name.clone(), value_to(value))).collect()
 }
 
 /// Converts a key to JSON: a number or text.

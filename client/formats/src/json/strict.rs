@@ -26,17 +26,13 @@ pub fn exact_from(text: &[u8]) -> Result<Json, String> {
 
 /// Checks that no number was rounded when `text` was parsed as `json`.
 pub fn check_numbers(json: &Json, text: &[u8]) -> Result<(), String> {
-    if has_large_float(json)
-        && let Some(number) = rounded_number(text)
-    {
-        let shown = truncate(number, SHOWN_CHARS_MAX);
-        return Err(if number.contains('.') {
-            format!("the decimal {shown} would be rounded; write it as text")
-        } else {
-            format!("the integer {shown} needs more than 64 bits and would be rounded; write it as text")
-        });
-    }
-    Ok(())
+    let Some(number) = has_large_float(json).then(|| rounded_number(text)).flatten() else { return Ok(()) };
+    let shown = truncate(number, SHOWN_CHARS_MAX);
+    Err(if number.contains('.') {
+        format!("the decimal {shown} would be rounded; write it as text")
+    } else {
+        format!("the integer {shown} needs more than 64 bits and would be rounded; write it as text")
+    })
 }
 
 /// Returns whether JSON is invalid because of a number such as `1e400`.
@@ -147,10 +143,7 @@ fn rounded_number(text: &[u8]) -> Option<&str> {
             b'\\' => 2,
             b'-' | b'0'..=b'9' if !is_string => {
                 let rest = &text[position..];
-                let length = rest
-                    .iter()
-                    .position(|byte| !byte.is_ascii_digit() && !b"+-.eE".contains(byte))
-                    .unwrap_or(rest.len());
+                let length = rest.iter().take_while(|byte| b"0123456789+-.eE".contains(*byte)).count();
                 let number = std::str::from_utf8(&rest[..length]).ok()?;
                 if is_rounded(number) {
                     return Some(number);

@@ -257,12 +257,7 @@ impl CsvRecordReader {
     ///
     /// # Errors
     /// Returns read errors, and an error if the header is invalid.
-    pub fn open(
-        input: Input,
-        delimiter: u8,
-        mut kinds: ColumnTypes,
-        sample: usize,
-    ) -> anyhow::Result<CsvRecordReader> {
+    pub fn open(input: Input, delimiter: u8, mut kinds: ColumnTypes, sample: usize) -> anyhow::Result<Self> {
         let mut rows = CsvReader::new(input, delimiter).with_quoting(kinds.quoting);
         let (names, notes) = header(&mut rows, &mut kinds.declared)?;
         let mut csv = CsvRecordReader {
@@ -329,12 +324,9 @@ impl CsvRecordReader {
             }
         };
         self.line = line;
-        let key_column = self.key_column.and_then(|index| Some((index, self.columns.get(index)?)));
-        self.key = cells
-            .as_ref()
-            .ok()
-            .zip(key_column)
-            .and_then(|(cells, (index, column))| column.key(cells.get(index)?, &self.missing));
+        self.key = self
+            .key_column
+            .and_then(|index| self.columns.get(index)?.key(cells.as_ref().ok()?.get(index)?, &self.missing));
         let payload = cells.map_err(|CsvRowError(reason)| reason).and_then(|cells| self.payload(&cells));
         // Lists can contain maps.
         let payload = payload.and_then(without_final_dots);
@@ -403,10 +395,8 @@ impl CsvRecordReader {
                 Ok(Some(value)) => _ = insert_at_path(&mut payload, &column.steps, value),
                 Ok(None) => {}
                 Err(problem) => {
-                    return Err(format!(
-                        "column `{name}`: {:?} {problem}",
-                        truncate(&cell.text, SHOWN_CHARS_MAX)
-                    ));
+                    let shown = truncate(&cell.text, SHOWN_CHARS_MAX);
+                    return Err(format!("column `{name}`: {shown:?} {problem}"));
                 }
             }
         }

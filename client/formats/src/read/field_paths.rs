@@ -63,10 +63,7 @@ pub(super) fn insert_at_path(payload: &mut Payload, steps: &[String], value: Val
     match steps {
         [] => false,
         [last] if payload.contains_key(last) => false,
-        [last] => {
-            payload.insert(last.clone(), value);
-            true
-        }
+        [last] => payload.insert(last.clone(), value).is_none(),
         [first, rest @ ..] => {
             match payload.entry(first.clone()).or_insert_with(|| Value::Map(Payload::new())) {
                 Value::Map(fields) => insert_at_path(fields, rest, value),

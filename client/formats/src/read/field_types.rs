@@ -86,11 +86,8 @@ impl FieldTypeInference {
         let mut typed: Vec<(u64, &String, FieldType)> =
             self.paths.iter().filter_map(|(path, stats)| Some((stats.all(), path, stats.kind()?))).collect();
         // The coordinates of a geo point are not separate fields.
-        let points: BTreeSet<String> = typed
-            .iter()
-            .filter(|(.., kind)| *kind == FieldType::Geo)
-            .map(|(_, path, _)| format!("{path}."))
-            .collect();
+        let points = typed.iter().filter(|(.., kind)| *kind == FieldType::Geo);
+        let points: BTreeSet<String> = points.map(|(_, path, _)| format!("{path}.")).collect();
         typed.retain(|(_, path, _)| !points.iter().any(|point| path.starts_with(point)));
         // With dots in names, both `a` and `a.b` can have values. A collection can declare only one of them.
         let parents: BTreeSet<String> = typed
@@ -106,21 +103,16 @@ impl FieldTypeInference {
 
 impl FieldStats {
     fn text(&mut self, text: &str, value: &Value) {
-        if datetime_text_micros(text).is_some() {
-            self.datetimes += 1;
-        }
-        if text.len() >= UUID_BYTES && uuid_of(value).is_some() {
-            self.uuids += 1;
-        }
+        self.datetimes += u64::from(datetime_text_micros(text).is_some());
+        self.uuids += u64::from(text.len() >= UUID_BYTES && uuid_of(value).is_some());
         self.texts += 1;
         self.text_bytes += text.len() as u64;
     }
 
     fn map(&mut self, fields: &Payload) {
-        let is_point = fields.len() == 2
-            && number_at(fields, "lat")
-                .zip(number_at(fields, "lon"))
-                .is_some_and(|(lat, lon)| Point::new(lat, lon).is_ok());
+        let coordinates = number_at(fields, "lat").zip(number_at(fields, "lon"));
+        let is_point =
+            fields.len() == 2 && coordinates.is_some_and(|(lat, lon)| Point::new(lat, lon).is_ok());
         self.maps += 1;
         self.points += u64::from(is_point);
     }

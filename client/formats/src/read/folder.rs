@@ -46,9 +46,7 @@ pub fn record_files(folder: &Path, format: Option<Format>) -> anyhow::Result<Vec
         Format::of_input(path).is_ok_and(|found| format.is_none_or(|format| format == found))
     });
     let name = folder.display();
-    if selected.is_empty() {
-        bail!("{name} contains no record files{}", advice(&skipped));
-    }
+    ensure!(!selected.is_empty(), "{name} contains no record files{}", advice(&skipped));
     let first_format = Format::of_input(&selected[0]).ok();
     if let Some(other) = selected.iter().find(|path| Format::of_input(path).ok() != first_format) {
         bail!(
@@ -116,12 +114,8 @@ fn natural_order(path: &Path) -> Vec<(usize, Vec<u8>)> {
 /// Adds the fields in the names of subfolders. A field is an integer if all its values are integers.
 fn with_folder_fields(folder: &Path, paths: Vec<PathBuf>) -> Vec<RecordFile> {
     let fields: Vec<Vec<(String, String)>> = paths.iter().map(|path| folder_fields(folder, path)).collect();
-    let texts: BTreeSet<&String> = fields
-        .iter()
-        .flatten()
-        .filter(|(_, text)| canonical_integer(text).is_none())
-        .map(|(name, _)| name)
-        .collect();
+    let text_fields = fields.iter().flatten().filter(|(_, text)| canonical_integer(text).is_none());
+    let texts: BTreeSet<&String> = text_fields.map(|(name, _)| name).collect();
     let files = paths.into_iter().zip(&fields).map(|(path, fields)| {
         let typed = fields.iter().map(|(name, text)| {
             let number = canonical_integer(text).filter(|_| !texts.contains(name));

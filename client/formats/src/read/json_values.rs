@@ -224,13 +224,11 @@ impl JsonValues {
     }
 
     fn check_length(&self) -> anyhow::Result<()> {
-        if self.text.len() > self.bytes_max {
-            anyhow::bail!(
-                "the object at line {} is longer than {} bytes; if it contains many records, write them as JSON Lines or Parquet",
-                self.row_line,
-                self.bytes_max
-            );
-        }
+        let JsonValues { row_line, bytes_max, .. } = self;
+        ensure!(
+            self.text.len() <= *bytes_max,
+            "the object at line {row_line} is longer than {bytes_max} bytes; if it contains many records, write them as JSON Lines or Parquet"
+        );
         Ok(())
     }
 }

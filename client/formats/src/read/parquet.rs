@@ -130,17 +130,8 @@ impl ParquetRecordReader {
         let paths = paths.collect();
         let second_reader = (!int96.is_empty()).then(|| catch_panics(|| SerializedFileReader::new(source)));
         let int96 = second_reader.transpose()?.map(|reader| Int96Columns::new(reader, int96));
-        Ok(ParquetRecordReader {
-            paths,
-            tree,
-            int96,
-            layout,
-            is_edited_export,
-            range_index,
-            skipped,
-            count,
-            rows: catch_panics(|| RowIter::from_file_into(Box::new(reader)).project(projection))?,
-        })
+        let rows = catch_panics(|| RowIter::from_file_into(Box::new(reader)).project(projection))?;
+        Ok(Self { rows, count, paths, tree, int96, layout, is_edited_export, range_index, skipped })
     }
 
     /// Returns the next row, or `None` at the end.
@@ -228,29 +219,26 @@ impl ParquetRecordReader {
 
     /// Converts a value. `tree` contains the types of its columns.
     fn value(&self, field: &Field, tree: &ColumnTree) -> Result<Value, String> {
-        match (tree, field) {
-            (ColumnTree::Column(ValueConversion::Skipped), _) => Ok(Value::Null),
-            (ColumnTree::Column(ValueConversion::ByteList), Field::Bytes(bytes)) => {
-                Ok(byte_list(bytes.data()))
-            }
-            (ColumnTree::Column(ValueConversion::Component), Field::Float(x)) => Ok(float((*x).into())),
-            (ColumnTree::Column(ValueConversion::Component), Field::Float16(x)) => Ok(float(x.to_f64())),
-            (ColumnTree::Column(ValueConversion::Nanos), Field::Long(nanos)) => {
-                scalars::timestamp((*nanos).into())
-            }
-            (ColumnTree::Column(ValueConversion::Int96(column)), Field::TimestampMillis(_)) => {
-                let nanos = self.int96.as_ref().and_then(|int96| int96.next_nanos(*column));
+        use ValueConversion::{ByteList, Component, Int96, Json, Nanos, Plain, Skipped, TimeNanos, Uuid};
+
+        let conversion = if let ColumnTree::Column(conversion) = tree { *conversion } else { Plain };
+        match (conversion, field) {
+            (Skipped, _) => Ok(Value::Null),
+            (ByteList, Field::Bytes(bytes)) => Ok(byte_list(bytes.data())),
+            (Component, Field::Float(x)) => Ok(float((*x).into())),
+            (Component, Field::Float16(x)) => Ok(float(x.to_f64())),
+            (Nanos, Field::Long(nanos)) => scalars::timestamp((*nanos).into()),
+            (Int96(column), Field::TimestampMillis(_)) => {
+                let nanos = self.int96.as_ref().and_then(|int96| int96.next_nanos(column));
                 scalars::timestamp(nanos.ok_or("an invalid timestamp")?)
             }
-            (ColumnTree::Column(ValueConversion::Json), Field::Str(text)) => {
+            (Json, Field::Str(text)) => {
                 let json = serde_json::from_str(text).map_err(|error| format!("not JSON ({error})"))?;
                 json::check_numbers(&json, text.as_bytes())?;
                 Ok(json::value_from(json))
             }
-            (ColumnTree::Column(ValueConversion::Uuid), Field::Bytes(bytes)) => scalars::uuid(bytes.data()),
-            (ColumnTree::Column(ValueConversion::TimeNanos), Field::Long(nanos)) => {
-                scalars::time_of_day(u64::try_from(*nanos).ok())
-            }
+            (Uuid, Field::Bytes(bytes)) => scalars::uuid(bytes.data()),
+            (TimeNanos, Field::Long(nanos)) => scalars::time_of_day(u64::try_from(*nanos).ok()),
             (_, Field::Group(row)) => {
                 let fields = row.get_column_iter().enumerate().map(|(index, (name, field))| {
                     Ok((name.clone(), self.value(field, tree.child(index, row.len()))?))
@@ -278,10 +266,8 @@ fn has_primitive_column(fields: &[TypePtr], name: &str) -> bool {
 
 /// Converts panics of the Parquet library into errors. It panics on some corrupt files.
 fn catch_panics<T>(read: impl FnOnce() -> ParquetResult<T>) -> anyhow::Result<T> {
-    match catch_unwind(AssertUnwindSafe(read)) {
-        Ok(result) => Ok(result?),
-        Err(_) => anyhow::bail!("the file is corrupt"),
-    }
+    let Ok(result) = catch_unwind(AssertUnwindSafe(read)) else { anyhow::bail!("the file is corrupt") };
+    Ok(result?)
 }
 
 /// Rejects columns that differ only in the dots at the end of their names.
@@ -335,12 +321,8 @@ fn scalar(field: &Field) -> Result<Value, String> {
         Field::TimestampMillis(millis) => scalars::timestamp(i128::from(*millis) * 1_000_000)?,
         Field::TimestampMicros(micros) => scalars::timestamp(i128::from(*micros) * 1_000)?,
         Field::Decimal(decimal) => scalars::decimal(decimal)?,
-        Field::TimeMillis(millis) => scalars::time_of_day(
-            u64::try_from(*millis).ok().and_then(|millis| millis.checked_mul(1_000_000)),
-        )?,
-        Field::TimeMicros(micros) => {
-            scalars::time_of_day(u64::try_from(*micros).ok().and_then(|micros| micros.checked_mul(1_000)))?
-        }
+        Field::TimeMillis(millis) => scalars::time_of_day((i128::from(*millis) * 1_000_000).try_into().ok())?,
+        Field::TimeMicros(micros) => scalars::time_of_day((i128::from(*micros) * 1_000).try_into().ok())?,
         Field::Group(_) | Field::ListInternal(_) | Field::MapInternal(_) => {
             return Err("a type that records cannot store".to_owned());
         }
@@ -381,8 +363,7 @@ impl ChunkReader for ParquetFile {
     }
 
     fn get_bytes(&self, start: u64, length: usize) -> ParquetResult<Bytes> {
-        let end = start.checked_add(length as u64).filter(|end| *end <= self.len);
-        if end.is_none() {
+        if start.checked_add(length as u64).is_none_or(|end| end > self.len) {
             return Err(ParquetError::EOF(format!("{length} bytes at {start} of a file of {}", self.len)));
         }
         let mut bytes = vec![0; length];

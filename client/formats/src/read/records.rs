@@ -116,22 +116,16 @@ impl Records {
         let Some(row) = self.read(RowSource::next_row)? else { return Ok(None) };
         Ok(Some(row.and_then(|mut payload| {
             let expanded = self.edits.expand_dynamic_fields(&mut payload);
-            match expanded.and_then(|()| self.edits.apply(&mut payload, &self.folder_fields)) {
-                Ok(()) => Ok(payload),
-                Err(reason) => {
-                    Err(InvalidRow::new(reason, json::payload_to(&payload).to_string().as_bytes()))
-                }
-            }
+            let edited = expanded.and_then(|()| self.edits.apply(&mut payload, &self.folder_fields));
+            let Err(reason) = edited else { return Ok(payload) };
+            Err(InvalidRow::new(reason, json::payload_to(&payload).to_string().as_bytes()))
         })))
     }
 
     /// Returns the key of the last row. Only for CSV, where the type of a value in the payload depends on the
     /// other rows.
     pub fn key(&self) -> Option<&Key> {
-        match &self.rows {
-            RowSource::Csv(file) => file.key.as_ref(),
-            RowSource::Jsonl(_) | RowSource::Parquet(_) | RowSource::Empty(_) => None,
-        }
+        if let RowSource::Csv(file) = &self.rows { file.key.as_ref() } else { None }
     }
 
     /// Returns whether a file starts with the key column of an export, which is not part of the records. For
@@ -158,12 +152,11 @@ impl Records {
     /// exported Parquet files.
     pub fn next_record(&mut self) -> anyhow::Result<Option<Result<Record, InvalidRow>>> {
         let Some(row) = self.read(RowSource::next_record)? else { return Ok(None) };
-        Ok(Some(row.and_then(
-            |mut record| match self.edits.apply(&mut record.payload, &self.folder_fields) {
-                Ok(()) => Ok(record),
-                Err(reason) => Err(InvalidRow::new(reason, json::record_to(&record).to_string().as_bytes())),
-            },
-        )))
+        Ok(Some(row.and_then(|mut record| {
+            let edited = self.edits.apply(&mut record.payload, &self.folder_fields);
+            let Err(reason) = edited else { return Ok(record) };
+            Err(InvalidRow::new(reason, json::record_to(&record).to_string().as_bytes()))
+        })))
     }
 
     /// Returns the position of the last row.

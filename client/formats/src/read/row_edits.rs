@@ -98,10 +98,8 @@ fn field_mut<'a>(payload: &'a mut Payload, path: &str) -> Option<&'a mut Value> 
         return payload.get_mut(path);
     }
     let (name, rest) = path.split_once('.')?;
-    match payload.get_mut(name)? {
-        Value::Map(fields) => field_mut(fields, rest),
-        _ => None,
-    }
+    let Value::Map(fields) = payload.get_mut(name)? else { return None };
+    field_mut(fields, rest)
 }
 
 /// Removes all values that a path reaches, also in lists. Returns whether there was one.

@@ -111,12 +111,8 @@ impl ImportSource {
         let encoding = self.encoding.map_or("", Encoding::name);
         let delimiter = delimiter.unwrap_or_default();
         let form = &self.options.form;
-        format!(
-            "{format} {delimiter} {:?} {encoding} {}{}",
-            form.decimal,
-            form.whole_records,
-            form.conversion_key()
-        )
+        let conversions = form.conversion_key();
+        format!("{format} {delimiter} {:?} {encoding} {}{conversions}", form.decimal, form.whole_records)
     }
 
     /// Reads a file once to count its rows and to infer CSV column types. `declared` types override inferred
@@ -147,19 +143,13 @@ impl ImportSource {
             && file.layout != Layout::Records
             && self.options.form.layout.is_none()
         {
-            eprintln!(
-                "{}: detected layout `{}`; --layout selects another one",
-                self.name(),
-                file.layout.name()
-            );
+            let layout = file.layout.name();
+            eprintln!("{}: detected layout `{layout}`; --layout selects another one", self.name());
         }
     }
 
     fn prescan_csv(&mut self) -> anyhow::Result<u64> {
-        let detected = match self.encoding {
-            Some(_) => None,
-            None => Some(Encoding::detect(self.content()?)?),
-        };
+        let detected = if self.encoding.is_none() { Some(Encoding::detect(self.content()?)?) } else { None };
         self.encoding = self.encoding.or(detected);
         let mut start = Vec::new();
         self.file()?.take(START_BYTES).read_to_end(&mut start)?;

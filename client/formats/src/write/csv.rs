@@ -185,11 +185,8 @@ impl Columns {
                 );
             }
         }
-        ensure!(
-            indexes.len() <= CELLS_MAX,
-            "the export has {} columns, the limit is {CELLS_MAX}: set --fields",
-            indexes.len()
-        );
+        let count = indexes.len();
+        ensure!(count <= CELLS_MAX, "the export has {count} columns, the limit is {CELLS_MAX}: set --fields");
         Ok(self)
     }
 }
@@ -205,11 +202,8 @@ impl CsvExporter {
     /// Creates a CSV file and writes the header.
     pub fn begin(mut out: ExportOutput, columns: Columns, delimiter: char) -> anyhow::Result<CsvExporter> {
         let names = columns.names().map(|name| {
-            if columns.marked_fields.contains(&name) || needs_quotes(&name, delimiter) {
-                quoted(&name)
-            } else {
-                name
-            }
+            let is_quoted = columns.marked_fields.contains(&name) || needs_quotes(&name, delimiter);
+            if is_quoted { quoted(&name) } else { name }
         });
         writeln!(out, "{}", names.collect::<Vec<String>>().join(&delimiter.to_string()))?;
         Ok(CsvExporter { out, columns, delimiter })
@@ -230,12 +224,10 @@ impl CsvExporter {
     }
 
     fn all(&self, record: &Record) -> anyhow::Result<Vec<Option<String>>> {
+        let Record { key, payload, expires_at_ms, .. } = record;
         ensure!(
-            record.expires_at_ms.is_none()
-                && empty_map(&record.payload).is_none()
-                && !is_ambiguous(&record.key),
-            "record `{}` was changed during the export, and CSV cannot contain it: export again",
-            record.key
+            expires_at_ms.is_none() && empty_map(payload).is_none() && !is_ambiguous(key),
+            "record `{key}` was changed during the export, and CSV cannot contain it: export again"
         );
         let paths = &self.columns.fields;
         let mut cells = vec![None; paths.len()];
@@ -246,14 +238,11 @@ impl CsvExporter {
             None if *value == Value::Null => {}
             None => unknown_field = Some(path.to_owned()),
         };
-        if let Some(path) = for_each_leaf(&record.payload, &|path| column_index(paths, path).is_some(), each)
-            .err()
-            .or(unknown_field)
-        {
+        let dotted_name = for_each_leaf(payload, &|path| column_index(paths, path).is_some(), each).err();
+        if let Some(path) = dotted_name.or(unknown_field) {
             bail!(
-                "record `{}` has the field `{path}`, which was added during the export: export again, or \
-                 set --fields",
-                record.key
+                "record `{key}` has the field `{path}`, which was added during the export: export again, or \
+                 set --fields"
             );
         }
         Ok(cells)

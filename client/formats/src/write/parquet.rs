@@ -16,9 +16,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail};
 use flotilla_model::record::{Record, Vector};
 use flotilla_model::schema::{CollectionSpec, VectorForm};
+use parquet::basic::FieldRepetitionType::{OPTIONAL, REPEATED, REQUIRED};
 use parquet::basic::{Compression, LogicalType, Repetition, TimeUnit, Type as Physical, ZstdLevel};
 use parquet::data_type::{BoolType, ByteArray, ByteArrayType, DataType, DoubleType, FloatType, Int64Type};
 use parquet::errors::Result as ParquetResult;
@@ -69,11 +70,8 @@ impl ParquetExporter {
         includes_vectors: bool,
     ) -> anyhow::Result<ParquetExporter> {
         let mut names: BTreeSet<String> = spec.fields.keys().cloned().collect();
-        if let Some(key) = key_column {
-            ensure!(
-                !names.contains(key),
-                "--key-column: the collection has a field `{key}`; choose another name"
-            );
+        if let Some(key) = key_column.filter(|key| names.contains(*key)) {
+            bail!("--key-column: the collection has a field `{key}`; choose another name");
         }
         let mut layout = ExportLayout {
             collection: serde_json::to_value(spec)?,
@@ -167,8 +165,7 @@ fn bytes(text: String) -> ByteArray {
 
 fn schema(layout: &ExportLayout, fields: &[FieldColumn], vectors: &[VectorColumn]) -> ParquetResult<TypePtr> {
     let text = Some(LogicalType::String);
-    let mut columns =
-        vec![primitive_column_type(&layout.key, Repetition::REQUIRED, Physical::BYTE_ARRAY, text)?];
+    let mut columns = vec![primitive_column_type(&layout.key, REQUIRED, Physical::BYTE_ARRAY, text)?];
     for field in fields {
         let (physical, logical) = match field.element {
             ElementType::Integer => (Physical::INT64, None),
@@ -182,35 +179,24 @@ fn schema(layout: &ExportLayout, fields: &[FieldColumn], vectors: &[VectorColumn
             ElementType::Datetime => (Physical::INT64, timestamp(TimeUnit::MICROS)),
         };
         columns.push(if field.is_list() {
-            list_column_type(
-                &field.path,
-                primitive_column_type("element", Repetition::OPTIONAL, physical, logical)?,
-            )?
+            list_column_type(&field.path, primitive_column_type("element", OPTIONAL, physical, logical)?)?
         } else {
-            primitive_column_type(&field.path, Repetition::OPTIONAL, physical, logical)?
+            primitive_column_type(&field.path, OPTIONAL, physical, logical)?
         });
     }
     columns.push(json_column_type(&layout.payload)?);
     let expires_at = timestamp(TimeUnit::MILLIS);
-    columns.push(primitive_column_type(
-        &layout.expires_at,
-        Repetition::OPTIONAL,
-        Physical::INT64,
-        expires_at,
-    )?);
+    columns.push(primitive_column_type(&layout.expires_at, OPTIONAL, Physical::INT64, expires_at)?);
     for VectorColumn { column, is_dense, .. } in vectors {
-        let component = primitive_column_type("element", Repetition::REQUIRED, Physical::FLOAT, None)?;
-        columns.push(if *is_dense {
-            list_column_type(column, component)?
-        } else {
-            json_column_type(column)?
-        });
+        let component = primitive_column_type("element", REQUIRED, Physical::FLOAT, None)?;
+        let kind = if *is_dense { list_column_type(column, component) } else { json_column_type(column) };
+        columns.push(kind?);
     }
     Ok(Arc::new(Type::group_type_builder("records").with_fields(columns).build()?))
 }
 
 fn json_column_type(name: &str) -> ParquetResult<TypePtr> {
-    primitive_column_type(name, Repetition::OPTIONAL, Physical::BYTE_ARRAY, Some(LogicalType::Json))
+    primitive_column_type(name, OPTIONAL, Physical::BYTE_ARRAY, Some(LogicalType::Json))
 }
 
 fn timestamp(unit: TimeUnit) -> Option<LogicalType> {
@@ -229,18 +215,9 @@ fn primitive_column_type(
 
 /// Builds the type of a list, in the three-level structure that Parquet requires.
 fn list_column_type(name: &str, element: TypePtr) -> ParquetResult<TypePtr> {
-    let repeated = group_type("list", Repetition::REPEATED, None, element)?;
-    group_type(name, Repetition::OPTIONAL, Some(LogicalType::List), repeated)
-}
-
-fn group_type(
-    name: &str,
-    repetition: Repetition,
-    logical: Option<LogicalType>,
-    inner: TypePtr,
-) -> ParquetResult<TypePtr> {
-    let builder = Type::group_type_builder(name).with_repetition(repetition);
-    Ok(Arc::new(builder.with_logical_type(logical).with_fields(vec![inner]).build()?))
+    let repeated = Type::group_type_builder("list").with_repetition(REPEATED).with_fields(vec![element]);
+    let list = Type::group_type_builder(name).with_fields(vec![Arc::new(repeated.build()?)]);
+    Ok(Arc::new(list.with_repetition(OPTIONAL).with_logical_type(Some(LogicalType::List)).build()?))
 }
 
 type RowGroupWriter<'a> = SerializedRowGroupWriter<'a, ExportOutput>;
@@ -251,8 +228,7 @@ fn write_column<T: DataType>(
     defined: Option<&[i16]>,
     repeated: Option<&[i16]>,
 ) -> anyhow::Result<()> {
-    let mut writer =
-        group.next_column()?.ok_or_else(|| anyhow::anyhow!("the schema has fewer columns than the data"))?;
+    let mut writer = group.next_column()?.context("the schema has fewer columns than the data")?;
     writer.typed::<T>().write_batch(values, defined, repeated)?;
     Ok(writer.close()?)
 }

@@ -79,11 +79,7 @@ impl ColumnType {
         let is_missing = match self {
             ColumnType::Text => text.is_empty() && !cell.is_quoted,
             ColumnType::Point | ColumnType::TextLists | ColumnType::Lists => text.is_empty(),
-            ColumnType::Integer
-            | ColumnType::Float
-            | ColumnType::Bool
-            | ColumnType::Datetime
-            | ColumnType::DatetimeText => text.is_empty() || missing.contains(text, decimal),
+            _ => text.is_empty() || missing.contains(text, decimal),
         };
         if is_missing {
             return Ok(None);
@@ -188,12 +184,11 @@ fn declared_datetime(text: &str) -> Result<Value, &'static str> {
     if let Some(date) = basic_date(text) {
         return Ok(Value::Text(date));
     }
-    let Some(integer) = parse_integer(text) else { return Ok(Value::Text(text.to_owned())) };
-    match integer {
-        Value::Int(0) => {
+    match parse_integer(text) {
+        Some(Value::Int(0)) => {
             Err("is 1970-01-01; write it as a date, or set --missing 0 if it is a missing value")
         }
-        integer => Ok(integer),
+        integer => Ok(integer.unwrap_or_else(|| Value::Text(text.to_owned()))),
     }
 }
 
@@ -206,9 +201,6 @@ fn basic_date(text: &str) -> Option<String> {
 
 /// Parses `true` and `false` in any case.
 pub fn parse_bool(text: &str) -> Option<bool> {
-    match text {
-        _ if text.eq_ignore_ascii_case("true") => Some(true),
-        _ if text.eq_ignore_ascii_case("false") => Some(false),
-        _ => None,
-    }
+    let is_true = text.eq_ignore_ascii_case("true");
+    (is_true || text.eq_ignore_ascii_case("false")).then_some(is_true)
 }

@@ -97,14 +97,8 @@ fn has_commas_in_names(start: &[u8]) -> bool {
 /// Returns the delimiter that the first line of a file sets for Excel, as in `sep=;`.
 pub fn separator_line(start: &[u8]) -> Option<u8> {
     let line = start.strip_prefix(b"\xef\xbb\xbf").unwrap_or(start).strip_prefix(b"sep=")?;
-    match line {
-        [delimiter] | [delimiter, b'\r' | b'\n', ..]
-            if (delimiter.is_ascii_punctuation() || *delimiter == b'\t') && *delimiter != b'"' =>
-        {
-            Some(*delimiter)
-        }
-        _ => None,
-    }
+    let ([delimiter] | [delimiter, b'\r' | b'\n', ..]) = *line else { return None };
+    ((delimiter.is_ascii_punctuation() || delimiter == b'\t') && delimiter != b'"').then_some(delimiter)
 }
 
 /// Formats a delimiter for messages.

@@ -335,10 +335,8 @@ fn is_long_decimal(text: &str) -> bool {
 
 /// Returns whether the text is the canonical form of an integer, or `-0`.
 fn is_canonical_integer(text: &str) -> bool {
-    text == "-0"
-        || parse_integer(text)
-            .and_then(|value| value.integer())
-            .is_some_and(|number| number.to_string() == text)
+    let integer = parse_integer(text).and_then(|value| value.integer());
+    text == "-0" || integer.is_some_and(|number| number.to_string() == text)
 }
 
 /// Returns whether the text is a finite number with a fraction or an exponent, in common notation, such as

@@ -90,11 +90,9 @@ fn from_lists(columns: Object) -> Result<Vec<Json>, String> {
     let mut rows = vec![shared; length];
     for (name, column) in lists {
         let Json::Array(values) = column else { continue };
-        if values.len() != length {
-            return Err(format!(
-                "the list `{name}` has {} values, but another one has {length}",
-                values.len()
-            ));
+        let count = values.len();
+        if count != length {
+            return Err(format!("the list `{name}` has {count} values, but another one has {length}"));
         }
         for (row, value) in rows.iter_mut().zip(values) {
             row.insert(name.clone(), value);

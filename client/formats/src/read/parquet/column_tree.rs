@@ -25,9 +25,7 @@ impl ColumnTree {
         }
         match node.get_fields() {
             [only] => ColumnTree::new(only, columns),
-            fields => {
-                ColumnTree::Branch(fields.iter().map(|field| ColumnTree::new(field, columns)).collect())
-            }
+            fields => Self::Branch(fields.iter().map(|field| Self::new(field, columns)).collect()),
         }
     }
 

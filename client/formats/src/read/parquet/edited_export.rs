@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use flotilla_model::record::{Payload, Value};
 use parquet::schema::types::Type;
+use serde_json::Value as Json;
 
 use crate::json;
 use crate::read::csv::{EXPORTED_KEY, VECTOR_PREFIX};
@@ -26,9 +27,7 @@ pub fn has_its_columns(columns: &[Arc<Type>]) -> bool {
 /// write for missing fields. The field `payload` remains if it contains no JSON object.
 pub fn restored(mut fields: Payload) -> Payload {
     let rest = match fields.get(PAYLOAD) {
-        Some(Value::Text(text)) => {
-            serde_json::from_str::<serde_json::Value>(text).map_or(Value::Null, json::value_from)
-        }
+        Some(Value::Text(text)) => serde_json::from_str(text).map_or(Value::Null, json::value_from),
         Some(value) => value.clone(),
         None => Value::Null,
     };
@@ -60,12 +59,10 @@ fn parse_point(text: &str) -> Option<Value> {
     if !text.starts_with(['{', '[']) {
         return None;
     }
-    let json: serde_json::Value = serde_json::from_str(text).ok()?;
+    let json: Json = serde_json::from_str(text).ok()?;
     let is_point = match &json {
-        serde_json::Value::Object(point) => {
-            point.len() == 2 && point.contains_key("lat") && point.contains_key("lon")
-        }
-        serde_json::Value::Array(point) => point.len() == 2 && point.iter().all(serde_json::Value::is_number),
+        Json::Object(point) => point.len() == 2 && point.contains_key("lat") && point.contains_key("lon"),
+        Json::Array(point) => point.len() == 2 && point.iter().all(Json::is_number),
         _ => false,
     };
     is_point.then(|| json::value_from(json))

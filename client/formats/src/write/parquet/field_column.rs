@@ -95,13 +95,7 @@ impl FieldColumn {
             FieldType::Geo => ElementType::Json,
             FieldType::Keyword | FieldType::Text(_) | FieldType::Uuid => ElementType::Text,
         };
-        FieldColumn {
-            path: path.to_owned(),
-            element,
-            declared,
-            has_lists: false,
-            has_negative_integers: false,
-        }
+        Self { path: path.to_owned(), element, declared, has_lists: false, has_negative_integers: false }
     }
 
     /// Returns whether each cell is a list of elements.
@@ -120,10 +114,8 @@ impl FieldColumn {
         self.has_lists |= matches!(value, Value::List(_));
         for item in items(&value).iter().filter(|item| **item != Value::Null) {
             self.has_negative_integers |= matches!(item, Value::Int(..0));
-            if self.element == ElementType::Integer
-                && matches!(item, Value::Unsigned(_))
-                && !self.has_negative_integers
-            {
+            let needs_unsigned = self.element == ElementType::Integer && matches!(item, Value::Unsigned(_));
+            if needs_unsigned && !self.has_negative_integers {
                 self.element = ElementType::Unsigned;
             }
             if self.element.convert(item).is_none() {
@@ -146,13 +138,10 @@ impl FieldColumn {
             Value::Null => Some(None),
             item => self.element.convert(item).map(Some),
         });
-        match elements.collect() {
-            Some(elements) => Ok(Some(elements)),
-            None => anyhow::bail!(
-                "the field `{}` got a value of another type during the export: export again",
-                self.path
-            ),
+        if let Some(elements) = elements.collect() {
+            return Ok(Some(elements));
         }
+        anyhow::bail!("the field `{}` got a value of another type during the export: export again", self.path)
     }
 
     /// Removes the value from a payload if an import restores it exactly from its cell. Also removes maps
