@@ -141,10 +141,8 @@ impl Aggregation {
 
     /// Date histogram by calendar unit, in UTC or in a [time zone](Aggregation::time_zone).
     pub fn by_date(field: &str, unit: Unit) -> Aggregation {
-        Aggregation::new(
-            field,
-            Kind::DateHistogram(DateHistogram { unit: unit.into(), ..Default::default() }),
-        )
+        let histogram = DateHistogram { unit: unit.into(), ..Default::default() };
+        Aggregation::new(field, Kind::DateHistogram(histogram))
     }
 
     /// Starts days in the time zone with this IANA name, such as `Europe/Berlin`. Only for

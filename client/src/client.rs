@@ -42,11 +42,8 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Options {
-        Options {
-            timeout: Duration::from_secs(30),
-            try_timeout: Duration::from_secs(10),
-            read: ReadOptions::default(),
-        }
+        let read = ReadOptions::default();
+        Options { timeout: Duration::from_secs(30), try_timeout: Duration::from_secs(10), read }
     }
 }
 
@@ -167,10 +164,8 @@ impl Client {
     /// # Errors
     /// Returns an error if a part of the server had already stopped on its own.
     pub async fn close(self) -> Result<()> {
-        match &self.owned_server {
-            Some(server) => server.close().await,
-            None => Ok(()),
-        }
+        let Some(server) = &self.owned_server else { return Ok(()) };
+        server.close().await
     }
 
     /// Replaces the options.
@@ -234,10 +229,8 @@ impl Client {
     /// `collection`.
     pub(crate) fn resolve_read(&self, collection: &str, read: ReadOptions) -> ReadOptions {
         let read = read.or(&self.options.read);
-        match &self.session {
-            Some(session) => read.after(&session.tokens(collection)),
-            None => read,
-        }
+        let Some(session) = &self.session else { return read };
+        read.after(&session.tokens(collection))
     }
 
     /// Returns the warnings and the commit tokens of an acknowledged write, and stores the tokens in the

@@ -140,7 +140,6 @@ impl Client {
     /// Deletes a collection and all its records.
     pub async fn delete_collection(&self, name: &str) -> Result<()> {
         let message = v1::DeleteCollectionRequest { name: name.to_owned() };
-        self.call_once(message, rpc!(services::collections, delete)).await?;
-        Ok(())
+        self.call_once(message, rpc!(services::collections, delete)).await.map(drop)
     }
 }

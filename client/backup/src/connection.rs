@@ -149,13 +149,8 @@ impl HeldCut {
     pub fn request(&self, partition: &v1::CutPartition, bases: Option<&Bases>) -> v1::DescribeCutRequest {
         let base_state = bases.and_then(|bases| bases.states.get(&partition.id)).cloned();
         let base = bases.map(|bases| if base_state.is_some() { bases.cut } else { 0 });
-        v1::DescribeCutRequest {
-            node: partition.node,
-            cut: self.cut.id,
-            partition: partition.id,
-            base,
-            base_state,
-        }
+        let v1::CutPartition { node, id, .. } = *partition;
+        v1::DescribeCutRequest { node, cut: self.cut.id, partition: id, base, base_state }
     }
 
     /// Returns a manifest with the content of all partitions. With `bases`, the content consists of changes.

@@ -32,16 +32,13 @@ impl std::fmt::Debug for EncryptionKey {
 impl EncryptionKey {
     /// Reads a file with 64 hexadecimal digits, as `openssl rand -hex 32` writes it.
     pub fn read(path: &std::path::Path) -> anyhow::Result<EncryptionKey> {
-        let text =
-            Zeroizing::new(std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?);
+        let name = path.display();
+        let text = Zeroizing::new(std::fs::read(path).with_context(|| format!("cannot read {name}"))?);
         let digits = text.trim_ascii();
         let key: Option<Vec<u8>> = digits.chunks_exact(2).map(parse_hex_byte).collect();
         let key = key.filter(|_| digits.len() == KEY_BYTES * 2).map(Zeroizing::new);
         key.map(EncryptionKey).with_context(|| {
-            format!(
-                "{}: must contain 64 hexadecimal digits; create a key with `openssl rand -hex 32`",
-                path.display()
-            )
+            format!("{name}: must contain 64 hexadecimal digits; create a key with `openssl rand -hex 32`")
         })
     }
 

@@ -32,11 +32,8 @@ fn parse(url: &str) -> anyhow::Result<Location<'_>> {
                     "the bucket name must consist of letters, digits and . _ -; set credentials in environment variables"
                 );
             }
-            Ok(Location::Bucket {
-                scheme,
-                bucket,
-                prefix: Path::parse(prefix).context("invalid path in the bucket")?,
-            })
+            let prefix = Path::parse(prefix).context("invalid path in the bucket")?;
+            Ok(Location::Bucket { scheme, bucket, prefix })
         }
         None if is_folder(url) => Ok(Location::Folder(url)),
         _ => bail!(
@@ -65,10 +62,8 @@ pub(crate) fn open(url: &str, options: &RepositoryOptions) -> anyhow::Result<(Ar
             if options.may_create {
                 std::fs::create_dir_all(path).with_context(|| format!("cannot create the folder {path}"))?;
             }
-            ensure!(
-                std::path::Path::new(path).is_dir(),
-                "{url} contains no backups: the folder does not exist"
-            );
+            let exists = std::path::Path::new(path).is_dir();
+            ensure!(exists, "{url} contains no backups: the folder does not exist");
             let folder = LocalFileSystem::new_with_prefix(path)?;
             return Ok((Arc::new(folder.with_fsync(true)), Path::default()));
         }
@@ -89,21 +84,15 @@ pub(crate) fn open(url: &str, options: &RepositoryOptions) -> anyhow::Result<(Ar
                 .iter()
                 .any(|start| name.starts_with(start));
             let flag = format!("{}ALLOW_HTTP", prefixes[0]);
-            ensure!(
-                !is_endpoint
-                    || !value.to_string_lossy().starts_with("http://")
-                    || std::env::var_os(&flag).is_some(),
-                "{name}: http:// requires {flag}=true"
-            );
+            let is_http = is_endpoint && value.to_string_lossy().starts_with("http://");
+            ensure!(!is_http || std::env::var_os(&flag).is_some(), "{name}: http:// requires {flag}=true");
         }
     }
     // `StoreClient` has the timeouts. These retries end earlier, so that errors contain the response of the
     // store.
     let retry_timeout = options.retry_time / (ATTEMPTS + 1);
-    let backoff = BackoffConfig {
-        max_backoff: (retry_timeout / 4).max(BackoffConfig::default().init_backoff * 2),
-        ..Default::default()
-    };
+    let max_backoff = (retry_timeout / 4).max(BackoffConfig::default().init_backoff * 2);
+    let backoff = BackoffConfig { max_backoff, ..Default::default() };
     let retry = RetryConfig { retry_timeout, backoff, max_retries: 100 };
     macro_rules! build {
         ($builder:expr) => {
@@ -146,10 +135,8 @@ fn check_variable(name: &str, value: &str) -> anyhow::Result<()> {
         .any(|end| name.ends_with(end));
     let has_scheme = value.starts_with("http://") || value.starts_with("https://");
     let is_flag = value.parse::<bool>().is_ok() && name.contains("_USE_");
-    if is_endpoint
-        && !is_flag
-        && !(has_scheme && !value.contains(' ') && value.parse().is_ok_and(has_no_credentials))
-    {
+    let is_url = has_scheme && !value.contains(' ') && value.parse().is_ok_and(has_no_credentials);
+    if is_endpoint && !is_flag && !is_url {
         bail!("{name}: must be http://HOST or https://HOST, with an optional port and without credentials");
     }
     Ok(())

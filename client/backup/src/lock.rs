@@ -41,15 +41,12 @@ impl<'a> Lock<'a> {
     /// Waits for conflicting locks for a little longer than a lease, because their holders may have been
     /// killed.
     pub async fn take(repository: &'a Repository, kind: LockKind) -> anyhow::Result<Lock<'a>> {
-        let name = format!(
-            "locks/{}-{:016x}",
-            if kind == LockKind::Shared { "shared" } else { "exclusive" },
-            random::u64()
-        );
+        let kind_name = if kind == LockKind::Shared { "shared" } else { "exclusive" };
+        let name = format!("locks/{kind_name}-{:016x}", random::u64());
         let started = clock::now();
         let mut is_first = true;
         loop {
-            let renewed_at = clock::now();
+            let renewed_at = Mutex::new(clock::now());
             repository.objects.put(&name, Bytes::new()).await?;
             let (own, others): (Vec<_>, Vec<_>) =
                 repository.objects.list("locks").await?.into_iter().partition(|lock| lock.name == name);
@@ -61,12 +58,7 @@ impl<'a> Lock<'a> {
                 live.iter().find(|lock| kind == LockKind::Exclusive || lock.name.contains("exclusive"))
             else {
                 repository.objects.remove(expired.into_iter().map(|lock| lock.name).collect()).await?;
-                return Ok(Lock {
-                    repository,
-                    name: Some(name),
-                    renewed_at: Mutex::new(renewed_at),
-                    taken_ms,
-                });
+                return Ok(Lock { repository, name: Some(name), renewed_at, taken_ms });
             };
             repository.objects.remove(vec![name.clone()]).await?;
             let holder = if other.name.contains("exclusive") { "a deletion" } else { "a backup" };
@@ -85,24 +77,16 @@ impl<'a> Lock<'a> {
 
     /// Returns a lock that writes no object and excludes nobody.
     pub fn assumed(repository: &'a Repository) -> Lock<'a> {
-        Lock {
-            repository,
-            name: None,
-            renewed_at: Mutex::new(clock::now()),
-            taken_ms: clock::unix_millis() as i64,
-        }
+        let renewed_at = Mutex::new(clock::now());
+        Lock { repository, name: None, renewed_at, taken_ms: clock::unix_millis() as i64 }
     }
 
     /// Fails if the lease may have ended, for example because the process was suspended. Call it before each
     /// irreversible step.
     pub fn check(&self) -> anyhow::Result<()> {
         let is_valid = self.name.is_none() || self.renewed_at.lock().elapsed() < VALIDITY;
-        ensure!(
-            is_valid,
-            "the lock in {} was not renewed for {} s; retry",
-            self.repository.url(),
-            VALIDITY.as_secs()
-        );
+        let url = self.repository.url();
+        ensure!(is_valid, "the lock in {url} was not renewed for {} s; retry", VALIDITY.as_secs());
         Ok(())
     }
 

@@ -102,18 +102,10 @@ impl<'a> StoredPartition<'a> {
         for (index, blob) in self.blobs().iter().enumerate().filter(|(_, blob)| is_selected(blob)) {
             for offset in (0..blob.bytes).step_by(CHUNK_BYTES as usize) {
                 let place = format!("{} {} {offset} ", self.collection.id, self.partition.id);
-                let name = format!(
-                    "{folder}/{}",
-                    repository.envelope.hash(&[place.as_bytes(), &blob.fingerprint].concat())
-                );
+                let hash = repository.envelope.hash(&[place.as_bytes(), &blob.fingerprint].concat());
                 let is_page = blob.kind() != v1::blob::Kind::Files;
-                chunks.push(Chunk {
-                    name,
-                    blob: index,
-                    is_page,
-                    offset,
-                    bytes: CHUNK_BYTES.min(blob.bytes - offset),
-                });
+                let bytes = CHUNK_BYTES.min(blob.bytes - offset);
+                chunks.push(Chunk { name: format!("{folder}/{hash}"), blob: index, is_page, offset, bytes });
             }
         }
         chunks
@@ -146,12 +138,7 @@ impl Manifest {
             cut: self.cut.id,
             cluster: self.cut.cluster.clone(),
             time_ms: self.cut.time_ms,
-            collections: self
-                .cut
-                .collections
-                .iter()
-                .map(|collection| name_of(collection).to_owned())
-                .collect(),
+            collections: self.cut.collections.iter().map(name_of).map(str::to_owned).collect(),
             is_partial: self.is_partial,
             omitted: Omissions::of(&self.cut),
             has_api_keys: self.cut.server_files.contains_key(API_KEYS_FILE),
@@ -245,14 +232,10 @@ impl Repository {
     }
 
     pub(crate) async fn read_chunk(&self, chunk: &Chunk) -> anyhow::Result<Bytes> {
-        self.throttle.wait(chunk.bytes).await;
-        let data = self.read(&chunk.name).await?;
-        ensure!(
-            data.len() as u64 == chunk.bytes,
-            "{}/{} is damaged: it has the wrong size",
-            self.url(),
-            chunk.name
-        );
+        let Chunk { name, bytes, .. } = chunk;
+        self.throttle.wait(*bytes).await;
+        let data = self.read(name).await?;
+        ensure!(data.len() as u64 == *bytes, "{}/{name} is damaged: it has the wrong size", self.url());
         Ok(data)
     }
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 
 use crate::lock::{Lock, LockKind};
 use crate::store_client::ListedObject;
@@ -149,9 +149,8 @@ pub async fn delete(repository: &Repository, ids: &[String], mode: DeletionMode)
     let lock = mode.lock(repository).await?;
     lock.hold(async {
         repository.objects.remove(names).await?;
-        let timeline = read_intact(repository)
-            .await
-            .map_err(|error| error.context("the backups are deleted, but not their data"))?;
+        let timeline =
+            read_intact(repository).await.context("the backups are deleted, but not their data")?;
         let bytes =
             remove_unused(repository, &lock, &timeline, &timeline.bases.keys().copied().collect()).await?;
         Ok(Deleted { backups: ids.to_vec(), kept: timeline.backups.len(), bytes })
@@ -162,12 +161,8 @@ pub async fn delete(repository: &Repository, ids: &[String], mode: DeletionMode)
 /// Without a manifest, the objects that its backup needs are unknown.
 async fn read_intact(repository: &Repository) -> anyhow::Result<Timeline> {
     let timeline = Timeline::read(repository).await?;
-    match timeline.unreadable.first() {
-        Some((id, error)) => {
-            bail!("{error}; the backup cannot be restored, so run `flotilla backup delete {id}` first")
-        }
-        None => Ok(timeline),
-    }
+    let Some((id, error)) = timeline.unreadable.first() else { return Ok(timeline) };
+    bail!("{error}; the backup cannot be restored, so run `flotilla backup delete {id}` first")
 }
 
 /// Deletes the objects that neither a backup of `timeline` nor a marker of these cuts needs. Returns their

@@ -14,13 +14,9 @@ pub(crate) fn without_secrets(text: &str) -> String {
 }
 
 fn without_url_secrets(word: &str) -> String {
-    match word.split_once("://") {
-        Some((scheme, rest)) => {
-            let rest = rest.split('?').next().unwrap_or_default();
-            format!("{scheme}://{}", rest.rsplit('@').next().unwrap_or_default())
-        }
-        None => word.to_owned(),
-    }
+    let Some((scheme, rest)) = word.split_once("://") else { return word.to_owned() };
+    let rest = rest.split('?').next().unwrap_or_default();
+    format!("{scheme}://{}", rest.rsplit('@').next().unwrap_or_default())
 }
 
 fn xml_element<'a>(text: &'a str, name: &str) -> Option<&'a str> {

@@ -80,13 +80,9 @@ impl Repository {
         url: &str,
         options: RepositoryOptions,
     ) -> anyhow::Result<Repository> {
+        let url = url.trim_end_matches('/').into();
         let repository = Repository {
-            objects: StoreClient {
-                store,
-                prefix,
-                url: url.trim_end_matches('/').into(),
-                retry_time: options.retry_time,
-            },
+            objects: StoreClient { store, prefix, url, retry_time: options.retry_time },
             envelope: Envelope::new(options.key)?,
             throttle: Arc::new(Throttle::new(options.bytes_per_second)),
             parallelism: options.parallelism.max(1),
@@ -105,10 +101,8 @@ impl Repository {
                 Some(stored) if stored == expected => return Ok(()),
                 Some(stored) => found = stored,
                 None => {
-                    ensure!(
-                        self.backup_ids().await?.is_empty(),
-                        "{url}/{FORMAT} is missing, but the repository has backups"
-                    );
+                    let is_empty = self.backup_ids().await?.is_empty();
+                    ensure!(is_empty, "{url}/{FORMAT} is missing, but the repository has backups");
                     ensure!(may_create, "{url} contains no backups");
                     return self.objects.put(FORMAT, expected.into()).await;
                 }
@@ -143,9 +137,8 @@ impl Repository {
     pub(crate) async fn write(&self, name: &str, content: Bytes) -> anyhow::Result<()> {
         let envelope = self.envelope.clone();
         let sealed_name = name.to_owned();
-        self.objects
-            .put(name, task::spawn_cpu(move || envelope.seal(&sealed_name, &content)).await??.into())
-            .await
+        let sealed = task::spawn_cpu(move || envelope.seal(&sealed_name, &content)).await??;
+        self.objects.put(name, sealed.into()).await
     }
 
     /// Returns the checked content of an object.
@@ -176,12 +169,10 @@ impl Repository {
     /// Returns the ids of all backups, oldest first. Ignores other files.
     pub(crate) async fn backup_ids(&self) -> anyhow::Result<Vec<String>> {
         let listed = self.objects.list("backups").await?;
-        Ok(listed
-            .iter()
-            .filter_map(|object| object.name.strip_prefix("backups/"))
-            .filter(|id| id.len() == 25 && id.get(8..9) == Some("T") && id.get(19..21) == Some("Z-"))
-            .map(str::to_owned)
-            .collect())
+        let names = listed.iter().filter_map(|object| object.name.strip_prefix("backups/"));
+        let ids =
+            names.filter(|id| id.len() == 25 && id.get(8..9) == Some("T") && id.get(19..21) == Some("Z-"));
+        Ok(ids.map(str::to_owned).collect())
     }
 }
 

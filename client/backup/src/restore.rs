@@ -139,14 +139,9 @@ fn select<'a>(
 ) -> anyhow::Result<Vec<&'a v1::CutCollection>> {
     let all = &manifest.cut.collections;
     for omitted in manifest.cut.omitted.iter().filter(|omitted| omitted.state_ms == 0) {
-        let is_selected =
-            options.collections.iter().any(|name| *name == omitted.name || omitted.aliases.contains(name));
-        ensure!(
-            !is_selected,
-            "the backup has no state of `{}` at this time, because {}",
-            omitted.name,
-            omitted.reason
-        );
+        let v1::OmittedCollection { name, aliases, reason, .. } = omitted;
+        let is_selected = options.collections.iter().any(|other| other == name || aliases.contains(other));
+        ensure!(!is_selected, "the backup has no state of `{name}` at this time, because {reason}");
     }
     ensure!(!all.is_empty(), "the backup has no collections at this time; see `flotilla backup list`");
     if let Some(name) = options.collections.iter().find(|name| !all.iter().any(|c| has_name(c, name))) {
@@ -317,11 +312,8 @@ impl RestoreRun<'_> {
                 staged.copy_files(ordinal, self.repository, stored, self.progress).await?;
                 continue;
             }
-            let scratch = self
-                .options
-                .scratch
-                .as_deref()
-                .context("other partitions require a temporary folder: set TMPDIR")?;
+            let scratch = self.options.scratch.as_deref();
+            let scratch = scratch.context("other partitions require a temporary folder: set TMPDIR")?;
             let mut local = LocalPartition::download(self.repository, stored, scratch, self.progress).await?;
             while let Some(page) = local.next_page().await? {
                 staged.apply(page).await?;

@@ -76,13 +76,11 @@ impl StoreClient {
         let cause = anyhow::Chain::new(&error).last().map(ToString::to_string);
         let cause =
             cause.filter(|cause| !text.contains(cause)).map(|cause| format!(": {cause}")).unwrap_or_default();
-        let reason = without_secrets(&(text + &cause));
-        let advice = if reason.contains("UnknownIssuer") {
-            "; for a private CA, set --ca-file or backup.ca_file"
-        } else {
-            ""
-        };
-        Err(anyhow!("cannot {action} {}/{name}: {reason}{advice}", self.url))
+        let mut reason = without_secrets(&(text + &cause));
+        if reason.contains("UnknownIssuer") {
+            reason += "; for a private CA, set --ca-file or backup.ca_file";
+        }
+        Err(anyhow!("cannot {action} {}/{name}: {reason}", self.url))
     }
 
     pub async fn put(&self, name: &str, data: Bytes) -> anyhow::Result<()> {

@@ -124,12 +124,8 @@ impl Timeline {
                 }
             }
         }
-        Timeline {
-            backups,
-            unreadable: Vec::new(),
-            markers: markers.into_iter().map(|m| (m.cut, m)).collect(),
-            bases,
-        }
+        let markers = markers.into_iter().map(|marker| (marker.cut, marker)).collect();
+        Timeline { backups, unreadable: Vec::new(), markers, bases }
     }
 
     /// Returns the markers that need the backup with this index, in any order.

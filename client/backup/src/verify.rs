@@ -43,11 +43,8 @@ pub async fn verify(
     if let Some(scratch) = scratch.filter(|_| verified.problems.is_empty()) {
         for stored in manifest.partitions() {
             if let Err(error) = check_digest(repository, stored, scratch, progress).await {
-                verified.problems.push(format!(
-                    "partition {} of `{}`: {error:#}",
-                    stored.partition.id,
-                    name_of(stored.collection)
-                ));
+                let name = name_of(stored.collection);
+                verified.problems.push(format!("partition {} of `{name}`: {error:#}", stored.partition.id));
             }
         }
     }

@@ -222,10 +222,8 @@ impl AggregateArgs {
         if self.output == AggregateFormat::Json
             && result.results.values().any(|groups| aggregations.omits_groups(groups))
         {
-            eprintln!(
-                "the result has more than {} groups, and omits the others; see --limit",
-                aggregations.limit()
-            );
+            let limit = aggregations.limit();
+            eprintln!("the result has more than {limit} groups, and omits the others; see --limit");
         }
         let mut out = std::io::stdout().lock();
         match self.output {
@@ -320,12 +318,9 @@ impl AggregationArgs {
     /// Returns the metrics to show, including those that order and select groups.
     fn metrics(&self) -> Vec<(String, Aggregation)> {
         let mut metrics = self.metrics.all();
-        let order = match &self.order {
-            Some(GroupOrder::Metric(metric)) => Some(metric),
-            _ => None,
-        };
-        for metric in order.into_iter().chain(self.having.iter().filter_map(|having| having.metric.as_ref()))
-        {
+        let order = if let Some(GroupOrder::Metric(metric)) = &self.order { Some(metric) } else { None };
+        let conditions = self.having.iter().filter_map(|having| having.metric.as_ref());
+        for metric in order.into_iter().chain(conditions) {
             if metrics.iter().all(|(other, _)| *other != metric.name) {
                 metrics.push((metric.name.clone(), metric.aggregation.clone()));
             }

@@ -70,20 +70,14 @@ impl AliasesArgs {
             AliasesCommand::Set { alias, collection, common } => {
                 let text = format!("{alias} -> {collection}");
                 let json = json!({&alias: &collection});
-                common
-                    .target
-                    .client()
-                    .await?
-                    .update_aliases([AliasChange::Set { alias, collection }])
-                    .await?;
+                let client = common.target.client().await?;
+                client.update_aliases([AliasChange::Set { alias, collection }]).await?;
                 output::print(common.output, &text, &json)
             }
             AliasesCommand::Delete { alias, common } => {
                 let client = common.target.client().await?;
-                anyhow::ensure!(
-                    client.list_aliases().await?.contains_key(&alias),
-                    "alias `{alias}` does not exist"
-                );
+                let aliases = client.list_aliases().await?;
+                anyhow::ensure!(aliases.contains_key(&alias), "alias `{alias}` does not exist");
                 client.update_aliases([AliasChange::Remove { alias: alias.clone() }]).await?;
                 output::print(common.output, &format!("deleted alias `{alias}`"), &json!({"deleted": alias}))
             }

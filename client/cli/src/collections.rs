@@ -255,28 +255,23 @@ impl CollectionsArgs {
 
 impl CreateArgs {
     async fn create(self) -> anyhow::Result<()> {
-        let strategy = match self.shard_delimiter {
-            Some(delimiter) => Strategy::ShardKey { delimiter },
-            None => Strategy::SERVER_DEFAULT,
-        };
+        let strategy = self.shard_delimiter.map(|delimiter| Strategy::ShardKey { delimiter });
         let mut vectors = self.vectors.into_iter().collect();
         let lenient_fields =
             self.fields.iter().filter(|_| self.lenient).map(|(path, _)| path.clone()).collect();
         let mut spec = CollectionSpec {
             name: self.name.get().to_owned(),
-            strategy,
+            strategy: strategy.unwrap_or(Strategy::SERVER_DEFAULT),
             embeddings: self.embedding.declare(&self.vector_name, &mut vectors),
             vectors,
             lenient_fields,
             idf_vectors: self.idf.into_iter().collect(),
-            vector_slots: Vec::new(),
-            target_recalls: BTreeMap::new(),
             fields: self.fields.into_iter().collect(),
             partitions: self.partitions.unwrap_or(SERVER_DEFAULT_PARTITIONS),
             text_settings: self.text_settings.load()?,
-            annotations: BTreeMap::new(),
             strict: self.strict,
             replication_factor: self.replicas.unwrap_or(DEFAULT_REPLICAS),
+            ..Default::default()
         };
         if let Some(name) = spec.idf_vectors.iter().find(|name| !spec.vectors.contains_key(*name)) {
             anyhow::bail!("--idf {name}: no --vector has this name");
@@ -334,11 +329,8 @@ fn print_change(output: OutputFormat, change: &str, name: &str) -> anyhow::Resul
 async fn describe(client: &Client, name: &str, output: OutputFormat) -> anyhow::Result<()> {
     let (Collection { spec, replicas, .. }, status) = client.get_collection(name).await?;
     status.coverage.iter().for_each(crate::read_args::print_warnings);
-    if status.replicas_unavailable > 0 {
-        eprintln!(
-            "warning: replicas that are missing or down: {}; see `flotilla ctl nodes`",
-            status.replicas_unavailable
-        );
+    if let count @ 1.. = status.replicas_unavailable {
+        eprintln!("warning: replicas that are missing or down: {count}; see `flotilla ctl nodes`");
     }
     let recalls =
         status.vectors.iter().filter_map(|(vector, status)| vector_status::warning(name, vector, status));
@@ -376,10 +368,8 @@ fn description(spec: &CollectionSpec, replicas: u32, status: &CollectionStatus) 
         let lenient = if spec.lenient_fields.contains(path) { ", lenient" } else { "" };
         row(&format!("field {path}"), format!("{kind}{lenient}"));
         if kind.is_text() && kind.analyzer().is_legacy() {
-            row(
-                "  words",
-                "rules of version 0.1.0; to upgrade, drop and add the field in one update".to_owned(),
-            );
+            let note = "rules of version 0.1.0; to upgrade, drop and add the field in one update";
+            row("  words", note.to_owned());
         }
         if let Some(settings) = spec.text_settings.get(path) {
             row("  search", text_settings::format(settings));
@@ -408,10 +398,7 @@ fn description(spec: &CollectionSpec, replicas: u32, status: &CollectionStatus) 
 
 /// Describes the number of replicas of each partition.
 fn format_replicas(replicas: u32) -> String {
-    match replicas {
-        1 => "1: the data exists on one node only".to_owned(),
-        _ => replicas.to_string(),
-    }
+    if replicas == 1 { "1: the data exists on one node only".to_owned() } else { replicas.to_string() }
 }
 
 /// Describes how keys map to slots.
@@ -432,10 +419,7 @@ fn format_index_progress(progress: f64, waiting: u64, eta_ms: Option<u64>) -> St
     let percent = ((progress * 1_000.0).floor() / 10.0).min(percent_max);
     match waiting {
         0 => format!("{percent:.1} %"),
-        _ => {
-            let vectors = output::counted(waiting, "vector");
-            format!("{percent:.1} %, {vectors} pending{}", format_eta(eta_ms))
-        }
+        _ => format!("{percent:.1} %, {} pending{}", output::counted(waiting, "vector"), format_eta(eta_ms)),
     }
 }
 

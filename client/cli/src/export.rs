@@ -163,12 +163,8 @@ impl ExportArgs {
     async fn export(&self, client: &Client) -> anyhow::Result<()> {
         let started = Instant::now();
         let format = self.format()?;
-        if format != Format::Csv && !self.field_lists.is_empty() {
-            bail!("--fields requires CSV");
-        }
-        if format == Format::Jsonl && self.key_column.is_some() {
-            bail!("--key-column requires CSV or Parquet");
-        }
+        ensure!(format == Format::Csv || self.field_lists.is_empty(), "--fields requires CSV");
+        ensure!(format != Format::Jsonl || self.key_column.is_none(), "--key-column requires CSV or Parquet");
         let spec = client.get_collection(&self.collection).await?.0.spec;
         let progress = self.progress(client).await?;
         let mut notes = PrintedNotes::default();
@@ -277,11 +273,8 @@ impl ExportArgs {
             Ok(())
         })
         .await?;
-        for column in columns.iter().filter(|column| column.has_other_types()) {
-            eprintln!(
-                "the column `{}` is JSON, because the declared type cannot contain all its values",
-                column.path
-            );
+        for FieldColumn { path, .. } in columns.iter().filter(|column| column.has_other_types()) {
+            eprintln!("the column `{path}` is JSON, because the declared type cannot contain all its values");
         }
         Ok(columns)
     }

@@ -108,14 +108,12 @@ fn unquoted(argument: &str) -> String {
             path.push_str(&rest[..end]);
             rest = &rest[end..];
         }
-        match rest.strip_prefix('.') {
-            Some(next) => {
-                path.push('.');
-                rest = next;
-            }
-            None if rest.is_empty() => return path,
-            None => return argument.to_owned(),
+        if rest.is_empty() {
+            return path;
         }
+        let Some(next) = rest.strip_prefix('.') else { return argument.to_owned() };
+        path.push('.');
+        rest = next;
     }
 }
 

@@ -71,11 +71,8 @@ impl GrowArgs {
     fn print_partitions(&self, partitions: u32, moves: usize, note: &str) -> anyhow::Result<()> {
         let name = self.collection.get();
         let text = format!("collection `{name}` has {partitions} partitions{note}");
-        output::print(
-            self.output,
-            &text,
-            &json!({"collection": name, "partitions": partitions, "moves": moves}),
-        )
+        let document = json!({"collection": name, "partitions": partitions, "moves": moves});
+        output::print(self.output, &text, &document)
     }
 
     async fn partition_count(&self, client: &Client) -> anyhow::Result<u32> {

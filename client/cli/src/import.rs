@@ -219,8 +219,7 @@ impl ImportArgs {
         );
         let source = self.source()?;
         if self.run.dry_run && self.create {
-            let prepared = self.prepare(source, None)?;
-            return dry_run::run(prepared, true);
+            return dry_run::run(self.prepare(source, None)?, true);
         }
         let client = self.target.client().await?;
         target::bind_alias_for_writes(&client, &mut self.collection).await;
@@ -265,10 +264,8 @@ impl ImportArgs {
             return self.write(client, prepared, resume).await;
         }
         prepared.spec = new_collection::create(&client, prepared.spec).await?;
-        match self.write(client.clone(), prepared, resume).await {
-            Ok(()) => Ok(()),
-            Err(error) => Err(self.delete_if_empty(&client, error).await),
-        }
+        let Err(error) = self.write(client.clone(), prepared, resume).await else { return Ok(()) };
+        Err(self.delete_if_empty(&client, error).await)
     }
 
     /// Deletes the new collection after an error if it contains no records, so that it does not block the

@@ -132,8 +132,6 @@ fn cells(row: &KeyRow, now: u64) -> [String; 5] {
 }
 
 fn format_grant(grant: &GrantRow) -> String {
-    match &grant.collections {
-        Some(names) => format!("{}:{}", grant.role, names.join(",")),
-        None => grant.role.clone(),
-    }
+    let Some(names) = &grant.collections else { return grant.role.clone() };
+    format!("{}:{}", grant.role, names.join(","))
 }

@@ -41,11 +41,8 @@ impl ModelsArgs {
 
 /// Returns a client for a change of the schema that adds these derived vectors.
 pub(crate) fn client_for(client: &Client, embeddings: &BTreeMap<String, Embedding>) -> Client {
-    if embeddings.is_empty() {
-        client.clone()
-    } else {
-        client.clone().with_long_timeout(target::MODEL_TIMEOUT)
-    }
+    let client = client.clone();
+    if embeddings.is_empty() { client } else { client.with_long_timeout(target::MODEL_TIMEOUT) }
 }
 
 /// The definition of a derived vector. The command provides `--vector-name`.
@@ -82,11 +79,8 @@ impl EmbeddingArgs {
         vectors: &mut BTreeMap<String, VectorSpec>,
     ) -> BTreeMap<String, Embedding> {
         let Some(model) = &self.model else { return BTreeMap::new() };
-        vectors.entry(name.to_owned()).or_insert(VectorSpec::new(
-            0,
-            Distance::Cosine,
-            IndexKind::SERVER_DEFAULT,
-        ));
+        let default = VectorSpec::new(0, Distance::Cosine, IndexKind::SERVER_DEFAULT);
+        vectors.entry(name.to_owned()).or_insert(default);
         let embedding = Embedding {
             model: model.clone(),
             fields: self.fields(),

@@ -162,12 +162,8 @@ fn format_cell(value: Option<&Value>, placeholder: &str) -> String {
 
 /// Formats how many partitions responded.
 pub fn format_coverage(coverage: &Coverage) -> String {
-    let words =
-        format!("{} of {} partitions answered", coverage.partitions_answered, coverage.partitions_total);
-    match format_missing_partitions(coverage) {
-        Some(missing) => format!("{words}; {missing}"),
-        None => words,
-    }
+    let missing = format_missing_partitions(coverage).map(|text| format!("; {text}")).unwrap_or_default();
+    format!("{} of {} partitions answered{missing}", coverage.partitions_answered, coverage.partitions_total)
 }
 
 /// Returns the warnings of the server, each as a line that starts with `warning: `.

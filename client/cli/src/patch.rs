@@ -128,9 +128,8 @@ impl PatchArgs {
         for conflict in &result.conflicts {
             text.push_str(&format!("\n  {}: {}", conflict.key, conflict.reason));
         }
-        match result.conflict_count.saturating_sub(result.conflicts.len() as u64) {
-            0 => {}
-            more => text.push_str(&format!("\n  and {more} more")),
+        if let more @ 1.. = result.conflict_count.saturating_sub(result.conflicts.len() as u64) {
+            text.push_str(&format!("\n  and {more} more"));
         }
         output::print(self.output, &text, &document)
     }

@@ -164,10 +164,7 @@ fn format_line(done: u64, total: Option<u64>, rate: f64) -> String {
 /// Formats the progress with the name of the items, and the remaining time.
 fn format_items(done: u64, total: u64, rate: f64, noun: &str) -> String {
     let items = format!("{done} of {total} {noun}");
-    match done {
-        0 => items,
-        _ => format!("{items}, {:.0} s left", total.saturating_sub(done) as f64 / rate),
-    }
+    if done == 0 { items } else { format!("{items}, {:.0} s left", total.saturating_sub(done) as f64 / rate) }
 }
 
 /// Ensures that only one task shows each update.

@@ -119,11 +119,8 @@ impl QueryArgs {
     /// Runs the query and writes the result to `out`.
     async fn execute(&self, client: &Client, out: &mut impl Write) -> anyhow::Result<QuerySummary> {
         let fields = self.fields();
-        ensure!(
-            fields.len() <= FIELDS_SHOWN_MAX,
-            "--fields: {} fields, the limit is {FIELDS_SHOWN_MAX}",
-            fields.len()
-        );
+        let count = fields.len();
+        ensure!(count <= FIELDS_SHOWN_MAX, "--fields: {count} fields, the limit is {FIELDS_SHOWN_MAX}");
         check_fields(&fields)?;
         match self.output {
             _ if self.count => self.count(client, out).await,
@@ -237,11 +234,8 @@ impl QueryArgs {
 
     /// Formats the lines below the result: record count, timing and coverage.
     fn summary_lines(&self, summary: &QuerySummary, millis: f64) -> String {
-        let result = if self.count {
-            format!("{} counted", summary.rows)
-        } else {
-            output::counted(summary.rows, "record")
-        };
+        let rows = summary.rows;
+        let result = if self.count { format!("{rows} counted") } else { output::counted(rows, "record") };
         let coverage = output::format_coverage(&summary.coverage);
         let mut text = output::warning_lines(&summary.coverage);
         text.push_str(&format!("{result} in {millis:.1} ms, {coverage}\n"));

@@ -442,9 +442,8 @@ fn read_row(path: &std::path::Path, row: u64) -> anyhow::Result<Vec<f32>> {
 }
 
 async fn record_vector(client: &Client, collection: &str, name: &str, key: Key) -> anyhow::Result<Vector> {
-    let result = client
-        .get(collection, Get::new([key.clone()]).with(RecordParts { payload: false, vectors: true }))
-        .await?;
+    let request = Get::new([key.clone()]).with(RecordParts { payload: false, vectors: true });
+    let result = client.get(collection, request).await?;
     let mut record =
         result.records.into_iter().next().with_context(|| format!("record `{key}` does not exist"))?;
     let vector_names: Vec<String> = record.vectors.keys().cloned().collect();

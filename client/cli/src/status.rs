@@ -132,12 +132,8 @@ fn resource_cells(resources: &v1::NodeResources) -> [String; 4] {
     };
     let disk =
         if resources.disk.is_empty() { "measuring".to_owned() } else { size_text(resources.disk_bytes) };
-    [
-        format!("{:.2} of {}", resources.cpu_used, resources.cpus),
-        memory,
-        disk,
-        size_text(resources.disk_free_bytes),
-    ]
+    let cpus = format!("{:.2} of {}", resources.cpu_used, resources.cpus);
+    [cpus, memory, disk, size_text(resources.disk_free_bytes)]
 }
 
 /// Adds up the shares of all nodes, and lists the largest purpose first.

@@ -2,7 +2,7 @@
 //!
 //! Widths are terminal columns: wide East Asian characters and emoji use two, combining marks zero.
 
-use std::fmt::{Display, Write as _};
+use std::fmt::Display;
 
 use flotilla_formats::text_width::{truncate, width};
 
@@ -42,15 +42,9 @@ impl Table {
     /// Formats the table as lines. Each line starts with two spaces and ends with a line break.
     pub fn render(&self) -> String {
         let widths: Vec<usize> = (0..self.columns.len()).map(|i| self.width_of(i)).collect();
-        let header: Vec<&str> = self.columns.iter().map(|(name, _, _)| name.as_str()).collect();
+        let header: Vec<String> = self.columns.iter().map(|(name, _, _)| name.clone()).collect();
         let rule: Vec<String> = widths.iter().map(|width| "─".repeat(*width)).collect();
-        let mut text = String::new();
-        self.line(&mut text, &widths, &header);
-        self.line(&mut text, &widths, &rule);
-        for row in &self.rows {
-            self.line(&mut text, &widths, row);
-        }
-        text
+        [header, rule].iter().chain(&self.rows).map(|row| self.line(&widths, row)).collect()
     }
 
     fn width_of(&self, column: usize) -> usize {
@@ -58,18 +52,16 @@ impl Table {
         cells.chain([width(&self.columns[column].0)]).max().unwrap_or(0)
     }
 
-    fn line(&self, text: &mut String, widths: &[usize], cells: &[impl AsRef<str>]) {
+    fn line(&self, widths: &[usize], cells: &[String]) -> String {
         let mut line = String::new();
         for ((cell, width_of_column), (_, align, _)) in cells.iter().zip(widths).zip(&self.columns) {
-            let cell = cell.as_ref();
             let gap = " ".repeat(width_of_column.saturating_sub(width(cell)));
-            let _ = match align {
-                Align::Left => write!(line, "  {cell}{gap}"),
-                Align::Right => write!(line, "  {gap}{cell}"),
+            line += &match align {
+                Align::Left => format!("  {cell}{gap}"),
+                Align::Right => format!("  {gap}{cell}"),
             };
         }
-        text.push_str(line.trim_end());
-        text.push('\n');
+        format!("{}\n", line.trim_end())
     }
 }
 

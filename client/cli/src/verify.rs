@@ -68,10 +68,8 @@ fn digest_match(response: &VerifyResponse, replica: &ReplicaDigest) -> DigestMat
     if !replica.error.is_empty() {
         return DigestMatch::Unknown;
     }
-    let responding = response
-        .replicas
-        .iter()
-        .filter(|other| other.partition == replica.partition && other.error.is_empty());
+    let replicas = response.replicas.iter().filter(|other| other.partition == replica.partition);
+    let responding = replicas.filter(|other| other.error.is_empty());
     let equal_count = responding.clone().filter(|other| other.digest == replica.digest).count();
     if equal_count * 2 > responding.count() { DigestMatch::Equal } else { DigestMatch::Differs }
 }

@@ -36,10 +36,9 @@ pub(super) async fn plan_restore(
     manifest: &Manifest,
     options: &RestoreOptions,
 ) -> anyhow::Result<v1::BackupPlan> {
-    let count = if options.collections.is_empty() {
-        manifest.cut.collections.len()
-    } else {
-        options.collections.len()
+    let count = match options.collections.len() {
+        0 => manifest.cut.collections.len(),
+        selected => selected,
     };
     if options.name.is_some() && count != 1 {
         return Err(Violation::new("name", format!("requires exactly 1 collection, got {count}")).into());

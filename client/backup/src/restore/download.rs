@@ -119,11 +119,8 @@ impl LocalPartition {
             .await??;
             progress.advance(chunk.bytes);
         }
-        Ok(LocalPartition {
-            view: task::spawn_cpu(move || folder.view()).await??,
-            next: (0, 0),
-            _folder: dir,
-        })
+        let view = task::spawn_cpu(move || folder.view()).await??;
+        Ok(LocalPartition { view, next: (0, 0), _folder: dir })
     }
 
     /// Returns the next records, or `None` after the last one.

@@ -62,10 +62,7 @@ pub(super) struct StagedCollection<'a> {
 }
 
 impl<'a> StagedCollection<'a> {
-    pub async fn begin(
-        server: &'a Connection,
-        target: &'a RestoreTarget,
-    ) -> anyhow::Result<StagedCollection<'a>> {
+    pub async fn begin(server: &'a Connection, target: &'a RestoreTarget) -> anyhow::Result<Self> {
         let mut staged = StagedCollection { server, target, partitions: Vec::new() };
         let begun = staged.step_all(Step::Begin(target.schema.clone())).await?;
         staged.partitions =
@@ -167,11 +164,8 @@ impl<'a> StagedCollection<'a> {
         }
         for (ordinal, page) in pages.iter().enumerate().filter(|(_, page)| **page != KeptKeys::default()) {
             if let Some(sequence) = self.partitions[ordinal].next_sequence() {
-                self.step(
-                    ordinal,
-                    Step::KeptKeys(v1::StagedChanges { sequence, page: page.encode()?.into() }),
-                )
-                .await?;
+                let changes = v1::StagedChanges { sequence, page: page.encode()?.into() };
+                self.step(ordinal, Step::KeptKeys(changes)).await?;
             }
         }
         Ok(())

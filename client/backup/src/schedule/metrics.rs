@@ -140,9 +140,8 @@ impl Collector for ScheduleMetrics {
             Some(backup.duration_ms as f64 / 1e3),
             self.schedule.is_continuous.then(|| age(state.marker_ms)),
         ];
-        for (gauge, value) in
-            self.gauges.iter().zip(values).filter_map(|(gauge, value)| Some((gauge, value?)))
-        {
+        for (gauge, value) in self.gauges.iter().zip(values) {
+            let Some(value) = value else { continue };
             gauge.set(value);
             families.extend(gauge.collect());
         }

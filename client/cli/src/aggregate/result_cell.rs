@@ -62,10 +62,8 @@ pub(super) fn metric_cells(results: &BTreeMap<String, AggregationResult>) -> Vec
                 let field = name.trim_start_matches("stats");
                 cells.push((format!("count{field}"), ResultCell::count(*count)));
                 for (kind, value) in [("sum", sum), ("avg", avg), ("min", min), ("max", max)] {
-                    cells.push((
-                        format!("{kind}{field}"),
-                        value.clone().map_or(ResultCell::Empty, ResultCell::Metric),
-                    ));
+                    let cell = value.clone().map_or(ResultCell::Empty, ResultCell::Metric);
+                    cells.push((format!("{kind}{field}"), cell));
                 }
             }
             AggregationResult::Percentiles { values, relative_error } => {
@@ -83,13 +81,9 @@ pub(super) fn metric_cells(results: &BTreeMap<String, AggregationResult>) -> Vec
 
 /// Formats the value of a group. Floats are exact, so that different groups have different labels.
 pub(super) fn format_group(value: &Value) -> String {
-    match value {
-        Value::Float(_) => {
-            let text = json::value_to(value).to_string();
-            text.strip_suffix(".0").unwrap_or(&text).to_owned()
-        }
-        other => format_value(other),
-    }
+    let Value::Float(_) = value else { return format_value(value) };
+    let text = json::value_to(value).to_string();
+    text.strip_suffix(".0").unwrap_or(&text).to_owned()
 }
 
 /// Formats a value for a table. Floats have up to four decimal places, and smaller ones up to four digits. A

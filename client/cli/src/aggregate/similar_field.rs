@@ -23,10 +23,8 @@ pub async fn with_similar_field(
         return error;
     }
     let Ok((collection, _)) = client.get_collection(collection).await else { return error };
-    match similar_field(groupings, &collection.spec.fields) {
-        Some(hint) => error.context(hint),
-        None => error,
-    }
+    let Some(hint) = similar_field(groupings, &collection.spec.fields) else { return error };
+    error.context(hint)
 }
 
 fn similar_field(groupings: &[Grouping], fields: &BTreeMap<String, FieldType>) -> Option<String> {

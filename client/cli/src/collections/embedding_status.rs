@@ -14,20 +14,16 @@ pub(super) fn rows(
         0 => String::new(),
         tokens => format!(", at most {tokens} tokens"),
     };
-    let mut rows = vec![
-        ("  model", format!("{}{limit}", embedding.model)),
-        ("  derived from", embedding.fields.join(", ")),
-    ];
+    let model = format!("{}{limit}", embedding.model);
+    let mut rows = vec![("  model", model), ("  derived from", embedding.fields.join(", "))];
     if spec.embeddings.len() > 1 {
         let is_default = spec.default_derived_vector() == Ok(name);
         rows.push(("  searched", if is_default { "by default" } else { "only by its name" }.to_owned()));
     }
     if let Some(progress) = status.embeddings.get(name) {
         let state = if embedding.is_filling { ", filling in the background" } else { "" };
-        rows.push((
-            "  embedded",
-            format!("{} records, {} pending{state}", progress.embedded, progress.pending),
-        ));
+        let counts = format!("{} records, {} pending{state}", progress.embedded, progress.pending);
+        rows.push(("  embedded", counts));
     }
     rows
 }

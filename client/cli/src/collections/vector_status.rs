@@ -15,10 +15,8 @@ pub(super) fn format_recall(status: &VectorStatus, is_default: bool) -> String {
 }
 
 fn format_measurement(recall: &Recall) -> String {
-    match recall.measured {
-        Some(measured) => format!("measured {measured:.3} in {}", output::counted(recall.samples, "sample")),
-        None => "not measured yet".to_owned(),
-    }
+    let Some(measured) = recall.measured else { return "not measured yet".to_owned() };
+    format!("measured {measured:.3} in {}", output::counted(recall.samples, "sample"))
 }
 
 /// Returns a warning with a remedy, if the recall is below the target in any partition.

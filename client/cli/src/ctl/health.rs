@@ -44,11 +44,8 @@ impl HealthArgs {
     /// Returns the number of shard nodes that answer.
     async fn check(&self, client: &Client) -> anyhow::Result<usize> {
         let report = client.nodes().await?;
-        anyhow::ensure!(
-            report.problems.is_empty(),
-            "the cluster is not fully replicated: {}",
-            report.problems.join("; ")
-        );
+        let problems = &report.problems;
+        anyhow::ensure!(problems.is_empty(), "the cluster is not fully replicated: {}", problems.join("; "));
         let (map, _) = client.describe().await?;
         let shard_nodes = map.nodes.iter().filter(|node| node.role == NodeKind::Shard);
         let responding = shard_nodes

@@ -81,11 +81,8 @@ fn table(status: &v1::StatusResponse) -> String {
     row("minimum", status.shard_nodes_min.to_string(), "with fewer nodes, data would be lost".to_owned());
     row("requested", or_dash(status.target), String::new());
     let safe = if status.scale_in_safe { "yes" } else { "no" };
-    row(
-        "scale-in safe",
-        safe.to_owned(),
-        "whether the node with the highest ordinal can be removed".to_owned(),
-    );
+    let meaning = "whether the node with the highest ordinal can be removed";
+    row("scale-in safe", safe.to_owned(), meaning.to_owned());
     for node in &status.leaving {
         let remaining =
             if node.released { "empty".to_owned() } else { format!("{} replicas to move", node.replicas) };

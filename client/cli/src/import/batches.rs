@@ -148,11 +148,8 @@ impl Batches {
     /// Converts the key field to the type that the collection declares for it, and omits the vectors of other
     /// models.
     pub fn for_collection(self, spec: &CollectionSpec) -> Batches {
-        Batches {
-            declared_key: self.key.as_deref().and_then(|name| KeyField::new(spec, name)),
-            outdated_vectors: derived_vectors::outdated(&self.records, spec),
-            ..self
-        }
+        let declared_key = self.key.as_deref().and_then(|name| KeyField::new(spec, name));
+        Batches { declared_key, outdated_vectors: derived_vectors::outdated(&self.records, spec), ..self }
     }
 
     /// Omits the columns of an export without a schema that contain vectors of the collection, except the
@@ -232,10 +229,7 @@ impl Batches {
 
     /// Returns the next batch, or `None` at the end of the records.
     pub fn next_batch(&mut self) -> anyhow::Result<Option<Batch>> {
-        let mut batch = match self.buffered.pop_front() {
-            Some(batch) => Some(batch),
-            None => self.read_batch()?,
-        };
+        let mut batch = if self.buffered.is_empty() { self.read_batch()? } else { self.buffered.pop_front() };
         if let (Some(batch), Some(field)) = (&mut batch, &mut self.declared_key) {
             batch.records.iter_mut().for_each(|record| field.convert(record));
         }
@@ -304,17 +298,11 @@ impl Batches {
     fn next_vector(&mut self) -> anyhow::Result<Option<(String, Vector)>> {
         let Some((name, file)) = &mut self.vectors else { return Ok(None) };
         let mut vector = Vec::with_capacity(file.columns());
-        anyhow::ensure!(
-            file.next_f32(&mut vector)?,
-            "the input has only {} vectors but more records",
-            self.row
-        );
-        let name = name.clone();
-        let vector = self
-            .encoding
-            .decode(Vector::Dense(vector))
-            .map_err(|error| anyhow::anyhow!("vector {}: {error}", self.row))?;
-        Ok(Some((name, vector)))
+        let row = self.row;
+        anyhow::ensure!(file.next_f32(&mut vector)?, "the input has only {row} vectors but more records");
+        let decoded = self.encoding.decode(Vector::Dense(vector));
+        let vector = decoded.map_err(|error| anyhow::anyhow!("vector {row}: {error}"))?;
+        Ok(Some((name.clone(), vector)))
     }
 
     fn record(

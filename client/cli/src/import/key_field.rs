@@ -22,11 +22,8 @@ pub struct KeyField {
 impl KeyField {
     /// Returns `None` if the collection does not declare the field.
     pub fn new(spec: &CollectionSpec, name: &str) -> Option<KeyField> {
-        Some(KeyField {
-            name: name.to_owned(),
-            kind: spec.fields.get(name)?.clone(),
-            has_printed_note: false,
-        })
+        let kind = spec.fields.get(name)?.clone();
+        Some(KeyField { name: name.to_owned(), kind, has_printed_note: false })
     }
 
     /// Converts the value of the field to the declared type. An integer field cannot contain a text key, so
@@ -34,11 +31,9 @@ impl KeyField {
     pub fn convert(&mut self, record: &mut Record) {
         let Some(value) = record.payload.get_mut(&self.name) else { return };
         match (&self.kind, &*value, &record.key) {
-            (FieldType::Keyword, Value::Int(_) | Value::Unsigned(_) | Value::Float(_), key) => {
-                *value = Value::Text(key.to_string());
-            }
-            (FieldType::Keyword, Value::Text(_), Key::Number(number)) => {
-                *value = Value::Text(number.to_string())
+            (FieldType::Keyword, Value::Int(_) | Value::Unsigned(_) | Value::Float(_), key)
+            | (FieldType::Keyword, Value::Text(_), key @ Key::Number(_)) => {
+                *value = Value::Text(key.to_string())
             }
             (FieldType::Integer, Value::Text(_), Key::Number(number)) => *value = Value::unsigned(*number),
             (FieldType::Integer, Value::Text(_), Key::Text(key)) => {

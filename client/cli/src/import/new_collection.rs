@@ -170,12 +170,9 @@ impl VectorSettings {
     }
 
     fn spec(&self, dims: usize, form: VectorForm) -> VectorSpec {
-        let default_index = match form {
-            VectorForm::Dense(_) => IndexKind::SERVER_DEFAULT,
-            VectorForm::Sparse | VectorForm::Multi(_) => IndexKind::Flat,
-        };
+        let is_dense = matches!(form, VectorForm::Dense(_));
         let distance = self.distance.unwrap_or(form.distance());
-        let index = self.index.unwrap_or(default_index);
+        let index = self.index.unwrap_or(if is_dense { IndexKind::SERVER_DEFAULT } else { IndexKind::Flat });
         VectorSpec { dims: u32::try_from(dims).unwrap_or(u32::MAX), distance, index, form }
     }
 }

@@ -213,12 +213,8 @@ impl ImportArgs {
             self.run.rejects.is_some() || self.run.resume.is_some() || self.run.dry_run;
         check_rows(batches, survey, total, |batch| {
             schema.add(batch);
-            match schema.first_invalid(batch) {
-                Some((position, reason)) if !accepts_invalid_rows => {
-                    Err(send::invalid_row_error(position, &reason))
-                }
-                _ => Ok(()),
-            }
+            let invalid = schema.first_invalid(batch).filter(|_| !accepts_invalid_rows);
+            invalid.map_or(Ok(()), |(position, reason)| Err(send::invalid_row_error(position, &reason)))
         })?;
         let (mut fields, mut vectors) = schema.finish();
         if self.embedding.is_set() {
@@ -237,13 +233,12 @@ impl ImportArgs {
              --vector-field"
         );
         settings.print_default_distance(&vectors);
-        let partitions = self.partitions.unwrap_or(SERVER_DEFAULT_PARTITIONS);
         Ok(CollectionSpec {
             name: self.collection.clone(),
             vectors,
             embeddings,
             fields,
-            partitions,
+            partitions: self.partitions.unwrap_or(SERVER_DEFAULT_PARTITIONS),
             strategy: Strategy::SERVER_DEFAULT,
             ..Default::default()
         })

@@ -9,20 +9,18 @@ use flotilla_model::schema::CollectionSpec;
 /// Changes the schema so that it accepts the payload of a record. Returns a note for each change. Other
 /// errors remain.
 pub fn admit(spec: &mut CollectionSpec, record: &Record) -> Vec<String> {
+    let key = &record.key;
     let mut notes = Vec::new();
     while let Err(violation) = spec.check_payload("", &record.payload) {
         let path = violation.field.strip_prefix(".payload.").unwrap_or_default();
         if spec.fields.contains_key(path) && spec.lenient_fields.insert(path.to_owned()) {
             notes.push(format!(
-                "the field `{path}` becomes lenient, because record `{}` has a value of another type ({})",
-                record.key, violation.description
+                "the field `{path}` becomes lenient, because record `{key}` has a value of another type ({})",
+                violation.description
             ));
         } else if spec.strict && accepts_unless_strict(spec, record) {
             spec.strict = false;
-            notes.push(format!(
-                "the collection is not strict, because record `{}` has undeclared fields",
-                record.key
-            ));
+            notes.push(format!("the collection is not strict, because record `{key}` has undeclared fields"));
         } else {
             break;
         }

@@ -181,15 +181,14 @@ impl ImportSink {
                     self.progress.advance(conflicts);
                     return Ok(());
                 }
-                Err(error) => match rejection(&error, batch.records.len()) {
-                    Some((index, reason)) => {
-                        let place = batch.places.remove(index);
-                        let record = batch.records.remove(index);
-                        batch.reject(place, record, reason);
-                        self.add_rejects(&mut batch)?;
-                    }
-                    None => return Err(batch_error(&batch, error)),
-                },
+                Err(error) => {
+                    let rejected = rejection(&error, batch.records.len());
+                    let (index, reason) = rejected.ok_or_else(|| batch_error(&batch, error))?;
+                    let place = batch.places.remove(index);
+                    let record = batch.records.remove(index);
+                    batch.reject(place, record, reason);
+                    self.add_rejects(&mut batch)?;
+                }
             }
         }
         Ok(())
@@ -299,10 +298,8 @@ fn check_millis(record: &Record, path: &[String]) -> Result<(), String> {
         found.is_some()
     });
     let Some((integer, problem)) = found else { return Ok(()) };
-    Err(format!(
-        "payload.{}: {integer} {problem}; write it as text, such as 2026-01-31 08:00:00",
-        path.join(".")
-    ))
+    let path = path.join(".");
+    Err(format!("payload.{path}: {integer} {problem}; write it as text, such as 2026-01-31 08:00:00"))
 }
 
 /// Creates the error for a row that aborts the import.

@@ -4,7 +4,6 @@
 //! file and text in the next.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 use std::time::Duration;
 
 use flotilla_client::{Aggregate, Aggregation, AggregationResult, Client};
@@ -38,14 +37,8 @@ impl UndeclaredFields {
         key: Option<&str>,
         is_csv: bool,
     ) -> anyhow::Result<UndeclaredFields> {
-        let mut fields = UndeclaredFields::default();
-        batches.read_ahead(1, |batch| {
-            if !batch.whole {
-                fields = UndeclaredFields::of(spec, batch, key, is_csv);
-            }
-            Ok(ControlFlow::Break(()))
-        })?;
-        Ok(fields)
+        let first = batches.first_batch()?.filter(|(batch, _)| !batch.whole);
+        Ok(first.map(|(batch, _)| UndeclaredFields::of(spec, batch, key, is_csv)).unwrap_or_default())
     }
 
     fn of(spec: &CollectionSpec, batch: &Batch, key: Option<&str>, is_csv: bool) -> UndeclaredFields {

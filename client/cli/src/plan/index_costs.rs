@@ -71,11 +71,8 @@ impl IndexCosts {
 }
 
 fn graph(workload: &Workload) -> IndexCosts {
-    let memory = if workload.codes == PlanQuantization::None {
-        measurements::PLAIN_GRAPH_MEMORY
-    } else {
-        measurements::GRAPH_MEMORY
-    };
+    let is_plain = workload.codes == PlanQuantization::None;
+    let memory = if is_plain { measurements::PLAIN_GRAPH_MEMORY } else { measurements::GRAPH_MEMORY };
     let search = Measurement { value: 1e6 / measurements::GRAPH_QPS.value, ..measurements::GRAPH_QPS };
     // Disk space and searches were measured only with codes.
     let has_codes = workload.codes == PlanQuantization::Scalar;

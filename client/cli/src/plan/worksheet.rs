@@ -45,12 +45,8 @@ impl Worksheet {
     fn add_work(&mut self, workload: &Workload, estimate: &Estimate) {
         self.row("CPUs, rule of thumb", format!("{:.1}", estimate.cpus_rule), "100 queries/s per CPU");
         let detail = format!("{:.2} CPU ms per search, p99 {} ms", estimate.search_cpu_ms(), workload.p99_ms);
-        self.figure_row(
-            "CPUs",
-            format!("{:.1}", estimate.cpus_measured),
-            &detail,
-            &estimate.costs.search_cpu_us,
-        );
+        let cpus = format!("{:.1}", estimate.cpus_measured);
+        self.figure_row("CPUs", cpus, &detail, &estimate.costs.search_cpu_us);
         if let Some(figure) = &estimate.costs.search_read_kib {
             let kib = figure.value * estimate.partitions as f64;
             let detail = format!("{:.0} MiB/s without a cache", kib * workload.qps / 1_024.0);
@@ -69,11 +65,8 @@ pub fn table(workload: &Workload, node: &NodeSize, estimate: &Estimate) -> Strin
     let quantization = value_name(&workload.codes);
     let details = format!("{} dimensions, M {}, quantization {quantization}", workload.dims, workload.m);
     sheet.row("vectors", workload.vectors.to_string(), &details);
-    sheet.row(
-        "records",
-        workload.records.to_string(),
-        &format!("{} bytes each on disk", workload.record_bytes),
-    );
+    let record_size = format!("{} bytes each on disk", workload.record_bytes);
+    sheet.row("records", workload.records.to_string(), &record_size);
     let partitions = crate::output::counted(estimate.partitions, "partition");
     sheet.row("index", index_name(workload).to_owned(), &partitions);
     sheet.add_memory(workload, estimate);

@@ -157,11 +157,8 @@ impl TextQueryArgs {
         if self.text_fields.len() == 1 && !self.syntax {
             return hit.highlights.clone();
         }
-        hit.highlight_fields
-            .iter()
-            .zip(&hit.highlights)
-            .map(|(field, text)| format!("{field}: {text}"))
-            .collect()
+        let fragments = hit.highlight_fields.iter().zip(&hit.highlights);
+        fragments.map(|(field, text)| format!("{field}: {text}")).collect()
     }
 
     /// Returns `None` if no option of the fusion is set.
