@@ -38,12 +38,8 @@ impl ServerHandler for ToolServer {
         _page: Option<PaginatedRequestParams>,
         _context: RequestContext<RoleServer>,
     ) -> Result<ListToolsResult, ErrorData> {
-        let may_write = !self.is_read_only
-            && self
-                .api
-                .may_write()
-                .await
-                .map_err(|error| ErrorData::internal_error(explain(&error), None))?;
+        let may_write = if self.is_read_only { Ok(false) } else { self.api.may_write().await };
+        let may_write = may_write.map_err(|error| ErrorData::internal_error(explain(&error), None))?;
         let tools = TOOLS.iter().filter(|tool| may_write || !tool.writes).map(|tool| tool.definition.clone());
         Ok(ListToolsResult::with_all_items(tools.collect())
             .with_ttl_ms(TOOLS_TTL_MS)
@@ -56,10 +52,8 @@ impl ServerHandler for ToolServer {
         context: RequestContext<RoleServer>,
     ) -> Result<CallToolResponse, ErrorData> {
         let Some(tool) = TOOLS.iter().find(|tool| tool.definition.name == request.name) else {
-            return Err(ErrorData::invalid_params(
-                format!("the tool `{:.64}` does not exist", request.name),
-                None,
-            ));
+            let reason = format!("the tool `{:.64}` does not exist", request.name);
+            return Err(ErrorData::invalid_params(reason, None));
         };
         let outcome = if tool.writes && self.is_read_only {
             Err(Status::permission_denied("this connection is read-only"))

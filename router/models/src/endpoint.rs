@@ -116,11 +116,8 @@ impl Endpoint {
         // Parsing a batch of vectors takes milliseconds, which would delay other requests.
         let parsed = tokio::task::spawn_blocking(move || parse(&body, count, keeps_order)).await;
         let values = parsed.map_err(|_| Error::Unavailable("the server is stopping".to_owned()))??;
-        Ok(values
-            .into_iter()
-            .zip(truncations)
-            .map(|(value, is_truncated)| Output { value, is_truncated })
-            .collect())
+        let outputs = values.into_iter().zip(truncations);
+        Ok(outputs.map(|(value, is_truncated)| Output { value, is_truncated }).collect())
     }
 }
 
@@ -232,10 +229,8 @@ fn parse<T: DeserializeOwned>(body: &[u8], count: usize, keeps_order: bool) -> R
     let has_indexes = !keeps_order || data.iter().any(|entry| entry.index.is_some_and(|index| index > 0));
     data.sort_by_key(|entry| entry.index.unwrap_or(0));
     if has_indexes && !data.iter().map(|entry| entry.index.unwrap_or(0)).eq(0..count) {
-        return Err(Error::Faulty(format!(
-            "status 200, but the results do not have the indexes 0 to {}",
-            count - 1
-        )));
+        let reason = format!("status 200, but the results do not have the indexes 0 to {}", count - 1);
+        return Err(Error::Faulty(reason));
     }
     Ok(data.into_iter().map(|entry| entry.value).collect())
 }

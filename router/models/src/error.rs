@@ -2,21 +2,17 @@
 
 /// Why a model has no result. Callers see the message, so it contains no key, address or path.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub enum Error {
     /// The request is invalid: the model is unknown, is of another kind, or rejects a text.
-    #[error("{0}")]
     Rejected(String),
     /// A queue is full, or a rate limit is reached. Retry later.
-    #[error("{0}")]
     Overloaded(String),
     /// The provider is down, or has not answered before the deadline. Retry with backoff.
-    #[error("{0}")]
     Unavailable(String),
     /// The provider has failed while it processed the texts, which can be the cause. Retry with backoff.
-    #[error("{0}")]
     Failed(String),
     /// The configuration or the output of the model is wrong. An operator must act.
-    #[error("{0}")]
     Faulty(String),
 }
 

@@ -66,19 +66,13 @@ pub struct Output<T> {
 }
 
 /// The results for the texts of a call.
-#[derive(Debug)]
+#[derive(Debug, smart_default::SmartDefault)]
 pub struct Outcome<T> {
     /// In the order of the texts. An error is the message of the model for a text that is itself the cause.
     /// The list ends early at an outage, and after the first error of a write or of a reranker.
     pub results: Vec<Result<Output<T>, String>>,
     /// The failure that has left the remaining texts without a result. No text is its cause.
     pub outage: Option<Error>,
-}
-
-impl<T> Default for Outcome<T> {
-    fn default() -> Outcome<T> {
-        Outcome { results: Vec::new(), outage: None }
-    }
 }
 
 impl<T> Outcome<T> {

@@ -115,9 +115,8 @@ impl Model for LazyModel {
             encoder.describe()?;
             let workers = &self.runtime.workers;
             let lane = if priority == Priority::Search { &workers.queries } else { &workers.records };
-            Call { encoder, lane, is_background: priority == Priority::Background, query: None }
-                .run(texts)
-                .await
+            let is_background = priority == Priority::Background;
+            Call { encoder, lane, is_background, query: None }.run(texts).await
         })
     }
 

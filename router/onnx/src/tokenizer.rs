@@ -59,11 +59,8 @@ impl Tokenizer {
         if encoding.is_empty() {
             return Err(Error::Rejected("a text has no tokens".to_owned()));
         }
-        Ok(Sequence {
-            ids: encoding.get_ids().to_vec(),
-            type_ids: encoding.get_type_ids().to_vec(),
-            is_truncated,
-        })
+        let ids = encoding.get_ids().to_vec();
+        Ok(Sequence { ids, type_ids: encoding.get_type_ids().to_vec(), is_truncated })
     }
 
     /// Encodes enough of a text to reach the limit. Also returns whether a part of the text remains.

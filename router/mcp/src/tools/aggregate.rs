@@ -124,9 +124,8 @@ impl Aggregate {
         let mut groups = intervals.unwrap_or_else(|| json!({"field": text, "terms": {"size": limit}}));
         let metric = if self.order_by == COUNT { "" } else { &self.order_by };
         if !metric.is_empty() && !self.metrics.contains(&self.order_by) {
-            return Err(Status::invalid_argument(format!(
-                "order_by: must be `{COUNT}` or one of `metrics`, got `{metric}`"
-            )));
+            let reason = format!("order_by: must be `{COUNT}` or one of `metrics`, got `{metric}`");
+            return Err(Status::invalid_argument(reason));
         }
         let has_default_order =
             if has_terms { metric.is_empty() && !self.ascending } else { self.order_by.is_empty() };

@@ -45,9 +45,8 @@ impl Tool for ListCollections {
         let response = api.call("collections/list", &request).await?;
         let mut output = Output::default();
         let mut collections = Vec::new();
-        for name in
-            items(&response["collections"]).filter_map(|collection| collection["spec"]["name"].as_str())
-        {
+        for collection in items(&response["collections"]) {
+            let Some(name) = collection["spec"]["name"].as_str() else { continue };
             let size = &response["sizes"][name];
             if size["partitions_missing"].as_u64() > Some(0) {
                 output
@@ -111,14 +110,10 @@ impl Tool for DescribeCollection {
 impl DescribeCollection {
     async fn sample(&self, api: &Api) -> Result<Value, Status> {
         let mut request = json!({"collection": self.collection, "sample_seed": 0, "limit": SAMPLE_RECORDS, "with_payload": true});
+        // The records can exceed the size of a response, or the memory of a request.
+        let too_large = [Code::OutOfRange, Code::InvalidArgument, Code::ResourceExhausted];
         match api.call("search/search", &request).await {
-            // The records exceed the size of a response, or the memory of a request.
-            Err(error)
-                if matches!(
-                    error.code(),
-                    Code::OutOfRange | Code::InvalidArgument | Code::ResourceExhausted
-                ) =>
-            {
+            Err(error) if too_large.contains(&error.code()) => {
                 request["limit"] = EXAMPLES.into();
                 api.call("search/search", &request).await
             }
@@ -129,18 +124,13 @@ impl DescribeCollection {
     /// Counts the values of the indexed fields that have few of them. The name of each result is the position
     /// of its field.
     async fn count_values(&self, api: &Api, fields: &FieldSamples<'_>) -> Result<Value, Status> {
-        let aggregations: Map<String, Value> = fields
-            .by_path
-            .iter()
-            .enumerate()
-            .filter(|(_, (_, field))| {
-                matches!(field.kind, "keyword" | "bool") && field.values.len() <= VALUES_MAX
-            })
-            .take(VALUE_LISTS_MAX)
-            .map(|(index, (path, _))| {
-                (index.to_string(), json!({"field": path, "terms": {"size": VALUES_MAX}}))
-            })
-            .collect();
+        let mut aggregations = Map::new();
+        for (index, (path, field)) in fields.by_path.iter().enumerate() {
+            let has_few_values = matches!(field.kind, "keyword" | "bool") && field.values.len() <= VALUES_MAX;
+            if has_few_values && aggregations.len() < VALUE_LISTS_MAX {
+                aggregations.insert(index.to_string(), json!({"field": path, "terms": {"size": VALUES_MAX}}));
+            }
+        }
         if aggregations.is_empty() {
             return Ok(Value::Null);
         }

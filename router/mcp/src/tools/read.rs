@@ -176,9 +176,7 @@ impl Tool for GetRecords {
         for stored in response["records"].as_array_mut().into_iter().flatten() {
             for_each_scalar(&mut stored["payload"], &mut |value| {
                 if let Value::String(text) = value {
-                    text.drain(
-                        ..text.char_indices().nth(self.text_offset).map_or(text.len(), |(start, _)| start),
-                    );
+                    *text = text.chars().skip(self.text_offset).collect();
                 }
             });
             let mut record = fit_record(&mut output, stored, RECORD_CHARS_MAX);

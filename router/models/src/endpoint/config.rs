@@ -54,7 +54,7 @@ impl EndpointConfig {
         let url = url.ok_or("url: must be an address such as https://api.openai.com/v1")?;
         if !url.username().is_empty() || url.password().or(url.query()).or(url.fragment()).is_some() {
             return Err(
-                "url: must not contain credentials or a query; set api_key_file or api_key_env".to_owned()
+                "url: must not contain credentials or a query; set api_key_file or api_key_env".into()
             );
         }
         if ["/embeddings", "/rerank"].iter().any(|path| url.path().ends_with(path)) {
@@ -65,9 +65,7 @@ impl EndpointConfig {
                 return Err("api_key_env: cannot be combined with api_key_file".to_owned());
             }
             if !variable.chars().all(|c| matches!(c, 'A'..='Z' | '0'..='9' | '_')) {
-                return Err(
-                    "api_key_env: must be the name of a variable (A-Z, 0-9, _), not the key".to_owned()
-                );
+                return Err("api_key_env: must be the name of a variable (A-Z, 0-9, _), not the key".into());
             }
         }
         for (name, value, range) in [

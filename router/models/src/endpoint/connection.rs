@@ -108,10 +108,8 @@ impl Connection {
                 Err(Failure { error: error @ Error::Rejected(_), .. }) => return Err(error),
                 Err(failure) => failure,
             };
-            if matches!(error, Error::Faulty(_))
-                || retries == self.config.retries
-                || retry_after > BACKOFF_MAX
-            {
+            let is_final = matches!(error, Error::Faulty(_)) || retry_after > BACKOFF_MAX;
+            if is_final || retries == self.config.retries {
                 tracing::warn!(model = self.name, %error, details, retries, "a request to a model failed");
                 return Err(error);
             }
