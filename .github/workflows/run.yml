@@ -38,6 +38,7 @@ jobs:
       - name: Name the tests that this machine cannot run
         run: |
           echo 'cluster::memory::: the machine has no cgroup v1' >> tests/allowed-skips.txt
+          echo 'deploy/kubernetes_the_cluster_runs: the machine has no cgroup v1' >> tests/allowed-skips.txt
       # Several tests mount file systems and trace processes.
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run ${MODE:+"$MODE"}
         env:
