@@ -37,7 +37,7 @@ pub(super) fn measure_segment(args: &EngineArgs, input: &mut Input) -> Result<Ve
     let folder = tempfile::tempdir().context("a folder for the segment")?;
     let (spec, store, build_s) = build(args, input, folder.path())?;
     let filter = args.filter.as_deref().map(|text| -> Result<CompiledFilter> {
-        let filter = filter_arg::parse(text)?;
+        let filter = filter_arg::parse(text).map_err(anyhow::Error::msg)?;
         CompiledFilter::new(&filter, &spec).map_err(|error| anyhow!("{}: {}", error.field, error.description))
     });
     let filter = filter.transpose()?;

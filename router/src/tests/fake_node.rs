@@ -472,8 +472,8 @@ impl Shard for FakeNode {
         }
         let key = |record: &Record| record.key.to_bytes();
         let shard::ScanRequest { order_by, descending, then_by, .. } = &message;
-        let order =
-            scan_order_from_wire(order_by, *descending, None, then_by, &placement.spec).map_err(invalid)?;
+        let order = scan_order_from_wire(order_by, *descending, None, then_by).map_err(invalid)?;
+        let order = order.check(&placement.spec).map_err(invalid)?;
         let position =
             |r: &Record| order.as_ref().map_or_else(|| key(r), |order| order.position(&r.payload, &r.key));
         let after = message.after.map(|k| key_from_wire("after", Some(k)).unwrap().to_bytes());

@@ -74,11 +74,7 @@ async fn no_write_is_acknowledged_without_a_disk() {
     test.work.deadline = Duration::from_secs(2);
     let load = test.load().await;
     test.wait_for_calls(&load, 200).await;
-    let tracers: Vec<Tracer> =
-        (0..3).filter_map(|index| inject_sync_fault(&test, index, "error=EIO")).collect();
-    if tracers.len() < 3 {
-        return;
-    }
+    let tracers: Vec<Tracer> = (0..3).map(|index| inject_sync_fault(&test, index, "error=EIO")).collect();
     // With two failed nodes the quorum is lost. The third node may then have nothing to write.
     eventually("two nodes have failed calls", INJECTION_TIMEOUT, async || {
         let injected = tracers.iter().filter(|tracer| tracer.injected_calls() > 0).count();

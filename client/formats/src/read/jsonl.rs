@@ -140,7 +140,7 @@ impl JsonlRecordReader {
     /// Returns the line at which the last row started, from 1. Returns `None` if the row is a part of a
     /// document.
     pub fn line(&self) -> Option<u64> {
-        (!self.has_documents()).then(|| self.values.row_line)
+        (!self.has_documents()).then_some(self.values.row_line)
     }
 
     /// Counts the remaining rows by reading the file to its end.
