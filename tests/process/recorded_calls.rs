@@ -95,8 +95,14 @@ fn difference(pointer: &str, old: Option<&Value>, new: Option<&Value>, versions:
         (Some(Value::Array(old)), Some(Value::Array(new))) => (0..old.len().max(new.len()))
             .find_map(|n| difference(&format!("{pointer}/{n}"), old.get(n), new.get(n), versions)),
         (Some(old), Some(new)) if pointer.ends_with("/score") && is_same_score(old, new) => None,
+        (Some(old), Some(new)) if pointer.contains("/vectors/") && is_now_exact(old, new) => None,
         _ => Some(format!("{pointer} was {old:?}, and is {new:?}")),
     }
+}
+
+/// The calls write whole numbers. For a new cosine vector, earlier versions could return 17.999998 instead of 18.
+fn is_now_exact(old: &Value, new: &Value) -> bool {
+    is_same_score(old, new) && old.as_f64().map(f64::round) == new.as_f64()
 }
 
 fn is_same_score(old: &Value, new: &Value) -> bool {
