@@ -166,6 +166,13 @@ fn copies_do_not_hide_other_rows<I: VectorIndex>(params: &I::Params) {
     for distance in DISTANCES {
         let expected = recall_of_others::<I>(params, distance, &sample, &vec![false; 1200]);
         for (copies, sources) in [(63, 1), (514, 1), (514, 40), (10_800, 1), (10_800, 40)] {
+            // The largest sets take most of the time of the suite.
+            if copies > 1_000
+                && distance != Distance::Cosine
+                && std::env::var_os("FLOTILLA_TEST_LONG").is_none()
+            {
+                continue;
+            }
             let (copied, is_copy) = with_copies(&sample, copies, sources, 5);
             let recall = recall_of_others::<I>(params, distance, &copied, &is_copy);
             let context = format!("{distance:?} with {copies} copies of {sources} vectors");

@@ -11,7 +11,7 @@ const DAILY_SEEDS: SeedCount = SeedCount { default: 15, long: 100 };
 const DAILY_SEEDS_START: u64 = 1 << 32;
 /// The first seed of a self-running cluster: see `SELF_RUNNING_SEEDS` in `src/plan.rs`.
 const SELF_RUNNING_SEEDS_START: u64 = 80_000;
-const SELF_RUNNING_SEEDS: SeedCount = SeedCount { default: 32, long: 200 };
+const SELF_RUNNING_SEEDS: SeedCount = SeedCount { default: 16, long: 200 };
 /// The first seed with backups: see `BACKUP_SEEDS` in `src/plan.rs`.
 const BACKUP_SEEDS_START: u64 = 100_000;
 const BACKUP_SEEDS: SeedCount = SeedCount { default: 8, long: 16 };

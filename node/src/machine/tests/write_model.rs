@@ -365,7 +365,8 @@ fn random_command(rng: &mut TestRandom, model: &WriteModel) -> ModelCommand {
 fn random_writes_match_model_on_all_replicas() {
     let mut rejections = 0;
     let mut retries = 0;
-    for seed in 0..10 {
+    let seeds = if std::env::var_os("FLOTILLA_TEST_LONG").is_some() { 10 } else { 4 };
+    for seed in 0..seeds as u64 {
         let mut rng = TestRandom::new(seed);
         let mut model = WriteModel::default();
         let mut log = Vec::new();
@@ -412,5 +413,8 @@ fn random_writes_match_model_on_all_replicas() {
         });
         assert_eq!(digests[0], digests[1]);
     }
-    assert!(rejections > 300 && retries > 100, "too few rejections or retries: {rejections} {retries}");
+    assert!(
+        rejections > 30 * seeds && retries > 10 * seeds,
+        "too few rejections or retries: {rejections} {retries}"
+    );
 }

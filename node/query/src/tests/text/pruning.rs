@@ -58,12 +58,9 @@ fn check_pruning(seed: u64, queries: usize) {
 #[test]
 fn pruned_search_equals_exhaustive_scoring() {
     check_pruning(0, 30);
-}
-
-#[test]
-#[ignore = "slow"]
-fn pruned_search_equals_exhaustive_scoring_for_many_queries() {
-    (1..3).for_each(|seed| check_pruning(seed, 150));
+    if std::env::var_os("FLOTILLA_TEST_LONG").is_some() {
+        (1..3).for_each(|seed| check_pruning(seed, 150));
+    }
 }
 
 #[test]
