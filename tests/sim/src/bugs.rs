@@ -32,12 +32,17 @@ impl PlantedBug {
         ])
     }
 
-    /// Returns the first seed that runs the code with the bug.
+    /// Returns the start of the search: a seed that runs the code with the bug. For rare bugs, it is the seed
+    /// that has found them last, to save time.
     fn first_seed(self) -> u64 {
         match self {
-            PlantedBug::Node(Bug::CutUnconfirmed, _) => BACKUP_SEEDS.start,
+            PlantedBug::Node(Bug::CutUnconfirmed, _) => BACKUP_SEEDS.start + 17,
             PlantedBug::Alias => ALIAS_SEEDS.start,
-            PlantedBug::Node(Bug::OldCopyVotes, _) | PlantedBug::Stop => SELF_RUNNING_SEEDS.start,
+            PlantedBug::Node(Bug::OldCopyVotes, _) => SELF_RUNNING_SEEDS.start + 10,
+            PlantedBug::Stop => SELF_RUNNING_SEEDS.start + 13,
+            PlantedBug::Node(Bug::BootGateOff, _) => 49,
+            PlantedBug::Node(Bug::TruncateAtBadChecksum, _) => 21,
+            PlantedBug::Node(Bug::EpochUnchecked, _) => 9,
             _ => 1,
         }
     }

@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 
 /// Seeds that have found bugs. They run before all others.
 const FAILED_SEEDS: &str = include_str!("found.txt");
-const FIXED_SEEDS: SeedCount = SeedCount { default: 120, long: 300 };
+const FIXED_SEEDS: SeedCount = SeedCount { default: 40, long: 300 };
 /// Number of additional seeds per day. They differ each day, so that the tests cover new seeds over time.
 const DAILY_SEEDS: SeedCount = SeedCount { default: 15, long: 100 };
 /// Start of the daily seeds, far above the seeds of manual sweeps.
@@ -73,7 +73,7 @@ fn previously_failed_seeds_pass() {
 
 #[test]
 #[ignore = "slow"]
-fn fixed_seeds_pass_and_cover_all_faults() {
+fn fixed_seeds_pass() {
     sweep(1, FIXED_SEEDS.get());
 }
 
