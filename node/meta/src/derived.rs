@@ -77,7 +77,10 @@ impl DerivedStore {
     pub fn set(&self, value: &[u8]) -> Result<(), String> {
         let Some(db) = &self.db else { return Ok(()) };
         let with_checksum = [&crc32fast::hash(value).to_le_bytes(), value].concat();
-        db.insert(NAME, with_checksum).map(drop).map_err(|e| e.to_string())
+        // A batch reaches the file without a flush. A plain insert stays in sled's buffer.
+        let mut batch = sled::Batch::default();
+        batch.insert(NAME, with_checksum);
+        db.apply_batch(batch).map_err(|e| e.to_string())
     }
 
     /// Flushes to the operating system.
