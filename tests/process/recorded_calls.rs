@@ -100,7 +100,8 @@ fn difference(pointer: &str, old: Option<&Value>, new: Option<&Value>, versions:
     }
 }
 
-/// The calls write whole numbers. For a new cosine vector, earlier versions could return 17.999998 instead of 18.
+/// The calls write whole numbers. For a new cosine vector, earlier versions could return 17.999998 instead
+/// of 18.
 fn is_now_exact(old: &Value, new: &Value) -> bool {
     is_same_score(old, new) && old.as_f64().map(f64::round) == new.as_f64()
 }

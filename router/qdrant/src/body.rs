@@ -146,8 +146,7 @@ impl JsonBody {
     }
 
     /// Like [`JsonBody::parse_blocks`], but keeps the whole body in memory. The code of the parsed types is
-    /// then
-    /// compiled for one kind of input instead of two.
+    /// then compiled for one kind of input instead of two.
     pub(crate) fn parse_joined<S, T>(self, seed: S, memory_max: usize) -> Result<T, Failure>
     where
         S: for<'de> DeserializeSeed<'de, Value = T>,
