@@ -17,7 +17,7 @@ use futures::{FutureExt as _, Stream, StreamExt as _};
 use tonic::{Status, Streaming};
 
 use super::decode::{SearchMessage, accept};
-use super::search_batch::search_batch;
+use super::search_batch::{search_batch, searches_of};
 use crate::Router;
 use crate::nodes::task::run_on_task;
 use crate::query::{aggregate, search};
@@ -86,8 +86,7 @@ async fn run_read(
             run!(Search, "search", SearchMessage::from(message), search::search)
         }
         Some(Request::SearchBatch(message)) => {
-            let searches = message.searches.into_iter().map(SearchMessage::from).collect();
-            search_batch(router, scope, searches, deadline).await.map(Answer::SearchBatch)
+            search_batch(router, scope, searches_of(message)?, deadline).await.map(Answer::SearchBatch)
         }
         None => Err(invalid(Violation::new(
             "request",

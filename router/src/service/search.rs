@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 use tonic::{Request, Response};
 
 use super::decode::{QueryMessage, SearchMessage};
-use super::search_batch::search_batch;
+use super::search_batch::{search_batch, searches_of};
 use super::{PublicApi, Reply};
 use crate::query::search::search;
 use crate::request::router::Operation;
@@ -50,7 +50,7 @@ impl Search for PublicApi {
         &self,
         request: Request<v1::SearchBatchRequest>,
     ) -> Reply<passed::SearchBatchResponse> {
-        self.run_batch(request.map(|batch| batch.searches.into_iter().map(SearchMessage::from).collect()))
-            .await
+        let (metadata, extensions, batch) = request.into_parts();
+        self.run_batch(Request::from_parts(metadata, extensions, searches_of(batch)?)).await
     }
 }

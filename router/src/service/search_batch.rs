@@ -37,6 +37,19 @@ const CONCURRENT_TASKS_MAX: usize = 4;
 /// By collection and vector name, as in the request.
 type BatchVectors = BTreeMap<String, BTreeMap<String, QueryVectors>>;
 
+/// Returns the searches of a batch. Rejects a list beyond the limit before it copies the list.
+pub(super) fn searches_of(batch: v1::SearchBatchRequest) -> Result<Vec<SearchMessage>, Status> {
+    check_count(batch.searches.len()).map_err(invalid)?;
+    Ok(batch.searches.into_iter().map(SearchMessage::from).collect())
+}
+
+fn check_count(count: usize) -> Result<(), Violation> {
+    if count == 0 || count > SEARCHES_MAX {
+        return Err(Violation::range("searches", 1, format!("{SEARCHES_MAX} searches"), count));
+    }
+    Ok(())
+}
+
 /// Runs the searches and returns their responses in the same order.
 ///
 /// # Errors
@@ -108,9 +121,7 @@ fn collect_texts(searches: &[SearchMessage]) -> BatchVectors {
 }
 
 fn check(searches: &[SearchMessage]) -> Result<(), Violation> {
-    if searches.is_empty() || searches.len() > SEARCHES_MAX {
-        return Err(Violation::range("searches", 1, format!("{SEARCHES_MAX} searches"), searches.len()));
-    }
+    check_count(searches.len())?;
     let hits = searches.iter().map(|search| hits_max(&search.options)).fold(0, u64::saturating_add);
     if hits > u64::from(LIMIT_MAX) {
         let reason =
