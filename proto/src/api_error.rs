@@ -98,6 +98,8 @@ pub enum ApiError {
     Aborted(String),
     /// The deadline expired. A write may still be applied.
     DeadlineExceeded(String),
+    /// An operator or the caller has cancelled the request. A write may still be applied.
+    Cancelled(String),
     /// The data of this replica is damaged, so it does not answer.
     DataLoss(String),
     /// A defect of the server.
@@ -139,6 +141,7 @@ impl std::fmt::Display for ApiError {
             | ApiError::QuorumLost(reason)
             | ApiError::Aborted(reason)
             | ApiError::DeadlineExceeded(reason)
+            | ApiError::Cancelled(reason)
             | ApiError::DataLoss(reason)
             | ApiError::Internal(reason) => reason.fmt(f),
         }
@@ -190,6 +193,7 @@ impl ApiError {
             ApiError::FailedPrecondition(_) => (Code::FailedPrecondition, FAILED_PRECONDITION),
             ApiError::Aborted(_) => (Code::Aborted, "ABORTED"),
             ApiError::DeadlineExceeded(_) => (Code::DeadlineExceeded, "DEADLINE_EXCEEDED"),
+            ApiError::Cancelled(_) => (Code::Cancelled, "CANCELLED"),
             ApiError::DataLoss(_) => (Code::DataLoss, "DATA_LOSS"),
             ApiError::Internal(_) => (Code::Internal, "INTERNAL"),
         }

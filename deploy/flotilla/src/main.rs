@@ -5,11 +5,13 @@ use std::process::ExitCode;
 use clap::Parser as _;
 use flotilla::cli::Cli;
 use flotilla::process;
+use flotilla_meter::CountingAllocator;
+use mimalloc::MiMalloc;
 
 /// Requests often free memory on another thread than the one that allocated it. The system allocator is slow
 /// at this.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: CountingAllocator<MiMalloc> = CountingAllocator(MiMalloc);
 
 fn main() -> ExitCode {
     let cli = Cli::parse();

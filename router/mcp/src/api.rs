@@ -5,6 +5,7 @@ use axum::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, CONT
 use axum::http::{Extensions, HeaderMap, HeaderValue, Request};
 use flotilla_port::budget::RequestAccount;
 use flotilla_port::json_error::{API_PREFIX, CODES};
+use flotilla_port::schedule;
 use serde_json::Value;
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
@@ -55,7 +56,7 @@ impl Api {
             Status::out_of_range(format!("the response has more than {RESPONSE_BYTES_MAX} bytes"))
         })?;
         self.reserve_copies(&json, 1)?;
-        let response = RequestAccount::compute(json.len(), || serde_json::from_slice::<Value>(&json)).await;
+        let response = schedule::process(json.len(), || serde_json::from_slice::<Value>(&json)).await;
         let response = response.map_err(|error| Status::internal(error.to_string()))?;
         if is_success { Ok(response) } else { Err(status_from_json(&response["error"])) }
     }

@@ -13,6 +13,7 @@ use axum::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::{HeaderMap, StatusCode};
 use flotilla_port::budget::RequestAccount;
 use flotilla_port::receive::{BodyReceiver, Compression, DECOMPRESSION_WORK_FACTOR, ReservedBuffer};
+use flotilla_port::schedule;
 use serde::de::DeserializeSeed;
 use tonic::{Code, Status};
 
@@ -55,7 +56,7 @@ impl BodyReader {
         }
         let Some(compression) = compression else { return Ok(received) };
         let work_bytes = received.len.saturating_mul(DECOMPRESSION_WORK_FACTOR);
-        RequestAccount::compute(work_bytes, || {
+        schedule::process(work_bytes, || {
             let mut json = JsonBody::new(None);
             compression.decompress(received.into_reader(), |part| {
                 self.check_size(json.len + part.len(), bytes_max)?;

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
 use flotilla_model::limits::{MESSAGE_BYTES_MAX, decoded_bytes_max};
-use flotilla_port::budget::RequestAccount;
 use flotilla_port::decoded_size::CATALOGUE_CHANGE_COPIES;
+use flotilla_port::schedule;
 use flotilla_proto::access::Right;
 use flotilla_proto::passed;
 use percent_encoding::percent_decode_str;
@@ -129,11 +129,11 @@ impl RestCall {
             CallBody::Json(body) => {
                 let body = self.state.reader.read(&self.headers, body, bytes_max).await?;
                 let memory_max = decoded_bytes_max(body.len) / copies;
-                RequestAccount::compute(body.len, || parse_json(body, seed, memory_max)).await
+                schedule::process(body.len, || parse_json(body, seed, memory_max)).await
             }
             CallBody::Message(value, size) => {
                 let parse = || limit_memory(size.remaining / copies, || seed.deserialize(Metered(value)));
-                RequestAccount::compute(size.encoded, parse).await
+                schedule::process(size.encoded, parse).await
             }
         }
     }

@@ -31,6 +31,7 @@ use flotilla_model::limits::{MESSAGE_BYTES_MAX, decoded_bytes_max};
 use flotilla_port::budget::RequestAccount;
 use flotilla_port::decoded_size::ServiceLayouts;
 use flotilla_port::messages::check_messages;
+use flotilla_port::schedule;
 use flotilla_proto::access::is_grpc_call;
 use flotilla_proto::call_timeout;
 use serde::Deserialize as _;
@@ -220,7 +221,7 @@ impl MethodCall {
         let decoded = RequestAccount::request_bytes().saturating_sub(encoded);
         let size = MessageSize { encoded, remaining: decoded_bytes_max(encoded).saturating_sub(decoded) };
         let EndpointRequest { path, parameters, body } =
-            RequestAccount::compute(encoded, || (method.read)(message)).await?;
+            schedule::process(encoded, || (method.read)(message)).await?;
         at_least("timeout", parameters.timeout.unwrap_or(1), 1)?;
         let timeout = client_timeout.into_iter().chain(parameters.timeout.map(Duration::from_secs)).min();
         let call = RestCall {
@@ -240,7 +241,7 @@ impl MethodCall {
         };
         let convert = method.write.ok_or_else(|| Failure::internal("the result is not encoded"))?;
         let encode = || convert(&result, started.elapsed().as_secs_f64());
-        Ok(RequestAccount::compute(result.len(), encode).await?)
+        Ok(schedule::process(result.len(), encode).await?)
     }
 }
 

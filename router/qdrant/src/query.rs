@@ -18,7 +18,7 @@ mod translate;
 
 use bytes::Bytes;
 use flotilla_model::limits::{LIMIT_MAX, SEARCHES_MAX};
-use flotilla_port::budget::RequestAccount;
+use flotilla_port::schedule;
 use flotilla_proto::{passed, v1};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, try_join_all};
@@ -111,7 +111,7 @@ impl QueryResult {
         match self {
             QueryResult::Hits(hits, selection) => {
                 let bytes = hits.iter().map(|hit| hit.record.len()).sum();
-                RequestAccount::compute(bytes, || (encoder.points)(&hits, &selection)).await
+                schedule::process(bytes, || (encoder.points)(&hits, &selection)).await
             }
             QueryResult::List(points) => points.encode(encoder).await,
         }

@@ -1,9 +1,11 @@
 //! The deadline of a request, which each call to a node inherits.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::time::Duration;
 
+use flotilla_port::schedule::with_deadline;
 use flotilla_proto::api_error::{self, ApiError};
-use futures::FutureExt as _;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
@@ -41,13 +43,13 @@ impl Deadline {
         Deadline(self.0.min(Instant::now() + time))
     }
 
-    /// Runs `work` until the deadline, then returns `DEADLINE_EXCEEDED`.
-    pub fn enforce<T>(
-        self,
-        work: impl Future<Output = Result<T, Status>>,
-    ) -> impl Future<Output = Result<T, Status>> {
-        let result = tokio::time::timeout_at(self.0, work);
-        result.map(|result| result.unwrap_or_else(|_| Err(deadline_exceeded("deadline exceeded"))))
+    /// Runs `work` until the deadline, then returns `DEADLINE_EXCEEDED`. Also returns the reason if the meter
+    /// stops it.
+    pub async fn enforce<T>(self, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+        let mut work = pin!(work);
+        let stoppable = poll_fn(|context| with_deadline(Some(self.0), || work.as_mut().poll(context))?);
+        let result = tokio::time::timeout_at(self.0, stoppable).await;
+        result.unwrap_or_else(|_| Err(deadline_exceeded("deadline exceeded")))
     }
 }
 
@@ -65,7 +67,9 @@ pub fn deadline_exceeded(reason: &str) -> Status {
 /// Adds to the status of a started write that the nodes may still apply it, if the deadline expired or the
 /// quorum was lost.
 pub fn with_unknown_outcome(status: Status) -> Status {
-    if status.code() != Code::DeadlineExceeded && !api_error::is_quorum_lost(&status) {
+    if !matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled)
+        && !api_error::is_quorum_lost(&status)
+    {
         return status;
     }
     let hint = "the write may still be applied";

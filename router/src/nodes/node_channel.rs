@@ -14,7 +14,8 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use flotilla_model::ids::NodeId;
 use flotilla_model::placement::PlacementMap;
-use flotilla_port::budget::{RequestAccount, Reservation};
+use flotilla_port::budget::Reservation;
+use flotilla_port::schedule;
 use flotilla_proto::shard::shard_server::Shard;
 use flotilla_security::AuthenticatedChannel;
 use flotilla_trace::Hop;
@@ -114,13 +115,12 @@ impl tower::Service<Request<Body>> for NodeChannel {
                 let outgoing = Hop::outgoing(&mut request);
                 let incoming = Hop::incoming(&request, INPROC, false);
                 let response = tower::Service::call(&mut services.all, request);
-                let mut running = AbortOnDrop(tokio::spawn(RequestAccount::inherit(
-                    incoming.instrument_response(response),
-                )));
+                let mut running =
+                    AbortOnDrop(tokio::spawn(schedule::inherit(incoming.instrument_response(response))));
                 Box::pin(outgoing.instrument_response(async move {
                     match (&mut running.0).await {
-                        Ok(Ok(response)) => Ok(response.map(SplitFrames::body)),
-                        Ok(Err(never)) => match never {},
+                        Ok(Ok(Ok(response))) => Ok(response.map(SplitFrames::body)),
+                        Ok(Err(stop)) => Ok(Status::from(stop).into_http()),
                         Err(error) => Err(Status::internal(format!("local call failed: {error}")).into()),
                     }
                 }))

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_model::cancellation;
-use flotilla_port::budget::RequestAccount;
+use flotilla_port::schedule;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tonic::Status;
@@ -63,9 +63,9 @@ impl<T> Drop for AbortOnDrop<T> {
 pub(crate) async fn run_on_task<T: Send + 'static>(
     work: impl Future<Output = Result<T, Status>> + Send + 'static,
 ) -> Result<T, Status> {
-    let mut task = AbortOnDrop(tokio::spawn(RequestAccount::inherit(work)));
+    let mut task = AbortOnDrop(tokio::spawn(schedule::inherit(work)));
     match (&mut task.0).await {
-        Ok(result) => result,
+        Ok(result) => result?,
         Err(error) => Err(Status::internal(format!("the work did not finish: {error}"))),
     }
 }

@@ -8,10 +8,10 @@ use axum::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE};
 use bytes::Bytes;
 use flotilla_model::Violation;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
-use flotilla_port::budget::RequestAccount;
 use flotilla_port::messages::{PREFIX_BYTES, Translated};
 use flotilla_port::pages::accepts_gzip;
 use flotilla_port::receive::{BodyReceiver, Compression, DECOMPRESSION_WORK_FACTOR, ReservedBuffer};
+use flotilla_port::schedule;
 use flotilla_proto::api_error::invalid;
 use futures::stream;
 use tonic::Status;
@@ -110,8 +110,7 @@ impl JsonReader {
         let message_type = self.rpc.request.get();
         let first_record = self.first_record;
         let framed =
-            RequestAccount::compute(json.len(), || from_json::translate(&json, message_type, first_record))
-                .await?;
+            schedule::process(json.len(), || from_json::translate(&json, message_type, first_record)).await?;
         // The records of a replacement are one list, and the errors of the service count them over all
         // messages.
         if message_type.name == "ReplaceRequest" {
@@ -129,7 +128,7 @@ impl JsonReader {
         let Some(compression) = self.compression else { return Ok(Some(Bytes::from_owner(body))) };
         let mut json = ReservedBuffer::new(JSON_BYTES_MAX);
         let work_bytes = body.as_ref().len() * DECOMPRESSION_WORK_FACTOR;
-        RequestAccount::compute(work_bytes, || {
+        schedule::process(work_bytes, || {
             compression.decompress(body.as_ref(), |part| append(&mut json, part))
         })
         .await?;

@@ -10,10 +10,11 @@ use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;
 use bytes::{Buf as _, Bytes};
 use flate2::write::GzEncoder;
-use flotilla_port::budget::{RequestAccount, Reservation};
+use flotilla_port::budget::Reservation;
 use flotilla_port::json_error;
 use flotilla_port::messages::PREFIX_BYTES;
 use flotilla_port::receive::ReservedBuffer;
+use flotilla_port::schedule;
 use flotilla_proto::api_error::limit_trailers;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
@@ -77,7 +78,7 @@ impl ResponseLines {
         let Some(message) = self.next_message().await? else { return Ok(None) };
         let mut line = ResponseText(ReservedBuffer::new(usize::MAX));
         let ResponseLines { message_type, vector_format, .. } = *self;
-        RequestAccount::compute(message.len(), || {
+        schedule::process(message.len(), || {
             to_json::translate(&message, message_type, vector_format, &mut line)
         })
         .await
@@ -139,7 +140,7 @@ fn compress(lines: BoxStream<'static, Bytes>) -> Result<Body, Status> {
     let parts = stream::try_unfold(Some((lines, compressor, memory)), async |state| {
         let Some((mut lines, mut compressor, memory)) = state else { return io::Result::Ok(None) };
         let Some(line) = lines.next().await else { return Ok(Some((compressor.finish()?, None))) };
-        RequestAccount::compute(line.len(), || compressor.write_all(&line)).await?;
+        schedule::process(line.len(), || compressor.write_all(&line)).await?;
         compressor.flush()?;
         Ok(Some((std::mem::take(compressor.get_mut()), Some((lines, compressor, memory)))))
     });

@@ -22,6 +22,7 @@ use tokio::time::{Instant, Sleep};
 
 use crate::budget::{RequestAccount, Reservation};
 use crate::connection_state::ConnectionState;
+use crate::schedule::Scheduled;
 
 /// Maximum number of bytes, and maximum time, to read from a gRPC call after its response is ready.
 const REMAINDER_BYTES_MAX: usize = 64 << 10;
@@ -142,9 +143,11 @@ impl Drop for InFlight {
     }
 }
 
+type NextFrame = Option<Result<Frame<Bytes>, axum::Error>>;
+
 /// A response body that reports unread bytes and limits the size of errors.
 pub(crate) struct ResponseBody {
-    body: axum::body::Body,
+    body: Scheduled<axum::body::Body, NextFrame>,
     connection: Arc<ConnectionState>,
     account: RequestAccount,
     /// The memory of the largest part of a gRPC response. The encoder keeps its buffer until the stream ends.
@@ -160,6 +163,8 @@ impl ResponseBody {
         account: RequestAccount,
         in_flight: Option<InFlight>,
     ) -> ResponseBody {
+        let body =
+            Scheduled::new(account.clone(), body, |body, cx| Pin::new(body).poll_frame(cx)).into_root();
         ResponseBody { body, connection, account, encoder_buffer: None, in_flight }
     }
 
@@ -183,7 +188,9 @@ impl Body for ResponseBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<ResponseBytes>, axum::Error>>> {
         let this = &mut *self;
-        let frame = this.account.clone().enter(|| Pin::new(&mut this.body).poll_frame(cx));
+        let frame = Pin::new(&mut this.body)
+            .poll(cx)
+            .map(|frame| frame.unwrap_or_else(|stop| Some(Err(axum::Error::new(stop)))));
         frame.map_ok(|mut frame| {
             frame.trailers_mut().into_iter().for_each(limit_trailers);
             frame.map_data(|bytes| this.track(bytes))
@@ -191,11 +198,11 @@ impl Body for ResponseBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.body.source().is_some_and(Body::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        self.body.source().map(Body::size_hint).unwrap_or_default()
     }
 }
 

@@ -13,6 +13,8 @@
 //! their caller. So a caller can search while its large responses wait.
 
 mod account;
+mod cost;
+mod runtime_share;
 #[cfg(test)]
 mod tests;
 
@@ -21,13 +23,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use flotilla_model::Violation;
 use flotilla_proto::access::Caller;
 use flotilla_proto::api_error::ApiError;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
+pub(crate) use self::account::Ticket;
 pub use self::account::{QueuePlace, RequestAccount, Reservation};
+pub use self::cost::Cost;
+use self::runtime_share::RuntimeShare;
+pub(crate) use self::runtime_share::{Expiry, cores};
 
 /// Maximum memory of a small request, in bytes.
 const SMALL_REQUEST_BYTES: usize = 256 << 10;
@@ -70,8 +74,6 @@ impl<'a> Owner<'a> {
 pub struct MemoryBudget {
     limit: AtomicUsize,
     used: AtomicUsize,
-    /// Number of threads on which one caller can decode large requests at once.
-    caller_threads: usize,
     everyone: Arc<CallerShare>,
     anonymous: Arc<CallerShare>,
     tenants: Mutex<HashMap<String, Arc<CallerShare>>>,
@@ -86,17 +88,17 @@ struct CallerShare {
     bytes: AtomicUsize,
     requests: AtomicUsize,
     queue_places: AtomicUsize,
-    threads: Arc<Semaphore>,
+    runtime: Arc<RuntimeShare>,
 }
 
 impl CallerShare {
-    fn new(name: Option<String>, threads: usize) -> Arc<CallerShare> {
+    fn new(name: Option<String>) -> Arc<CallerShare> {
         Arc::new(CallerShare {
             name,
             bytes: AtomicUsize::new(0),
             requests: AtomicUsize::new(0),
             queue_places: AtomicUsize::new(0),
-            threads: Arc::new(Semaphore::new(threads)),
+            runtime: RuntimeShare::new(),
         })
     }
 }
@@ -104,13 +106,11 @@ impl CallerShare {
 impl Default for MemoryBudget {
     /// Creates a budget without a limit.
     fn default() -> MemoryBudget {
-        let caller_threads = std::thread::available_parallelism().map_or(1, usize::from);
         MemoryBudget {
             limit: AtomicUsize::new(usize::MAX),
             used: AtomicUsize::new(0),
-            caller_threads,
-            everyone: CallerShare::new(None, caller_threads),
-            anonymous: CallerShare::new(Some("callers without credentials".to_owned()), caller_threads),
+            everyone: CallerShare::new(None),
+            anonymous: CallerShare::new(Some("callers without credentials".to_owned())),
             tenants: Mutex::default(),
             keys: Mutex::default(),
         }
@@ -149,7 +149,7 @@ impl MemoryBudget {
         if shares.len() >= SHARES_MAX {
             shares.retain(|_, share| Arc::strong_count(share) > 1);
         }
-        let share = CallerShare::new(Some(format!("{kind} `{name}`")), self.caller_threads);
+        let share = CallerShare::new(Some(format!("{kind} `{name}`")));
         shares.insert(name.clone(), share.clone());
         share
     }
@@ -169,10 +169,10 @@ impl MemoryBudget {
         let request_bytes = request_bytes.saturating_add(outer_bytes);
         if request_bytes > usable {
             let reason = format!(
-                "needs at least {request_bytes} bytes of memory, but memory.max_heap_mb allows {usable} for one request and its \
+                "the request needs at least {request_bytes} bytes of memory, but memory.max_heap_mb allows {usable} for one request and its \
                  response: send or request less at once"
             );
-            return Err(Violation::new("request", reason).into());
+            return Err(ApiError::LimitReached(reason));
         }
         // Adding before the check needs no lock. Concurrent requests then see each other's bytes.
         let (used, share_bytes) = self.add(share, bytes);

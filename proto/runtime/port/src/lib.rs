@@ -39,6 +39,7 @@ pub mod messages;
 pub mod pages;
 mod penalty;
 pub mod receive;
+pub mod schedule;
 #[cfg(test)]
 mod tests;
 
@@ -481,8 +482,10 @@ async fn serve_connection<IO, F>(
                 None => {
                     let mut request = Request::from_parts(head, RequestBody::new(&remainder, idle));
                     request.extensions_mut().insert(connect_info);
-                    let Ok(response) = account.clone().scope(routes.oneshot(request)).await;
-                    response
+                    match schedule::run(account.clone(), routes.oneshot(request)).await {
+                        Ok(Ok(response)) => response,
+                        Err(stop) => tonic::Status::from(stop).into_http(),
+                    }
                 }
             };
             let mut is_error = response.headers().contains_key(tonic::Status::GRPC_STATUS);

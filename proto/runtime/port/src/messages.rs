@@ -16,6 +16,7 @@ use tonic::Status;
 use crate::budget::{Owner, RequestAccount, Reservation};
 use crate::decoded_size::{MethodLayout, ServiceLayouts};
 use crate::receive::{BodyReceiver, Compression, DECOMPRESSION_WORK_FACTOR, ReservedBuffer};
+use crate::schedule;
 
 /// Size of the prefix of a message: the compression flag and the length.
 pub const PREFIX_BYTES: usize = 5;
@@ -50,7 +51,10 @@ pub fn check_messages(
                 service_buffer: Reservation::default(),
             });
             Body::from_stream(stream::try_unfold(reader, |mut reader| async move {
-                Ok::<_, Status>(reader.next().await?.map(|part| (part, reader)))
+                let part = reader.next().await?;
+                // The reserved memory decides which thread decodes the message.
+                schedule::prepare(0).await;
+                Ok::<_, Status>(part.map(|part| (part, reader)))
             }))
         }
         Err(error) => Body::from_stream(stream::iter([Err::<Bytes, Status>(error.into())])),
@@ -107,7 +111,7 @@ impl MessageReader {
         {
             let framed = self.unread.split_to(PREFIX_BYTES + len);
             self.finish_message().await?;
-            self.reserve(&framed[PREFIX_BYTES..])?;
+            schedule::process(len, || self.reserve(&framed[PREFIX_BYTES..])).await?;
             return Ok(Some(framed));
         }
         // Boxed, so that small requests do not allocate space for this future.
@@ -142,10 +146,9 @@ impl MessageReader {
         if let Some(compression) = compression {
             let work_bytes = len * DECOMPRESSION_WORK_FACTOR;
             message =
-                RequestAccount::compute(work_bytes, move || decompress(compression, &message, bytes_max))
-                    .await?;
+                schedule::process(work_bytes, move || decompress(compression, &message, bytes_max)).await?;
         }
-        RequestAccount::compute(message.len(), || self.reserve(&message)).await?;
+        schedule::process(message.len(), || self.reserve(&message)).await?;
         Ok(message)
     }
 

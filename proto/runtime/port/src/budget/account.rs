@@ -1,30 +1,30 @@
-//! The part of the budget that one request uses.
+//! The meter of one request: its part of the memory budget, and its [`Cost`].
 //!
 //! The port makes the account **current** while it runs the request and while it polls the response. Any
 //! layer below, down to a node in the same process, can then reserve memory. Work on another task or thread
 //! needs a clone of the account. Outside of a request there is no current account, and all reservations
 //! succeed.
 
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock, OnceLock, Weak};
+use std::task::Waker;
 use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_proto::api_error::ApiError;
-use futures::future::Either;
+use futures::task::AtomicWaker;
 use parking_lot::Mutex;
-use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::OwnedSemaphorePermit;
 
-use super::{CALLER_REQUESTS_MAX, CallerShare, MemoryBudget, Owner, exhausted};
+use super::runtime_share::{RuntimeShare, next_id};
+use super::{CALLER_REQUESTS_MAX, CallerShare, Cost, MemoryBudget, Owner, exhausted};
 
 /// An account gets its memory from the budget in steps of this size. A small request thus changes the shared
 /// counters only twice.
 const STEP_BYTES: usize = 48 << 10;
 /// Memory of an open request without its messages: headers, buffers and the task.
 const REQUEST_BYTES: usize = 16 << 10;
-/// Work on more bytes than this does not run on a thread of the runtime.
-const INLINE_BYTES_MAX: usize = 1 << 20;
+/// A request with more memory does not run on a thread of the runtime: each pass over its data takes long.
+const INLINE_BYTES_MAX: usize = 2 << 20;
 
 tokio::task_local! {
     static CURRENT: RequestAccount;
@@ -36,6 +36,13 @@ pub struct RequestAccount(Arc<Account>);
 
 #[derive(Debug)]
 struct Account {
+    id: u64,
+    /// Empty until the owner is known. Probes and the calls between nodes have none.
+    share: OnceLock<Arc<CallerShare>>,
+    /// The number of issued tickets.
+    turns: AtomicU64,
+    is_cancelled: AtomicBool,
+    root_task: AtomicWaker,
     budget: Arc<MemoryBudget>,
     body_timeout: Duration,
     balance: Mutex<Balance>,
@@ -46,51 +53,75 @@ struct Account {
 /// All numbers are in bytes.
 #[derive(Debug, Default)]
 struct Balance {
-    /// `None` until the owner is known.
-    share: Option<Arc<CallerShare>>,
-    /// Taken from the budget; at least `used`.
+    /// Taken from the budget; at least [`needed_bytes`].
     granted: usize,
     /// The sum of all reservations, including the two below.
     used: usize,
     for_request: usize,
     for_response: usize,
+    /// The memory of the running polls and computations at their last checkpoints.
+    working: usize,
+    cost: Cost,
+}
+
+/// Working memory usually has reservations. The rest counts twice, because a list can double its capacity
+/// before the next checkpoint.
+fn needed_bytes(used: usize, working: usize) -> usize {
+    used.saturating_add(working.saturating_sub(used).saturating_mul(2))
+}
+
+/// The position of one wait in a fair queue.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ticket {
+    pub(crate) owner: u64,
+    /// Older requests have lower numbers.
+    pub(crate) request: u64,
+    /// The number of earlier tickets of this request.
+    pub(crate) turn: u64,
 }
 
 impl Account {
-    fn share<'a>(&'a self, balance: &'a Balance) -> &'a Arc<CallerShare> {
-        balance.share.as_ref().unwrap_or(&self.budget.everyone)
+    fn share(&self) -> &Arc<CallerShare> {
+        self.share.get().unwrap_or(&self.budget.everyone)
     }
 
     fn reserve(&self, balance: &mut Balance, bytes: usize) -> Result<(), ApiError> {
         let used = balance.used.saturating_add(bytes);
-        if used > balance.granted {
-            let granted = used.checked_next_multiple_of(STEP_BYTES).unwrap_or(usize::MAX);
+        self.cover(balance, needed_bytes(used, balance.working))?;
+        balance.used = used;
+        Ok(())
+    }
+
+    fn cover(&self, balance: &mut Balance, needed: usize) -> Result<(), ApiError> {
+        if needed > balance.granted {
+            let granted = needed.checked_next_multiple_of(STEP_BYTES).unwrap_or(usize::MAX);
             let outer_bytes = self.outer.upgrade().map_or(0, |outer| outer.balance.lock().granted);
-            self.budget.grant(self.share(balance), granted - balance.granted, granted, outer_bytes)?;
+            self.budget.grant(self.share(), granted - balance.granted, granted, outer_bytes)?;
             balance.granted = granted;
         }
-        balance.used = used;
+        balance.cost.memory_bytes = balance.cost.memory_bytes.max(needed as u64);
         Ok(())
     }
 
     /// Sets the used bytes without a check of the budget.
     fn set_used(&self, balance: &mut Balance, used: usize) {
         balance.used = used;
+        let needed = needed_bytes(used, balance.working);
         if used > balance.granted {
-            self.budget.add(self.share(balance), used - balance.granted);
+            self.budget.add(self.share(), used - balance.granted);
             balance.granted = used;
-        } else if balance.granted - used > STEP_BYTES {
-            self.budget.release(self.share(balance), balance.granted - used);
-            balance.granted = used;
+        } else if balance.granted.saturating_sub(needed) > STEP_BYTES {
+            self.budget.release(self.share(), balance.granted - needed);
+            balance.granted = needed;
         }
     }
 }
 
 impl Drop for Account {
     fn drop(&mut self) {
-        let Balance { share, granted, .. } = self.balance.get_mut();
-        self.budget.release(share.as_ref().unwrap_or(&self.budget.everyone), *granted);
-        if let Some(share) = share {
+        let granted = self.balance.get_mut().granted;
+        self.budget.release(self.share(), granted);
+        if let Some(share) = self.share.get() {
             share.requests.fetch_sub(1, Ordering::Relaxed);
         }
     }
@@ -100,23 +131,34 @@ impl RequestAccount {
     /// Creates an empty account. An unfinished message of the request must make progress within
     /// `body_timeout`.
     pub fn new(budget: Arc<MemoryBudget>, body_timeout: Duration) -> RequestAccount {
-        RequestAccount(Arc::new(Account {
-            budget,
-            body_timeout,
-            balance: Mutex::default(),
-            outer: Weak::new(),
-        }))
+        RequestAccount::within(Weak::new(), budget, body_timeout)
     }
 
     /// Creates an empty account in the same budget, for a call that this request makes to the services of its
     /// port.
     pub fn for_nested_call(&self) -> RequestAccount {
+        RequestAccount::within(Arc::downgrade(&self.0), self.0.budget.clone(), self.0.body_timeout)
+    }
+
+    fn within(outer: Weak<Account>, budget: Arc<MemoryBudget>, body_timeout: Duration) -> RequestAccount {
         RequestAccount(Arc::new(Account {
-            budget: self.0.budget.clone(),
-            body_timeout: self.0.body_timeout,
+            id: next_id(),
+            share: OnceLock::new(),
+            turns: AtomicU64::new(0),
+            is_cancelled: AtomicBool::new(false),
+            root_task: AtomicWaker::new(),
+            budget,
+            body_timeout,
             balance: Mutex::default(),
-            outer: Arc::downgrade(&self.0),
+            outer,
         }))
+    }
+
+    /// Outside of a request, returns a new account without limits.
+    pub(crate) fn current_or_background() -> RequestAccount {
+        static UNLIMITED: LazyLock<Arc<MemoryBudget>> = LazyLock::new(Arc::default);
+        RequestAccount::current()
+            .unwrap_or_else(|| RequestAccount::new(UNLIMITED.clone(), Duration::from_secs(3_600)))
     }
 
     /// Returns the account of the running request.
@@ -134,12 +176,69 @@ impl RequestAccount {
         CURRENT.sync_scope(self, work)
     }
 
-    /// Keeps the current account for `work`, which runs on another task.
-    pub fn inherit<F: Future>(work: F) -> impl Future<Output = F::Output> {
-        match RequestAccount::current() {
-            Some(account) => Either::Left(account.scope(work)),
-            None => Either::Right(work),
+    /// Returns the cost so far, without that of the polls and turns that are running.
+    pub fn cost(&self) -> Cost {
+        self.0.balance.lock().cost
+    }
+
+    /// Adds the cost of work that the request has caused, such as a call to a node or to a model.
+    pub fn add_cost(&self, cost: Cost) {
+        self.0.balance.lock().cost += cost;
+    }
+
+    /// Stops the request, which then fails with `CANCELLED`.
+    pub fn cancel(&self) {
+        self.0.is_cancelled.store(true, Ordering::SeqCst);
+        self.0.root_task.wake();
+    }
+
+    pub(crate) fn wake_on_cancel(&self, task: &Waker) {
+        self.0.root_task.register(task);
+    }
+
+    pub(crate) fn check_cancelled(&self) -> Result<(), ApiError> {
+        if self.0.is_cancelled.load(Ordering::SeqCst) {
+            return Err(ApiError::Cancelled("an operator has cancelled the request".to_owned()));
         }
+        Ok(())
+    }
+
+    pub(crate) fn ticket(&self) -> Ticket {
+        // The simulator needs the same order in each run, whenever the shared owner was created.
+        let owner = self.runtime_share().map_or(0, |share| share.owner);
+        Ticket { owner, request: self.0.id, turn: self.0.turns.fetch_add(1, Ordering::Relaxed) }
+    }
+
+    pub(crate) fn runtime_share(&self) -> Option<&Arc<RuntimeShare>> {
+        self.0.share.get().map(|share| &share.runtime)
+    }
+
+    /// Whether the owner has no other open request.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.0.share().requests.load(Ordering::Relaxed) <= 1
+    }
+
+    /// Whether the next poll probably takes too long for a thread of the runtime.
+    pub(crate) fn needs_own_thread(&self) -> bool {
+        self.runtime_share().is_some_and(|share| {
+            share.exclusion.is_pending() || self.0.balance.lock().used > INLINE_BYTES_MAX
+        })
+    }
+
+    /// Changes the memory of one running poll or computation.
+    pub(crate) fn resize_working_memory(&self, old_bytes: usize, new_bytes: usize) -> Result<(), ApiError> {
+        if old_bytes == new_bytes {
+            return Ok(());
+        }
+        let mut balance = self.0.balance.lock();
+        let used = balance.used;
+        let working = (balance.working - old_bytes).saturating_add(new_bytes);
+        if new_bytes > old_bytes {
+            self.0.cover(&mut balance, needed_bytes(used, working))?;
+        }
+        balance.working = working;
+        self.0.set_used(&mut balance, used);
+        Ok(())
     }
 
     /// Assigns the current request to its owner. Call this once, before any reservation.
@@ -149,8 +248,13 @@ impl RequestAccount {
     /// one.
     pub fn open(owner: Owner<'_>) -> Result<(), ApiError> {
         with_current(|account, balance| {
-            debug_assert!(balance.share.is_none() && balance.granted == 0, "the account is already in use");
-            let share = balance.share.insert(account.budget.share(owner));
+            debug_assert!(
+                account.share.get().is_none() && balance.used == 0,
+                "the account is already in use"
+            );
+            // A checkpoint can have reserved working memory without an owner.
+            account.budget.release(account.share(), std::mem::take(&mut balance.granted));
+            let share = account.share.get_or_init(|| account.budget.share(owner));
             let others = share.requests.fetch_add(1, Ordering::Relaxed);
             if let Some(name) = share.name.as_ref().filter(|_| others >= CALLER_REQUESTS_MAX) {
                 let reason = format!("{name} has {others} open requests, the limit is {CALLER_REQUESTS_MAX}");
@@ -206,24 +310,10 @@ impl RequestAccount {
     pub(crate) fn body_timeout() -> Option<Duration> {
         CURRENT.try_with(|account| account.0.body_timeout).ok()
     }
-
-    /// Runs a computation on `bytes` bytes of data. A long one waits for one of the owner's threads, and
-    /// other requests do not wait for it.
-    pub async fn compute<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
-        if bytes <= INLINE_BYTES_MAX || Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
-            return work();
-        }
-        let _thread = Box::pin(wait_for_thread()).await;
-        tokio::task::block_in_place(work)
-    }
-}
-
-async fn wait_for_thread() -> Option<OwnedSemaphorePermit> {
-    current_share()?.threads.clone().acquire_owned().await.ok()
 }
 
 fn current_share() -> Option<Arc<CallerShare>> {
-    CURRENT.try_with(|account| account.0.share(&account.0.balance.lock()).clone()).ok()
+    CURRENT.try_with(|account| account.0.share().clone()).ok()
 }
 
 fn with_current(change: impl FnOnce(&Account, &mut Balance) -> Result<(), ApiError>) -> Result<(), ApiError> {
@@ -252,8 +342,8 @@ impl Reservation {
     /// Reserves further bytes.
     ///
     /// # Errors
-    /// [`ApiError::Exhausted`] if other requests use the memory. [`ApiError::Invalid`] if the request alone
-    /// exceeds the budget.
+    /// [`ApiError::Exhausted`] if other requests use the memory. [`ApiError::LimitReached`] if the request
+    /// alone exceeds the budget.
     pub fn grow(&mut self, bytes: usize) -> Result<(), ApiError> {
         if let Some(RequestAccount(account)) = &self.account {
             account.reserve(&mut account.balance.lock(), bytes)?;

@@ -111,7 +111,7 @@ async fn long_computations_wait_only_for_those_of_the_same_caller() {
     let running = threads.acquire_many(budget.caller_threads as u32).await.unwrap();
     let compute = |caller: &Caller| {
         let account = request(&budget, Owner::Caller(caller), 0).unwrap();
-        Box::pin(account.scope(RequestAccount::compute(2 * MIB, || 7)))
+        Box::pin(account.scope(schedule::process(2 * MIB, || 7)))
     };
     let mut waiting = compute(&busy);
     assert!(futures::poll!(&mut waiting).is_pending());

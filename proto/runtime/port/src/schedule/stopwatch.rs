@@ -1,0 +1,41 @@
+//! Measures the CPU time of short and long work on one thread.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+/// The CPU clock needs a system call. So shorter work counts with its wall time, and a reading serves as the
+/// start of all work within this time.
+const PRECISION: Duration = Duration::from_millis(1);
+
+thread_local! {
+    static LAST_READING: Cell<Option<(Instant, Duration)>> = const { Cell::new(None) };
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Stopwatch {
+    pub(super) started: Instant,
+    cpu_before: Duration,
+}
+
+impl Stopwatch {
+    pub(super) fn start() -> Stopwatch {
+        let started = Instant::now();
+        let recent = LAST_READING.get().filter(|(valid_until, _)| started < *valid_until);
+        let reading = recent.unwrap_or_else(|| (started + PRECISION, thread_cpu_time()));
+        LAST_READING.set(Some(reading));
+        Stopwatch { started, cpu_before: reading.1 }
+    }
+
+    pub(super) fn cpu_time(self) -> Duration {
+        let elapsed = self.started.elapsed();
+        if elapsed < PRECISION {
+            elapsed
+        } else {
+            elapsed.min(thread_cpu_time().saturating_sub(self.cpu_before))
+        }
+    }
+}
+
+fn thread_cpu_time() -> Duration {
+    rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+}
