@@ -8,9 +8,11 @@ mod tests;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use flotilla_meter as meter;
+use flotilla_port::schedule;
 use futures::future::BoxFuture;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer};
 use serde_json::{Value as Json, json};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -19,10 +21,14 @@ pub use self::config::EndpointConfig;
 use self::connection::Connection;
 pub use self::connection::client_builder;
 use crate::model::check_count;
-use crate::{Error, Model, ModelDescription, Output, Priority};
+use crate::{Error, Model, ModelDescription, Output, Priority, TokenCount, estimate_tokens};
 
 /// Size of the texts of one request. A token has at least one byte, and OpenAI accepts 300,000 tokens.
 const BATCH_BYTES_MAX: usize = 256 << 10;
+/// Larger responses are parsed outside of the runtime.
+const INLINE_BYTES_MAX: usize = 64 << 10;
+/// The work to parse one byte.
+const BYTE_WORK: usize = 5;
 /// The text from which the client learns the number of dimensions.
 const PROBE_TEXT: &str = "dimensions";
 /// An endpoint can serve the wrong model for a while, so the result of a probe expires unless a caller
@@ -55,14 +61,23 @@ struct Operation {
 struct Response<T> {
     #[serde(alias = "results")]
     data: Vec<Entry<T>>,
+    /// Its form differs between providers.
+    #[serde(default)]
+    usage: Json,
 }
 
 #[derive(Deserialize)]
+#[serde(bound = "T: Deserialize<'de>")]
 struct Entry<T> {
     /// Endpoints that convert from Protocol Buffers omit the index 0, and others omit all indexes.
     index: Option<usize>,
-    #[serde(rename = "embedding", alias = "relevance_score")]
+    #[serde(rename = "embedding", alias = "relevance_score", deserialize_with = "after_checkpoint")]
     value: T,
+}
+
+fn after_checkpoint<'de, D: Deserializer<'de>, T: Deserialize<'de>>(value: D) -> Result<T, D::Error> {
+    meter::checkpoint();
+    T::deserialize(value)
 }
 
 impl Endpoint {
@@ -111,11 +126,17 @@ impl Endpoint {
         let truncations: Vec<bool> = texts.iter_mut().map(|text| truncate(text, config.max_chars)).collect();
         let count = texts.len();
         let Operation { path, texts_field, other_fields: mut request, priority, keeps_order } = operation;
+        let query_bytes = request["query"].as_str().map_or(0, str::len);
+        let tokens = texts.iter().map(|text| estimate_tokens(query_bytes + text.len())).sum();
         request[texts_field] = texts.into();
-        let body = self.connection.post(path, &request, priority).await?;
-        // Parsing a batch of vectors takes milliseconds, which would delay other requests.
-        let parsed = tokio::task::spawn_blocking(move || parse(&body, count, keeps_order)).await;
-        let values = parsed.map_err(|_| Error::Unavailable("the server is stopping".to_owned()))??;
+        let (body, _memory) = self.connection.post(path, &request, tokens, priority).await?;
+        let (values, reported_tokens) = if body.len() <= INLINE_BYTES_MAX {
+            schedule::process(body.len(), || parse(&body, count, keeps_order)).await?
+        } else {
+            let parsed = schedule::compute(move || parse(&body, count, keeps_order)).await;
+            parsed.map_err(|error| Error::Overloaded(error.to_string()))??
+        };
+        TokenCount::correct(tokens, reported_tokens.map_or(tokens, u64::from));
         let outputs = values.into_iter().zip(truncations);
         Ok(outputs.map(|(value, is_truncated)| Output { value, is_truncated }).collect())
     }
@@ -136,6 +157,11 @@ impl Model for Endpoint {
                 ..ModelDescription::default()
             })
         })
+    }
+
+    fn estimate_tokens(&self, query: &str, text: &str) -> u64 {
+        let chars_max = self.connection.config.max_chars;
+        estimate_tokens(truncated_len(query, chars_max) + truncated_len(text, chars_max))
     }
 
     fn batches(&self, texts: Vec<String>) -> Vec<Vec<String>> {
@@ -186,6 +212,10 @@ impl Model for Endpoint {
 
 /// Returns the size of the first `chars_max` characters, in bytes.
 fn truncated_len(text: &str, chars_max: u32) -> usize {
+    if text.len() <= chars_max as usize {
+        return text.len();
+    }
+    meter::charge(chars_max as usize);
     text.char_indices().nth(chars_max as usize).map_or(text.len(), |(end, _)| end)
 }
 
@@ -215,10 +245,15 @@ fn batches(texts: Vec<String>, config: &EndpointConfig) -> Vec<Vec<String>> {
     batches
 }
 
-/// Returns the values in the order of the texts.
-fn parse<T: DeserializeOwned>(body: &[u8], count: usize, keeps_order: bool) -> Result<Vec<T>, Error> {
+/// Returns the values in the order of the texts, and the tokens that the provider reports.
+fn parse<T: DeserializeOwned>(
+    body: &[u8],
+    count: usize,
+    keeps_order: bool,
+) -> Result<(Vec<T>, Option<u32>), Error> {
+    meter::charge(BYTE_WORK * body.len());
     // The message of the parser can quote the response, and the response can contain the key.
-    let Response { mut data } = serde_json::from_slice::<Response<T>>(body).map_err(|error| {
+    let Response { mut data, usage } = serde_json::from_slice::<Response<T>>(body).map_err(|error| {
         Error::Faulty(format!(
             "status 200, but the response has another format or contains NaN (line {}, column {})",
             error.line(),
@@ -232,5 +267,9 @@ fn parse<T: DeserializeOwned>(body: &[u8], count: usize, keeps_order: bool) -> R
         let reason = format!("status 200, but the results do not have the indexes 0 to {}", count - 1);
         return Err(Error::Faulty(reason));
     }
-    Ok(data.into_iter().map(|entry| entry.value).collect())
+    // Some servers always report 0.
+    let tokens = ["total_tokens", "prompt_tokens"]
+        .iter()
+        .find_map(|name| u32::try_from(usage[name].as_u64()?).ok().filter(|tokens| *tokens > 0));
+    Ok((data.into_iter().map(|entry| entry.value).collect(), tokens))
 }

@@ -8,8 +8,10 @@ mod error;
 mod model;
 mod models;
 mod splitting;
+mod tokens;
 
 pub use endpoint::{Endpoint, EndpointConfig, client_builder};
 pub use error::Error;
 pub use model::{Model, ModelDescription, Outcome, Output, Priority};
 pub use models::Models;
+pub use tokens::{TokenCount, estimate_tokens};

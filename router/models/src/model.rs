@@ -4,18 +4,24 @@ use std::fmt::Debug;
 
 use futures::future::BoxFuture;
 
-use crate::Error;
+use crate::{Error, estimate_tokens};
 
 /// A model that embeds texts or reranks them. A model that cannot do one of the two returns
 /// [`Error::Rejected`].
 ///
 /// Dropping a future cancels the work that has not started. [`Models`](crate::Models) checks all results.
+/// The provider shares its capacity fairly among callers, and adds to the [`TokenCount`](crate::TokenCount).
 pub trait Model: Debug + Send + Sync {
     /// Returns `local` or `endpoint`.
     fn provider(&self) -> &'static str;
 
     /// Describes an embedding model. The first call may load the model; later calls are cheap.
     fn describe(&self) -> BoxFuture<'_, Result<ModelDescription, Error>>;
+
+    /// Estimates the tokens that the model reads of a text. `query` is empty for an embedding.
+    fn estimate_tokens(&self, query: &str, text: &str) -> u64 {
+        estimate_tokens(query.len() + text.len())
+    }
 
     /// Divides the texts of a call into the batches for `embed` and `rerank`, in the same order.
     fn batches(&self, texts: Vec<String>) -> Vec<Vec<String>> {

@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use flotilla_meter as meter;
+use flotilla_port::schedule;
 use futures::{StreamExt as _, stream};
 use prometheus::{IntCounterVec, Opts, Registry};
 use tokio::time::Instant;
 
 use crate::model::check_count;
-use crate::splitting::{AfterRejection, BatchLimit, send_in_parts};
+use crate::splitting::{AfterRejection, BatchLimit, send_in_parts, text_bytes};
 use crate::{Error, Model, ModelDescription, Outcome, Output, Priority};
 
 /// The allowed models by name. Each error names its model. Clones share the models.
@@ -68,6 +70,18 @@ impl Models {
     /// Returns [`Error::Rejected`] if the operator has not allowed the model.
     pub fn check_name(&self, name: &str) -> Result<(), Error> {
         self.find(name).map(drop)
+    }
+
+    /// Estimates the tokens that the model reads of each text. `query` is empty for an embedding.
+    pub async fn estimate_tokens(
+        &self,
+        name: &str,
+        query: &str,
+        texts: &[String],
+    ) -> Result<Vec<u64>, Error> {
+        let model = &self.find(name)?.model;
+        schedule::prepare(text_bytes(texts) + texts.len() * query.len()).await;
+        Ok(texts.iter().map(|text| model.estimate_tokens(query, text)).collect())
     }
 
     /// Describes an embedding model. Only the first successful call is expensive.
@@ -148,6 +162,7 @@ impl Models {
         if count == 0 {
             return Ok(outcome);
         }
+        schedule::prepare(text_bytes(&texts)).await;
         let mut batches = stream::iter(model.batches(texts))
             .map(|batch| send_in_parts(batch, limit, after_rejection, &send))
             .buffered(model.concurrency(priority));
@@ -206,7 +221,13 @@ impl TimeLimit {
         request: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         let deadline = self.deadline.unwrap_or_else(|| Instant::now() + self.timeout);
-        let result = tokio::time::timeout_at(deadline, request).await.unwrap_or_else(|_| {
+        // A timeout would poll the request first, which could send its texts after the deadline.
+        let result = tokio::select! {
+            biased;
+            () = tokio::time::sleep_until(deadline) => None,
+            result = request => Some(result),
+        };
+        let result = result.unwrap_or_else(|| {
             let message = format!("no result within {} ms", self.timeout.as_millis());
             // Fewer texts may succeed, but only if time remains for them.
             Err(if self.deadline.is_some() { Error::Unavailable(message) } else { Error::Failed(message) })
@@ -216,6 +237,7 @@ impl TimeLimit {
 }
 
 fn check_vector(dims: u32, vector: &[f32]) -> Result<(), Error> {
+    meter::charge(vector.len());
     if vector.len() != dims as usize {
         return Err(Error::Faulty(format!("returned {} dimensions, expected {dims}", vector.len())));
     }

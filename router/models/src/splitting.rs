@@ -8,6 +8,7 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
+use flotilla_meter as meter;
 use tokio::time::Instant;
 
 use crate::{Error, Outcome, Output};
@@ -17,21 +18,37 @@ const PROBE_TEXT: &str = "probe";
 /// shorter texts.
 const LIMIT_LIFETIME: Duration = Duration::from_secs(60);
 
-/// The number of texts that a provider has recently accepted, after it has rejected more.
+/// The latest limit that a provider has shown.
 #[derive(Debug, Default)]
-pub(crate) struct BatchLimit(Mutex<Option<(usize, Instant)>>);
+pub(crate) struct BatchLimit(Mutex<Option<ObservedLimit>>);
+
+#[derive(Clone, Copy, Debug)]
+struct ObservedLimit {
+    accepted_texts: usize,
+    /// The size of the smallest failed part. Much smaller batches are exempt, so that the long texts of one
+    /// caller do not divide the batches of the others.
+    failed_bytes: usize,
+    time: Instant,
+}
 
 impl BatchLimit {
-    fn allows(&self, count: usize) -> bool {
-        let limit = self.0.lock().ok().and_then(|limit| *limit);
-        limit.is_none_or(|(count_max, time)| count <= count_max || time.elapsed() >= LIMIT_LIFETIME)
+    fn allows(&self, texts: &[String]) -> bool {
+        self.0.lock().ok().and_then(|limit| *limit).is_none_or(|limit| {
+            texts.len() <= limit.accepted_texts
+                || text_bytes(texts) < limit.failed_bytes / 2
+                || limit.time.elapsed() >= LIMIT_LIFETIME
+        })
     }
 
-    fn set(&self, count_max: usize) {
+    fn set(&self, accepted_texts: usize, failed_bytes: usize) {
         if let Ok(mut limit) = self.0.lock() {
-            *limit = Some((count_max, Instant::now()));
+            *limit = Some(ObservedLimit { accepted_texts, failed_bytes, time: Instant::now() });
         }
     }
+}
+
+pub(crate) fn text_bytes(texts: &[String]) -> usize {
+    texts.iter().map(String::len).sum()
 }
 
 /// Whether the texts after a rejected one still need results.
@@ -53,17 +70,18 @@ where
 {
     let mut outcome = Outcome::default();
     let mut parts = vec![&texts[..]];
-    let mut has_failed = false;
+    let mut failed_bytes = usize::MAX;
     let mut accepted_max = 0;
     // Whether the next part is a single text that has already failed once.
     let mut is_second_attempt = false;
     while let Some(part) = parts.pop() {
-        if !limit.allows(part.len()) {
+        if !limit.allows(part) {
             parts.extend(halves(part));
             continue;
         }
         let is_confirmed = std::mem::take(&mut is_second_attempt);
-        let error = match send(part.to_vec()).await {
+        let copies = part.iter().inspect(|text| meter::charge(text.len() / 4)).cloned().collect();
+        let error = match send(copies).await {
             Ok(outputs) => {
                 accepted_max = accepted_max.max(part.len());
                 outcome.results.extend(outputs.into_iter().map(Ok));
@@ -83,7 +101,7 @@ where
             return outcome;
         }
         if part.len() > 1 {
-            has_failed = true;
+            failed_bytes = failed_bytes.min(text_bytes(part));
             parts.extend(halves(part));
         } else if is_confirmed {
             outcome.results.push(Err(error.to_string()));
@@ -95,8 +113,8 @@ where
             parts.push(part);
         }
     }
-    if has_failed && outcome.results.iter().all(Result::is_ok) {
-        limit.set(accepted_max);
+    if failed_bytes < usize::MAX && outcome.results.iter().all(Result::is_ok) {
+        limit.set(accepted_max, failed_bytes);
     }
     outcome
 }
@@ -151,6 +169,14 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn long_texts_do_not_divide_batches_of_short_ones() {
+        let limit = BatchLimit::default();
+        let fail = |_, part: &[String]| (text_bytes(part) > 10).then(|| Error::Rejected("413".into()));
+        assert_eq!(run("abcdefgh abcdefgh", &limit, AfterRejection::Stop, fail).await.1, [2, 1, 1]);
+        assert_eq!(run("a b c d", &limit, AfterRejection::Stop, fail).await.1, [4]);
+    }
+
+    #[tokio::test]
     async fn rejected_text_blocks_no_other() {
         let limit = BatchLimit::default();
         let fail = |_, part: &[String]| part.contains(&"bad".into()).then(|| Error::Failed("500".into()));
@@ -159,7 +185,7 @@ mod tests {
         {
             let (outcome, _) = run("a b bad c bad", &limit, after_rejection, fail).await;
             assert_eq!((words(&outcome).as_str(), outcome.outage), (expected, None));
-            assert!(limit.allows(5));
+            assert!(limit.allows(&vec!["bad".to_owned(); 5]));
         }
     }
 

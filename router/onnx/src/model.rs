@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flotilla_models::{Error, Model, ModelDescription, Output, Priority};
+use flotilla_models::{Error, Model, ModelDescription, Output, Priority, TokenCount, estimate_tokens};
+use flotilla_port::budget::Reservation;
 use futures::channel::oneshot;
 use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
@@ -24,8 +25,12 @@ use crate::workers::{Lane, Workers};
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// A call holds the tokens of at most this many texts.
 const WINDOW_TEXTS: usize = 512;
-/// Number of texts that one job tokenizes.
+/// Maximum number of texts that one job tokenizes.
 const JOB_TEXTS: usize = 32;
+/// Maximum size of these texts, unless there is only one. They need about 10 ms.
+const JOB_BYTES: usize = 16 << 10;
+/// The memory of a token in a [`Sequence`].
+const TOKEN_BYTES: usize = 8;
 
 /// The threads and the cache that the local models of a process share.
 #[derive(Clone)]
@@ -105,6 +110,13 @@ impl Model for LazyModel {
         Box::pin(async { self.encoder().await?.describe() })
     }
 
+    fn estimate_tokens(&self, query: &str, text: &str) -> u64 {
+        let load = self.load.lock();
+        let encoder = load.as_ref().and_then(|load| load.peek()?.as_ref().ok()?.result.as_ref().ok());
+        let tokens_max = encoder.map_or(u64::MAX, |encoder| encoder.settings.tokens_max as u64);
+        estimate_tokens(query.len() + text.len()).min(tokens_max)
+    }
+
     fn embed(
         &self,
         texts: Vec<String>,
@@ -149,12 +161,18 @@ struct Call<'a> {
 
 impl Call<'_> {
     async fn run(&self, texts: Vec<String>) -> Result<Vec<Output<Vec<f32>>>, Error> {
-        let _permit = self.lane.admit()?;
-        // With one more job than threads, no thread waits for this task.
+        // With one more job than threads, the call keeps its place in the queue.
         let jobs_max = self.lane.threads.saturating_add(1);
         let mut outputs = Vec::with_capacity(texts.len());
         for window in into_chunks(texts, WINDOW_TEXTS) {
-            let jobs = stream::iter(into_chunks(window, JOB_TEXTS)).map(|texts| self.tokenize(texts));
+            let bytes_max = window.iter().map(String::len).fold(1, usize::max)
+                + self.query.as_deref().map_or(0, str::len);
+            let mut memory = Reservation::empty();
+            memory
+                .grow(TOKEN_BYTES * window.len() * bytes_max.min(self.encoder.settings.tokens_max))
+                .map_err(|error| Error::Overloaded(error.to_string()))?;
+            let job_texts = (JOB_BYTES / bytes_max).clamp(1, JOB_TEXTS);
+            let jobs = stream::iter(into_chunks(window, job_texts)).map(|texts| self.tokenize(texts));
             let sequences = jobs.buffered(jobs_max).try_concat().await?;
             let jobs = stream::iter(self.batches(sequences)).map(|batch| self.encode(batch));
             let mut results = jobs.buffer_unordered(jobs_max).try_concat().await?;
@@ -186,6 +204,7 @@ impl Call<'_> {
     }
 
     async fn encode(&self, batch: Vec<(usize, Sequence)>) -> Result<Vec<(usize, Output<Vec<f32>>)>, Error> {
+        TokenCount::add(batch.iter().map(|(_, sequence)| sequence.ids.len() as u64).sum());
         let encoder = self.encoder.clone();
         let job = self.lane.run(self.is_background, move |pool| {
             let (positions, sequences): (Vec<usize>, Vec<Sequence>) = batch.into_iter().unzip();

@@ -1,17 +1,18 @@
 //! Tests without a graph. `tests/packages/test_local_models.py` covers downloads and real models.
 
 use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use flotilla_models::Error;
+use flotilla_port::budget::{Owner, RequestAccount};
 use futures::FutureExt;
-use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::files::ModelFiles;
 use crate::hub::is_plain_path;
 use crate::settings::{Pooling, Settings, Task};
 use crate::tokenizer::Tokenizer;
-use crate::workers::{BACKGROUND_TURN, CALLS_MAX, Workers};
+use crate::workers::Workers;
 use crate::{LocalModel, ModelSource};
 
 /// Reads the settings of a model with CLS pooling and 512 positions, in which `changes` replaces files.
@@ -126,39 +127,31 @@ fn pair_has_token_types_and_keeps_its_shorter_text() {
 }
 
 #[tokio::test]
-async fn queries_precede_writes_and_writes_do_not_starve_a_fill() {
+async fn long_write_delays_only_the_writes_of_its_caller() {
     let workers = Workers::new(1);
+    let account = RequestAccount::new(Arc::default(), Duration::MAX);
+    account.clone().enter(|| RequestAccount::open(Owner::Anonymous)).unwrap();
     let (release, released) = mpsc::channel::<()>();
-    let mut blocker = workers.records.run(false, move |_| Ok(released.recv())).boxed();
+    let mut blocker = account.clone().scope(workers.records.run(false, move |_| Ok(released.recv()))).boxed();
     assert!((&mut blocker).now_or_never().is_none());
 
-    let order = Arc::new(Mutex::new(Vec::new()));
-    let mut jobs = Vec::new();
-    for name in [&["fill"][..], &["write"; BACKGROUND_TURN], &["cancelled"]].concat() {
-        let order = order.clone();
-        let mut job = Box::pin(workers.records.run(name == "fill", move |_| {
-            order.lock().push(name);
-            Ok(())
-        }));
-        assert!((&mut job).now_or_never().is_none());
-        jobs.push(job);
-    }
-    drop(jobs.pop());
-    assert_eq!(workers.queries.run(false, |_| Ok(1)).await, Ok(1));
+    let (started, starts) = mpsc::channel();
+    let cancelled = workers.records.run(false, move |_| Ok(started.send(())));
+    assert!(account.clone().scope(cancelled).now_or_never().is_none());
+    assert!(starts.recv().is_err(), "a cancelled job never starts");
 
+    assert_eq!(account.clone().scope(workers.queries.run(false, |_| Ok(1))).await, Ok(1));
+    for is_background in [false, true] {
+        assert_eq!(workers.records.run(is_background, |_| Ok(1)).await, Ok(1));
+    }
     drop(release);
-    workers.records.run(false, |_| Ok(())).await.unwrap();
-    assert_eq!(*order.lock(), [&["write"; BACKGROUND_TURN - 2][..], &["fill", "write", "write"]].concat());
+    assert!(blocker.await.is_ok());
+    assert!(!account.cost().cpu_time.is_zero());
 }
 
 #[tokio::test]
-async fn lane_survives_a_panic_and_limits_its_calls() {
+async fn lane_survives_a_panic() {
     let lane = Workers::new(1).records;
     assert!(matches!(lane.run::<()>(false, |_| panic!("planted")).await, Err(Error::Faulty(_))));
     assert_eq!(lane.run(false, |_| Ok(1)).await, Ok(1));
-
-    let permits: Vec<_> = (0..CALLS_MAX).map(|_| lane.admit().unwrap()).collect();
-    assert!(matches!(lane.admit(), Err(Error::Overloaded(_))));
-    drop(permits);
-    assert!(lane.admit().is_ok());
 }

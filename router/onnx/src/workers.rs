@@ -2,21 +2,23 @@
 //!
 //! Queries, reranking and records each have a lane of threads. A thread cannot raise its priority again, so
 //! shared threads would let a query wait behind work that the operating system rarely schedules.
+//!
+//! Each job needs a turn in the fair queue of its lane. A graph has no checkpoints and can run for a second.
+//! So a lane has one thread more than a caller may use, on which the job of another caller starts at once.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use flotilla_models::Error;
-use parking_lot::{Condvar, Mutex};
+use flotilla_port::budget::{Cost, RequestAccount};
+use flotilla_port::schedule::{FairQueue, cores_of_owner};
+use parking_lot::Mutex;
 use rten::ThreadPool;
-use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
+use rustix::time::{ClockId, clock_gettime};
+use tokio::sync::oneshot;
 
 use crate::failure::{OrFaulty, catch_panic};
 
-/// Maximum number of calls in a lane. Each call queues about one job for each thread.
-pub(crate) const CALLS_MAX: usize = 1024;
-/// One of this many jobs is a background job, so that continuous writes do not stop a fill.
-pub(crate) const BACKGROUND_TURN: usize = 8;
 /// Under contention, a normal thread receives about 3 times as much CPU time.
 const RERANK_NICE: i32 = 5;
 /// Under contention, a normal thread receives about 10 times as much CPU time.
@@ -30,29 +32,18 @@ pub(crate) struct Workers {
 
 /// Threads with equal priority. They start on demand, and end when the lane is dropped.
 pub(crate) struct Lane {
+    /// The number for one caller.
     pub threads: usize,
     nice: i32,
-    calls: Semaphore,
-    queue: Arc<JobQueue>,
+    turns: FairQueue,
+    idle_threads: Arc<Mutex<Vec<mpsc::Sender<Job>>>>,
+    /// Each waiting or running job of a request has a clone.
+    foreground: Arc<()>,
+    /// Limits fills to one thread while requests use the lane.
+    background: tokio::sync::Mutex<()>,
 }
 
 type Job = Box<dyn FnOnce(&Arc<ThreadPool>) + Send>;
-
-#[derive(Default)]
-struct JobQueue {
-    state: Mutex<QueueState>,
-    changed: Condvar,
-}
-
-#[derive(Default)]
-struct QueueState {
-    foreground: VecDeque<Job>,
-    background: VecDeque<Job>,
-    turn: usize,
-    started_threads: usize,
-    idle_threads: usize,
-    is_closed: bool,
-}
 
 impl Workers {
     pub fn new(threads: usize) -> Workers {
@@ -70,92 +61,74 @@ impl Workers {
 
 impl Lane {
     fn new(threads: usize, nice: i32) -> Lane {
-        Lane { threads, nice, calls: Semaphore::new(CALLS_MAX), queue: Arc::default() }
+        Lane {
+            threads,
+            nice,
+            turns: FairQueue::with_owner_capacity(threads + 1, |capacity| cores_of_owner(capacity - 1)),
+            idle_threads: Arc::default(),
+            foreground: Arc::default(),
+            background: tokio::sync::Mutex::default(),
+        }
     }
 
-    /// Admits a call. Only new calls are rejected, so overload discards no finished work.
-    pub fn admit(&self) -> Result<SemaphorePermit<'_>, Error> {
-        self.calls.try_acquire().map_err(|_| overloaded())
-    }
-
-    /// Runs `work` on a thread of the lane, unless the future is dropped before it starts.
+    /// Runs `work` on a thread of the lane, unless the future is dropped before it starts. Its CPU time
+    /// counts for the current request.
     pub async fn run<T: Send + 'static>(
         &self,
         is_background: bool,
         work: impl FnOnce(&Arc<ThreadPool>) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
+        let _foreground = (!is_background).then(|| self.foreground.clone());
+        let must_yield = is_background && Arc::strong_count(&self.foreground) > 1;
+        let _background = if must_yield { Some(self.background.lock().await) } else { None };
+        let turn = self.turns.acquire().await;
+
+        let idle_thread = self.idle_threads.lock().pop();
+        let thread = idle_thread.map_or_else(|| self.start_thread(), Ok)?;
+        let own_thread = thread.clone();
+        let idle_threads = self.idle_threads.clone();
+        let account = RequestAccount::current();
         let (sender, receiver) = oneshot::channel();
         let job: Job = Box::new(move |pool| {
-            if !sender.is_closed() {
-                drop(sender.send(catch_panic(|| work(pool))));
+            let started = thread_cpu_time();
+            let result = catch_panic(|| work(pool));
+            if let Some(account) = account {
+                account.add_cost(Cost {
+                    cpu_time: thread_cpu_time().saturating_sub(started),
+                    ..Cost::default()
+                });
             }
+            // In this order, the lane never has more threads than turns.
+            idle_threads.lock().push(own_thread);
+            drop(turn);
+            drop(sender.send(result));
         });
-        self.push(is_background, job)?;
+        drop(thread.send(job));
         receiver.await.or_faulty("the thread of the model ended")?
     }
 
-    fn push(&self, is_background: bool, job: Job) -> Result<(), Error> {
-        let mut state = self.queue.state.lock();
-        let waiting = state.foreground.len() + state.background.len();
-        // The jobs of cancelled calls remain in the queue until their turn.
-        if waiting / CALLS_MAX > self.threads {
-            return Err(overloaded());
-        }
-        if waiting >= state.idle_threads && state.started_threads < self.threads {
-            let queue = self.queue.clone();
-            let nice = self.nice;
-            let thread = std::thread::Builder::new().name("model".to_owned());
-            thread.spawn(move || queue.serve(nice)).or_faulty("cannot start a thread")?;
-            state.started_threads += 1;
-        }
-        let jobs = if is_background { &mut state.background } else { &mut state.foreground };
-        jobs.push_back(job);
-        self.queue.changed.notify_one();
-        Ok(())
+    fn start_thread(&self) -> Result<mpsc::Sender<Job>, Error> {
+        let (sender, jobs) = mpsc::channel();
+        let nice = self.nice;
+        let thread = std::thread::Builder::new().name("model".to_owned());
+        thread.spawn(move || serve(jobs, nice)).or_faulty("cannot start a thread")?;
+        Ok(sender)
     }
 }
 
-impl Drop for Lane {
-    fn drop(&mut self) {
-        self.queue.state.lock().is_closed = true;
-        self.queue.changed.notify_all();
+fn serve(jobs: mpsc::Receiver<Job>, nice: i32) {
+    // On other systems, the value applies to the whole process.
+    if cfg!(target_os = "linux")
+        && let Err(error) = rustix::process::nice(nice)
+    {
+        tracing::debug!(%error, "cannot lower the priority of a model");
     }
+    // The runtime computes only inside of a pool. The thread of this pool inherits the priority. It also
+    // runs the loop, which saves two thread switches for each job.
+    let pool = Arc::new(ThreadPool::with_num_threads(1));
+    pool.run(|| jobs.into_iter().for_each(|job| job(&pool)));
 }
 
-impl JobQueue {
-    fn serve(&self, nice: i32) {
-        // On other systems, the value applies to the whole process.
-        if cfg!(target_os = "linux")
-            && let Err(error) = rustix::process::nice(nice)
-        {
-            tracing::debug!(%error, "cannot lower the priority of a model");
-        }
-        // The runtime computes only inside of a pool. The thread of this pool inherits the priority. It also
-        // runs the loop, which saves two thread switches for each job.
-        let pool = Arc::new(ThreadPool::with_num_threads(1));
-        pool.run(|| {
-            while let Some(job) = self.pop() {
-                job(&pool);
-            }
-        });
-    }
-
-    fn pop(&self) -> Option<Job> {
-        let mut state = self.state.lock();
-        state.idle_threads += 1;
-        while state.foreground.is_empty() && state.background.is_empty() && !state.is_closed {
-            self.changed.wait(&mut state);
-        }
-        state.idle_threads -= 1;
-        state.turn = (state.turn + 1) % BACKGROUND_TURN;
-        if state.turn == 0 {
-            state.background.pop_front().or_else(|| state.foreground.pop_front())
-        } else {
-            state.foreground.pop_front().or_else(|| state.background.pop_front())
-        }
-    }
-}
-
-fn overloaded() -> Error {
-    Error::Overloaded(format!("{CALLS_MAX} calls already wait for local models; retry later"))
+fn thread_cpu_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }

@@ -149,16 +149,19 @@ impl Admission {
     /// request.
     ///
     /// # Errors
-    /// `RESOURCE_EXHAUSTED` if as many requests wait for models as may run and wait together.
+    /// `RESOURCE_EXHAUSTED` if as many requests wait for models as may run and wait together, or if the
+    /// caller has its share of these places.
     pub(crate) fn lend_permit(&self) -> Result<LentPermit<'_>, Status> {
         let mut state = self.state.lock();
-        if state.lent >= state.limits.running_max.max(1).saturating_add(state.limits.waiting_max) {
+        let lent_max = state.limits.running_max.max(1).saturating_add(state.limits.waiting_max);
+        if state.lent >= lent_max {
             let what = format!("{} requests are waiting for models", state.lent);
             return Err(ApiError::Exhausted { what, retry_after: RETRY_AFTER }.into());
         }
+        let place = QueuePlace::take(lent_max - state.lent)?;
         state.lent += 1;
         state.grant_permits();
-        Ok(LentPermit(self))
+        Ok(LentPermit { admission: self, _place: place })
     }
 
     /// Like [`Admission::acquire`], also for a step of an admitted request.
@@ -216,11 +219,14 @@ impl Drop for Permit<'_> {
 
 /// See [`Admission::lend_permit`]. After it is dropped, new requests wait until the running ones are within
 /// the limit again.
-pub(crate) struct LentPermit<'a>(&'a Admission);
+pub(crate) struct LentPermit<'a> {
+    admission: &'a Admission,
+    _place: QueuePlace,
+}
 
 impl Drop for LentPermit<'_> {
     fn drop(&mut self) {
-        self.0.state.lock().lent -= 1;
+        self.admission.state.lock().lent -= 1;
     }
 }
 

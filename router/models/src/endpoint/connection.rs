@@ -1,18 +1,23 @@
 //! Requests to an endpoint, with their limits and retries. No message contains the key.
+//!
+//! Each request needs a turn in the fair queue of its model. A provider cannot interrupt a long batch, so one
+//! caller's searches, or its records, get only half of the turns. Another caller then starts at once.
 
 use std::time::Duration;
 
+use flotilla_port::budget::Reservation;
+use flotilla_port::schedule::{self, FairQueue};
 use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
 use reqwest::{Client, ClientBuilder, StatusCode, redirect};
 use serde_json::Value as Json;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::config::EndpointConfig;
-use crate::{Error, Priority};
+use crate::{Error, Priority, TokenCount};
 
-/// Maximum number of open and waiting requests in each lane.
-const QUEUE_MAX: usize = 4_096;
+/// The work to encode the text of one token as JSON.
+const TOKEN_WORK: usize = 10;
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// The pause before the first retry. It doubles for each further one.
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
@@ -35,23 +40,20 @@ pub(super) struct Connection {
     name: String,
     pub(super) config: EndpointConfig,
     client: Client,
-    /// Searches have their own lane, so that they do not wait for an import.
-    searches: Lane,
-    records: Lane,
+    open: FairQueue,
+    /// Limits the part of `open` for searches.
+    searches: FairQueue,
+    /// The same for records, so that searches do not wait for imports.
+    records: FairQueue,
+    /// Orders the requests that wait for the rate limit.
+    starts: FairQueue,
     /// The earliest time of the next request within the rate limit.
     next_start: Mutex<Instant>,
 }
 
-#[derive(Debug)]
-struct Lane {
-    queue: Semaphore,
-    open: Semaphore,
-}
-
-impl Lane {
-    fn new(concurrency: u32) -> Lane {
-        Lane { queue: Semaphore::new(QUEUE_MAX), open: Semaphore::new(concurrency as usize) }
-    }
+/// Returns a queue with `concurrency` turns for one caller, and 1.5 times as many for all.
+fn lane(concurrency: usize) -> FairQueue {
+    FairQueue::with_owner_capacity(concurrency + concurrency.div_ceil(2), |capacity| 2 * capacity / 3)
 }
 
 /// A failed attempt.
@@ -77,33 +79,35 @@ impl Connection {
         if config.url.starts_with("http:") {
             builder = builder.tls_certs_only([]);
         }
+        let concurrency = config.concurrency as usize;
         Ok(Connection {
             name: name.to_owned(),
             client: builder.build().map_err(|error| format!("url: {}", root_cause(&error)))?,
-            searches: Lane::new(config.concurrency),
-            records: Lane::new(config.concurrency),
+            open: FairQueue::new(2 * concurrency),
+            searches: lane(concurrency),
+            records: lane(concurrency),
+            starts: FairQueue::new(1),
             next_start: Mutex::new(Instant::now()),
             config,
         })
     }
 
-    /// Returns the body of the first successful response.
+    /// Returns the body of the first successful response, and its memory. Counts the estimated `tokens` for
+    /// each attempt that the provider may have processed.
     pub(super) async fn post(
         &self,
         path: &str,
         request: &Json,
+        tokens: u64,
         priority: Priority,
-    ) -> Result<Vec<u8>, Error> {
+    ) -> Result<(Vec<u8>, Reservation), Error> {
         let lane = if priority == Priority::Search { &self.searches } else { &self.records };
-        let Ok(_queued) = lane.queue.try_acquire() else {
-            return Err(Error::Overloaded(format!("{QUEUE_MAX} requests are already waiting")));
-        };
-        // The permit also covers the pauses, so a failing endpoint gets fewer requests.
-        let _open = lane.open.acquire().await;
+        // Only this turn covers the pauses. So a failing caller sends fewer requests, and the others
+        // continue.
+        let _turn = lane.acquire().await;
         let mut retries = 0;
         loop {
-            self.wait_for_rate_limit().await;
-            let Failure { error, details, retry_after } = match self.attempt(path, request).await {
+            let Failure { error, details, retry_after } = match self.attempt(path, request, tokens).await {
                 Ok(body) => return Ok(body),
                 Err(Failure { error: error @ Error::Rejected(_), .. }) => return Err(error),
                 Err(failure) => failure,
@@ -120,14 +124,24 @@ impl Connection {
 
     async fn wait_for_rate_limit(&self) {
         if let Some(interval) = Duration::from_secs(60).checked_div(self.config.requests_per_minute) {
-            // The lock orders the requests, and a cancelled one uses no part of the limit.
+            // A cancelled request uses no part of the limit.
+            let _turn = self.starts.acquire().await;
             let mut next_start = self.next_start.lock().await;
             tokio::time::sleep_until(*next_start).await;
             *next_start = Instant::now() + interval;
         }
     }
 
-    async fn attempt(&self, path: &str, request: &Json) -> Result<Vec<u8>, Failure> {
+    async fn attempt(
+        &self,
+        path: &str,
+        request: &Json,
+        tokens: u64,
+    ) -> Result<(Vec<u8>, Reservation), Failure> {
+        let _turn = self.open.acquire().await;
+        self.wait_for_rate_limit().await;
+        schedule::prepare(TOKEN_WORK * tokens as usize).await;
+        flotilla_meter::charge(TOKEN_WORK * tokens as usize);
         let key = self.config.read_key().map_err(Error::Faulty)?;
         let url = format!("{}/{path}", self.config.url.trim_end_matches('/'));
         let mut builder =
@@ -135,16 +149,30 @@ impl Connection {
         if let Some(key) = &key {
             builder = builder.bearer_auth(key);
         }
-        let mut response = builder.send().await.map_err(|error| self.network_failure(&error))?;
+        TokenCount::add(tokens);
+        let response = builder.send().await;
+        if response
+            .as_ref()
+            .map_or_else(reqwest::Error::is_connect, |response| !response.status().is_success())
+        {
+            TokenCount::correct(tokens, 0);
+        }
+        let mut response = response.map_err(|error| self.network_failure(&error))?;
+        let mut memory = Reservation::empty();
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(|error| self.network_failure(&error))? {
             if body.len() + chunk.len() > RESPONSE_BYTES_MAX {
                 return Err(Error::Faulty(format!("the response exceeds {RESPONSE_BYTES_MAX} bytes")).into());
             }
+            // The buffer doubles when it grows. A retry would pay for the same texts again.
+            memory.grow(2 * chunk.len()).map_err(|error| Failure {
+                retry_after: Duration::MAX,
+                ..Error::Overloaded(error.to_string()).into()
+            })?;
             body.extend_from_slice(&chunk);
         }
         if response.status().is_success() {
-            return Ok(body);
+            return Ok((body, memory));
         }
         let details = message_without_key(&body, key.as_deref().unwrap_or_default());
         let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());

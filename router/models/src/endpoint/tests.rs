@@ -1,6 +1,7 @@
 use std::sync::{Arc, Mutex};
 
 use axum::http::{HeaderMap, StatusCode};
+use flotilla_port::budget::{Owner, RequestAccount};
 
 use super::*;
 use crate::Models;
@@ -134,7 +135,7 @@ async fn wrong_results_are_faults() {
 fn only_embeddings_may_lack_indexes() {
     for index in ["", r#""index": null,"#, r#""index": 0,"#] {
         let body = format!(r#"{{"data": [{{{index} "embedding": 7}}, {{{index} "embedding": 3}}]}}"#);
-        assert_eq!(parse::<u8>(body.as_bytes(), 2, true), Ok(vec![7, 3]));
+        assert_eq!(parse::<u8>(body.as_bytes(), 2, true), Ok((vec![7, 3], None)));
         assert!(parse::<u8>(body.as_bytes(), 2, false).is_err());
     }
 }
@@ -186,4 +187,33 @@ async fn scores_have_the_order_of_the_texts() {
     let expected =
         json!({"model": "m", "query": "q", "documents": ["a", "b"], "top_n": 2, "authorization": null});
     assert_eq!(requests.lock().unwrap()[0], expected);
+}
+
+#[tokio::test]
+async fn flood_delays_no_other_caller_and_ends_with_its_own() {
+    let (models, requests) = serve(EndpointConfig { concurrency: 2, batch_size: 1, ..config() }, &[]).await;
+    let neighbour = RequestAccount::new(Arc::default(), Duration::MAX).scope(async {
+        RequestAccount::open(Owner::Anonymous).unwrap();
+        while requests.lock().unwrap().len() < 2 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        embed(&models, &["a", "b"]).await
+    });
+    tokio::select! {
+        _ = futures::future::join_all((0..20).map(|_| embed(&models, &["stall"; 10]))) => panic!("the flood has ended"),
+        outputs = neighbour => assert_eq!(outputs.unwrap().len(), 2),
+    }
+    embed(&models, &["c"]).await.unwrap();
+    assert_eq!(requests.lock().unwrap().len(), 5);
+}
+
+#[tokio::test]
+async fn tokens_are_reported_or_estimated_and_refusals_are_free() {
+    let script = &[(200, r#"{"data": [{"embedding": [1]}], "usage": {"total_tokens": 7}}"#), (429, "")];
+    let (models, _) = serve(EndpointConfig { retries: 0, max_chars: 12, ..config() }, script).await;
+    for expected in [7, 0, 3] {
+        let count = TokenCount::default();
+        let _ = count.scope(embed(&models, &["a text beyond the limit"])).await;
+        assert_eq!(count.get(), expected);
+    }
 }

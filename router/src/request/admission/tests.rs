@@ -258,6 +258,19 @@ async fn flooded_class_does_not_starve_others() {
     assert_eq!(order, [Class::System, Class::Write, Class::Background, Class::Read]);
 }
 
+#[test]
+fn flood_of_calls_to_models_leaves_places_for_other_callers() {
+    use flotilla_port::budget;
+
+    let (admission, _metrics) = new_admission(1, 4, 4);
+    let flood: Vec<_> = budget::RequestAccount::new(Default::default(), LONG).enter(|| {
+        budget::RequestAccount::open(budget::Owner::Anonymous).unwrap();
+        std::iter::from_fn(|| admission.lend_permit().ok()).collect()
+    });
+    assert_eq!(flood.len(), 4);
+    assert!(admission.lend_permit().is_ok());
+}
+
 #[tokio::test(start_paused = true)]
 async fn request_that_waits_for_a_model_blocks_no_other() {
     let (admission, _metrics) = new_admission(1, 1, 0);

@@ -32,13 +32,15 @@ const CONTENTION_TIME: Duration = Duration::from_millis(200);
 static LAST_OWNER: AtomicU64 = AtomicU64::new(0);
 static CONTENTION: Expiry = Expiry::new();
 
-/// The turns of long work on the cores of this process. Each owner leaves one core to the other callers, if
-/// there are any: the operating system would delay each step of their short requests by milliseconds.
-pub static CORES: LazyLock<FairQueue> = LazyLock::new(|| {
-    FairQueue::with_owner_capacity(cores(), |cores| {
-        cores.saturating_sub(usize::from(CONTENTION.is_pending()))
-    })
-});
+/// The turns of long work on the cores of this process.
+pub static CORES: LazyLock<FairQueue> =
+    LazyLock::new(|| FairQueue::with_owner_capacity(cores(), cores_of_owner));
+
+/// Returns how many of these cores one owner may use. It leaves one to the other callers, if there are any:
+/// the operating system would delay each step of their short requests by milliseconds.
+pub fn cores_of_owner(cores: usize) -> usize {
+    cores.saturating_sub(usize::from(CONTENTION.is_pending()))
+}
 
 thread_local! {
     static CURRENT: RefCell<Option<Supervisor>> = const { RefCell::new(None) };
