@@ -4,6 +4,7 @@
 pub mod admission;
 pub(crate) mod datetime_warning;
 pub(crate) mod embedding;
+pub(crate) mod model_budget;
 pub(crate) mod pattern_warning;
 pub(crate) mod read_context;
 pub(crate) mod record_request;

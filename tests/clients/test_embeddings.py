@@ -199,6 +199,41 @@ def test_failure_of_the_provider_writes_nothing(tickets, endpoint, fault, expect
     assert (tickets.records("count")["count"], tickets.get(0)) == (1, before)
 
 
+def test_token_budget_of_a_tenant_rejects_requests_and_delays_fills(tmp_path):
+    def client(server, key):
+        return httpx.Client(base_url=server.url, headers={"authorization": f"Bearer {key}"}, timeout=60)
+
+    def texts(letter, count):
+        """The model reads 25 tokens of each."""
+        return [f"{number} {letter * 200}" for number in range(count)]
+
+    command = [BINARY, "keys", "create", "--file", tmp_path / "keys.json", "--grant", "admin"]
+    keys = [subprocess.check_output([*command, "--name", name, "--tenant", name], text=True).strip() for name in "ab"]
+    environment = {
+        "FLOTILLA_HUB_ENABLED": "true",
+        "FLOTILLA_HUB_TENANT_LIMITS_DEFAULT_MAX_REQUESTS_PER_MINUTE": "1000000",
+        "FLOTILLA_HUB_TENANT_LIMITS_DEFAULT_MAX_MODEL_TOKENS_PER_MINUTE": "1200",
+        "FLOTILLA_SECURITY_API_KEYS_FILE": str(tmp_path / "keys.json"),
+    }
+    with ModelEndpoint() as endpoint, running_server(environment | endpoint.environment("m16", **SETTINGS)) as server:
+        with client(server, keys[0]) as first, client(server, keys[1]) as second:
+            tickets, neighbour = Tickets(first, "tickets"), Tickets(second, "tickets")
+            tickets.create()
+            neighbour.create()
+            with pytest.raises(ValueError, match="max_model_tokens_per_minute = 1200: the request alone needs 1225"):
+                tickets.upsert(texts("a", 49))
+            tickets.upsert(texts("a", 48))
+            with pytest.raises(ValueError, match="max_model_tokens_per_minute = 1200; try again"):
+                tickets.upsert(texts("b", 48))
+            assert len(embedded(endpoint)) == 48
+            neighbour.upsert(texts("a", 48))
+
+            tickets.records("patch", matching={"filter": "key = 0", "set": {"title": "c" * 200}})
+            wait_until(lambda: tickets.vector(0), "the fill embeds the record")
+            [usage] = tickets.post("cluster/usage")["tenants"]
+            assert usage["model_tokens_last_minute"] >= 1225 and usage["max_model_tokens_per_minute"] == 1200
+
+
 def test_rejection_names_the_record_that_is_the_cause(tickets):
     with pytest.raises(ValueError, match="record `1`: model `m16`: status 400"):
         tickets.upsert(["a", "unreadable", "the longest of these texts"])

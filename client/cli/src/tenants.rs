@@ -58,6 +58,10 @@ fn table(tenants: &[TenantUsage]) -> String {
         .right("requests/min", 20, |(usage, limits)| {
             format!("{}/{}", usage.requests_last_minute, limits.max_requests_per_minute)
         })
+        .right("tokens/min", 28, |(usage, _)| match usage.max_model_tokens_per_minute {
+            0 => "-".to_owned(),
+            max => format!("{}/{max}", usage.model_tokens_last_minute),
+        })
         .render()
 }
 
@@ -71,11 +75,13 @@ fn usage_json(usage: &TenantUsage) -> serde_json::Value {
         "tenant": usage.tenant, "class": usage.class, "collections": usage.collections,
         "records": usage.records, "vectors": usage.vectors, "storage_bytes": usage.storage_bytes,
         "requests_last_minute": usage.requests_last_minute,
+        "model_tokens_last_minute": usage.model_tokens_last_minute,
         "limits": {
             "max_collections": limits.max_collections,
             "max_vectors_per_collection": limits.max_vectors_per_collection,
             "max_storage_bytes": limits.max_storage_bytes,
             "max_requests_per_minute": limits.max_requests_per_minute,
+            "max_model_tokens_per_minute": usage.max_model_tokens_per_minute,
         },
     })
 }

@@ -243,6 +243,7 @@ impl Embedded {
         let private_router = flotilla_router::Options {
             server_files: options.router.server_files.clone(),
             models: options.router.models.clone(),
+            hub: options.router.hub.clone(),
             fill_records_per_second: options.router.fill_records_per_second,
             ..Default::default()
         };

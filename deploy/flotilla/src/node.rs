@@ -303,6 +303,7 @@ async fn serve(
         trust: security.trust.clone(),
         server_files,
         models,
+        hub: config.hub.settings(),
         fill_records_per_second: config.models.fill_records_per_second,
         ..Default::default()
     };

@@ -2,13 +2,13 @@
 //!
 //! Routers lease requests in advance, enough for 250 ms, so the limit holds across all routers without a call
 //! per request. The counts are only in memory. A new leader starts with full buckets, which allows a burst of
-//! 2 seconds' worth.
+//! 2 seconds' worth. Model tokens have leases of the same kind.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use flotilla_env::clock;
-use flotilla_model::tenant::TokenBucket;
+use flotilla_model::tenant::{TenantLimit, TokenBucket};
 use parking_lot::Mutex;
 
 /// Maximum number of tenants; beyond it, the least recently active one is dropped.
@@ -17,9 +17,10 @@ const MINUTE: u64 = 60;
 /// Minimum time between two changes of a tenant's class.
 const CLASS_CHANGE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Request counts per tenant: see the module.
+/// The counts of one limit per tenant: see the module.
 #[derive(Debug)]
-pub struct RequestLeases {
+pub struct RateLeases {
+    limit: TenantLimit,
     began: clock::Instant,
     tenants: Mutex<HashMap<String, TenantLease>>,
 }
@@ -44,13 +45,12 @@ pub struct LeaseGrant {
     pub last_minute: u64,
 }
 
-impl Default for RequestLeases {
-    fn default() -> RequestLeases {
-        RequestLeases { began: clock::now(), tenants: Mutex::default() }
+impl RateLeases {
+    /// Starts with a full bucket for each tenant.
+    pub fn new(limit: TenantLimit) -> RateLeases {
+        RateLeases { limit, began: clock::now(), tenants: Mutex::default() }
     }
-}
 
-impl RequestLeases {
     /// Charges the `overdrawn` requests of the tenant, which have already run. Then grants up to `wanted`
     /// further ones.
     pub fn grant(&self, tenant: &str, per_minute: u64, wanted: u64, overdrawn: u64) -> LeaseGrant {
@@ -70,7 +70,7 @@ impl RequestLeases {
             evict_least_recent(&mut tenants);
         }
         let lease = tenants.entry(tenant.to_owned()).or_insert_with(|| TenantLease {
-            bucket: TokenBucket::new(per_minute, now),
+            bucket: TokenBucket::for_limit(self.limit, per_minute, now),
             granted: VecDeque::new(),
             last_request: now,
             last_class_change: None,
@@ -86,7 +86,7 @@ impl RequestLeases {
     }
 }
 
-impl RequestLeases {
+impl RateLeases {
     /// Whether the class of a tenant may change now. API keys of one tenant may name different classes, and
     /// each call must not change the map.
     pub fn may_change_class(&self, tenant: &str) -> bool {
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn overdraft_delays_later_requests() {
-        let leases = RequestLeases::default();
+        let leases = RateLeases::new(TenantLimit::Requests);
         // The bucket has 20 requests, and gains 10 per second.
         let overdrawn = leases.grant_at("a", 600, 1, 49, Duration::ZERO);
         assert_eq!(overdrawn, LeaseGrant { count: 0, retry_after: Duration::from_secs(3), last_minute: 49 });
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn requests_are_counted_per_tenant_and_minute() {
-        let leases = RequestLeases::default();
+        let leases = RateLeases::new(TenantLimit::Requests);
         let grant = |tenant: &str, wanted: u64, millis: u64| {
             leases.grant_at(tenant, 600, wanted, 0, Duration::from_millis(millis))
         };
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn least_recent_tenant_is_evicted() {
-        let leases = RequestLeases::default();
+        let leases = RateLeases::new(TenantLimit::Requests);
         for n in 0..TENANTS_MAX as u64 + 10 {
             leases.grant_at(&n.to_string(), 60, 1, 0, Duration::from_secs(n));
         }

@@ -35,7 +35,7 @@ use flotilla_log::Lanes;
 use flotilla_model::ids::{Epoch, LogIndex, META_GROUP, NodeId};
 use flotilla_model::placement::{CollectionPlacement, Node, PlacementMap};
 use flotilla_model::schema::{CollectionChange, CollectionSpec, FieldType};
-use flotilla_model::tenant::{Limits, TenantClass};
+use flotilla_model::tenant::{Limits, TenantClass, TenantLimit};
 use flotilla_proto::api_error::{ApiError, is_failed_precondition};
 use flotilla_proto::peer;
 use flotilla_raft::machine::Reply;
@@ -47,7 +47,7 @@ use tokio::sync::watch;
 use self::catalogue::{Catalogue, Change, Outcome, Owner, replica_placement};
 use self::command_sets::{TEXT_COMMAND_SET, is_proven_by, without_prefix};
 pub use self::leader_report::LeaderReport;
-use self::leases::{LeaseGrant, RequestLeases};
+use self::leases::{LeaseGrant, RateLeases};
 use self::machine::{MetaMachine, PublishedCatalogue};
 
 /// Number of applied entries after which the node writes a checkpoint and purges the log behind it.
@@ -68,7 +68,8 @@ pub struct MetaGroup {
     node_context: NodeContext,
     published: PublishedCatalogue,
     checkpointed: AtomicU64,
-    leases: RequestLeases,
+    leases: RateLeases,
+    token_leases: RateLeases,
     reopening: tokio::sync::Mutex<()>,
     is_over: watch::Sender<bool>,
     report: Mutex<LeaderReport>,
@@ -92,7 +93,8 @@ impl MetaGroup {
             node_context,
             published,
             checkpointed,
-            leases: RequestLeases::default(),
+            leases: RateLeases::new(TenantLimit::Requests),
+            token_leases: RateLeases::new(TenantLimit::ModelTokens),
             reopening: tokio::sync::Mutex::new(()),
             is_over: watch::Sender::new(false),
             report: Mutex::default(),
@@ -316,6 +318,21 @@ impl MetaGroup {
             self.change(Change::SetTenantClass { tenant: tenant.to_owned(), class }).await?;
         }
         Ok((self.leases.grant(tenant, limits.max_requests_per_minute, wanted, overdrawn), limits))
+    }
+
+    /// Like [`Self::lease`], for model tokens. The catalogue does not contain their limit.
+    ///
+    /// # Errors
+    /// [`ApiError::NotLeader`] on any other node than the leader.
+    pub fn lease_model_tokens(
+        &self,
+        tenant: &str,
+        per_minute: u64,
+        wanted: u64,
+        overdrawn: u64,
+    ) -> Result<LeaseGrant, ApiError> {
+        self.check_leader()?;
+        Ok(self.token_leases.grant(tenant, per_minute, wanted, overdrawn))
     }
 
     /// Changes the fields, the vectors, the search defaults and the replication factor of a collection.

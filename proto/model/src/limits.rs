@@ -196,6 +196,12 @@ pub const EMBEDDED_FIELDS_MAX: usize = 16;
 pub const EMBEDDING_SETTING_BYTES_MAX: usize = 1 << 10;
 /// Hits that models rerank, in all stages of a query together.
 pub const RERANKED_HITS_MAX: usize = 1_000;
+/// Estimated tokens that models read for one request, with all its steps. The largest message has about as
+/// many.
+pub const MODEL_TOKENS_MAX: u64 = 16_000_000;
+/// A reranked hit counts at least this much against [`MODEL_TOKENS_MAX`], because providers also bill by the
+/// number of texts.
+pub const RERANKED_HIT_TOKENS_MIN: u64 = 500;
 /// Hits that a search reranks by default.
 pub const RERANKED_HITS_DEFAULT: usize = 50;
 /// Size of the text of a query for a model, in bytes.

@@ -10,7 +10,8 @@
 //! copies them to the placement of each collection ([`Tenancy`]), so nodes need no credentials. The limit on
 //! the records of a collection is divided among its partitions by the slots that they own
 //! ([`records_max`](crate::placement::CollectionPlacement::records_max)). Each partition enforces its share
-//! without communication, and the sum never exceeds the limit. [`TokenBucket`] limits the request rate.
+//! without communication, and the sum never exceeds the limit. [`TokenBucket`] limits the rates of requests
+//! and of model tokens.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -225,6 +226,8 @@ pub enum TenantLimit {
     Requests,
     /// The tenant's share of the concurrent requests of a router.
     Concurrency,
+    /// The tokens that models read per minute. Routers have this limit in their configuration.
+    ModelTokens,
 }
 
 impl TenantLimit {
@@ -236,14 +239,17 @@ impl TenantLimit {
             TenantLimit::Storage => "max_storage_bytes",
             TenantLimit::Requests => "max_requests_per_minute",
             TenantLimit::Concurrency => "concurrent_requests",
+            TenantLimit::ModelTokens => "max_model_tokens_per_minute",
         }
     }
 }
 
-/// A token bucket that limits the request rate. Times are durations since any fixed point in time.
+/// A token bucket that limits the rate of requests, or that of model tokens. Times are durations since any
+/// fixed point in time.
 #[derive(Clone, Copy, Debug)]
 pub struct TokenBucket {
     per_minute: u64,
+    burst_seconds: u64,
     /// Fill level. One request costs 60,000,000 units, so that the bucket gains `per_minute` units per
     /// microsecond. Negative after an overdraft.
     level: i128,
@@ -253,26 +259,34 @@ pub struct TokenBucket {
 const REQUEST: i128 = 60_000_000;
 
 impl TokenBucket {
-    /// Creates a full bucket.
+    /// Creates a full bucket for requests.
     pub fn new(per_minute: u64, now: Duration) -> TokenBucket {
-        TokenBucket { per_minute, level: TokenBucket::capacity(per_minute), updated_at: now }
+        TokenBucket::for_limit(TenantLimit::Requests, per_minute, now)
     }
 
-    fn capacity(per_minute: u64) -> i128 {
-        i128::from((per_minute * BURST_SECONDS / 60).max(1)) * REQUEST
+    /// Creates a full bucket. That for model tokens contains a whole minute, because one call can need as
+    /// many.
+    pub fn for_limit(limit: TenantLimit, per_minute: u64, now: Duration) -> TokenBucket {
+        let burst_seconds = if limit == TenantLimit::ModelTokens { 60 } else { BURST_SECONDS };
+        let empty = TokenBucket { per_minute, burst_seconds, level: 0, updated_at: now };
+        TokenBucket { level: empty.capacity(), ..empty }
+    }
+
+    fn capacity(&self) -> i128 {
+        i128::from((self.per_minute.saturating_mul(self.burst_seconds) / 60).max(1)) * REQUEST
     }
 
     /// Changes the rate.
     pub fn set_rate(&mut self, per_minute: u64, now: Duration) {
         self.refill(now);
         self.per_minute = per_minute;
-        self.level = self.level.min(TokenBucket::capacity(per_minute));
+        self.level = self.level.min(self.capacity());
     }
 
     fn refill(&mut self, now: Duration) {
         let micros = i128::try_from(now.saturating_sub(self.updated_at).as_micros()).unwrap_or(i128::MAX);
         let gained = micros.saturating_mul(self.per_minute.into());
-        self.level = self.level.saturating_add(gained).min(TokenBucket::capacity(self.per_minute));
+        self.level = self.level.saturating_add(gained).min(self.capacity());
         self.updated_at = self.updated_at.max(now);
     }
 

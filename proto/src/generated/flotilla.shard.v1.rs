@@ -897,6 +897,21 @@ pub struct LeaseRequest {
     /// steps of admitted requests that ran without a reservation; charged first
     #[prost(uint64, tag = "4")]
     pub overdrawn: u64,
+    /// instead of `wanted` and `overdrawn`, which older leaders count as requests
+    #[prost(message, optional, tag = "5")]
+    pub model_tokens: ::core::option::Option<ModelTokenLease>,
+}
+/// The same for max_model_tokens_per_minute.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ModelTokenLease {
+    /// the limit in the configuration of the router
+    #[prost(uint64, tag = "1")]
+    pub per_minute: u64,
+    #[prost(uint64, tag = "2")]
+    pub wanted: u64,
+    /// tokens that models have read beyond the estimates
+    #[prost(uint64, tag = "3")]
+    pub overdrawn: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseResponse {
@@ -911,6 +926,9 @@ pub struct LeaseResponse {
     /// requests reserved by all routers in the last minute
     #[prost(uint64, tag = "4")]
     pub last_minute: u64,
+    /// the numbers are model tokens instead of requests
+    #[prost(bool, tag = "5")]
+    pub counts_model_tokens: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeRequest {

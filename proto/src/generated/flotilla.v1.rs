@@ -4810,6 +4810,12 @@ pub struct TenantUsage {
     pub requests_last_minute: u64,
     #[prost(message, optional, tag = "8")]
     pub limits: ::core::option::Option<TenantLimits>,
+    /// reserved by all routers and fills; 0 without a limit
+    #[prost(uint64, tag = "9")]
+    pub model_tokens_last_minute: u64,
+    /// 0 without a limit
+    #[prost(uint64, tag = "10")]
+    pub max_model_tokens_per_minute: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IdentifyRequest {}

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_model::tenant::{Isolation, TenantClass};
+use flotilla_model::tenant::{Isolation, TenantClass, TenantLimit};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -65,12 +65,23 @@ async fn tenant_usage(
     names: Vec<String>,
     deadline: Deadline,
 ) -> Result<v1::TenantUsage, Status> {
-    let lease = LeaseClient { fanout: &router.fanout, member: &member, deadline }.lease(0, 0).await?;
+    let lease_client = LeaseClient { fanout: &router.fanout, member: &member, deadline };
+    let lease = lease_client.lease(TenantLimit::Requests, 0, 0, 0).await?;
+    let tokens_per_minute = router.tenants.model_tokens_per_minute(&member);
+    let mut model_tokens_last_minute = 0;
+    if let Some(per_minute) = tokens_per_minute {
+        match lease_client.lease(TenantLimit::ModelTokens, per_minute, 0, 0).await {
+            Err(status) if status.code() == tonic::Code::Unimplemented => {}
+            lease => model_tokens_last_minute = lease?.last_minute,
+        }
+    }
     let mut usage = v1::TenantUsage {
         class: member.class.name().to_owned(),
         tenant: member.tenant,
         requests_last_minute: lease.last_minute,
         limits: lease.limits,
+        model_tokens_last_minute,
+        max_model_tokens_per_minute: tokens_per_minute.unwrap_or(0),
         ..Default::default()
     };
     let calls = futures::stream::iter(names).map(|name: String| async move {

@@ -46,17 +46,23 @@ impl QueryVectors {
         let entry = known.entry(column).or_insert_with(|| Ok(BTreeMap::new()));
         let vectors = entry.as_mut().map_err(|status| status.clone())?;
         if !texts.iter().all(|text| vectors.contains_key(*text)) {
-            let all: BTreeSet<&String> = self.batch_texts.iter().chain(texts.iter().copied()).collect();
-            let all: Vec<String> = all.into_iter().cloned().collect();
-            RequestAccount::reserve_for_response(2 * all.len() * placement.spec.vectors[name].bytes_max())?;
+            let mut all = texts.clone();
+            for text in &self.batch_texts {
+                embedding::charge_pass(text.len()).await;
+                all.insert(text);
+            }
+            let text_bytes: usize = all.iter().map(|text| text.len()).sum();
+            RequestAccount::reserve_for_response(
+                2 * (text_bytes + all.len() * placement.spec.vectors[name].bytes_max()),
+            )?;
+            let copies = embedding::copy_texts(all.iter().copied());
             let outcome =
-                embedding::embed(router, &placement.spec, name, all.clone(), Priority::Search, deadline)
-                    .await;
+                embedding::embed(router, &placement.spec, name, copies, Priority::Search, deadline).await;
             let results = outcome.and_then(|outcome| {
                 outcome.outage.map_or(Ok(outcome.results), |error| Err(embedding::model_status(error)))
             });
             match results {
-                Ok(results) => vectors.extend(all.into_iter().zip(results)),
+                Ok(results) => vectors.extend(embedding::copy_texts(all).into_iter().zip(results)),
                 Err(status) => {
                     *entry = Err(status.clone());
                     return Err(status);

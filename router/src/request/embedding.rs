@@ -4,10 +4,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use flotilla_meter as meter;
 use flotilla_model::Violation;
-use flotilla_model::limits::VECTORS_MAX;
+use flotilla_model::limits::{RERANKED_HIT_TOKENS_MIN, VECTORS_MAX};
+use flotilla_model::query::rerank::Reranker;
 use flotilla_model::schema::{CollectionSpec, check_max};
 use flotilla_models::{Error, ModelDescription, Outcome, Priority};
+use flotilla_port::budget::Reservation;
+use flotilla_port::schedule;
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::v1;
 use tokio::time::Instant;
@@ -15,8 +19,22 @@ use tonic::Status;
 
 use crate::Router;
 use crate::nodes::deadline::Deadline;
+use crate::request::model_budget::TokenReservation;
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// The work to decode, copy or compare one byte of a record.
+const BYTE_WORK: usize = 3;
+
+/// Charges a pass over a record, a text or a vector, and continues on a suitable thread.
+pub(crate) async fn charge_pass(bytes: usize) {
+    schedule::prepare(BYTE_WORK * bytes).await;
+    meter::charge(BYTE_WORK * bytes);
+}
+
+/// Copies texts, and charges for each.
+pub(crate) fn copy_texts<'a>(texts: impl IntoIterator<Item = &'a String>) -> Vec<String> {
+    texts.into_iter().inspect(|text| meter::charge(text.len())).cloned().collect()
+}
 
 /// Waits for a model, while another request may use the permit of this one. `call` receives a slightly
 /// earlier deadline, so that a timeout names the model.
@@ -30,6 +48,59 @@ where
 {
     let _lent = router.admission.lend_permit()?;
     call(Instant::now() + deadline.next_hop_timeout()).await.map_err(model_status)
+}
+
+/// Reserves the tokens of the texts. A reranker has a query.
+async fn reserve_tokens(
+    router: &Router,
+    model: &str,
+    query: Option<&str>,
+    texts: &[String],
+    deadline: Deadline,
+) -> Result<TokenReservation, Status> {
+    let estimates = router.models.estimate_tokens(model, query.unwrap_or_default(), texts).await;
+    let estimates = estimates.map_err(model_status)?;
+    let text_tokens_min = if query.is_some() { RERANKED_HIT_TOKENS_MIN } else { 0 };
+    let _lent = router.admission.lend_permit()?;
+    TokenReservation::new(&router.tenants, &router.fanout, &estimates, text_tokens_min, deadline).await
+}
+
+/// Scores texts within the budgets for model tokens.
+pub(crate) async fn rerank(
+    router: &Router,
+    reranker: &Reranker,
+    texts: Vec<String>,
+    deadline: Deadline,
+) -> Result<Outcome<f32>, Status> {
+    let Reranker { model, query, .. } = reranker;
+    let tokens = Box::pin(reserve_tokens(router, model, Some(query), &texts, deadline)).await?;
+    call_model(router, deadline, |deadline| {
+        tokens.used.scope(router.models.rerank(model, query, texts, deadline))
+    })
+    .await
+}
+
+/// Embeds texts within the budgets for model tokens. A fill can receive results for only the first texts.
+pub(crate) async fn embed_with_prefix(
+    router: &Router,
+    model: &str,
+    prefix: &str,
+    mut texts: Vec<String>,
+    priority: Priority,
+    deadline: Deadline,
+) -> Result<Outcome<Vec<f32>>, Status> {
+    let mut memory = Reservation::empty();
+    memory.grow(texts.len() * prefix.len())?;
+    for text in &mut texts {
+        charge_pass(prefix.len() + text.len()).await;
+        *text = [prefix, text.as_str()].concat();
+    }
+    let tokens = Box::pin(reserve_tokens(router, model, None, &texts, deadline)).await?;
+    texts.truncate(tokens.texts);
+    call_model(router, deadline, |deadline| {
+        tokens.used.scope(router.models.embed(model, texts, priority, deadline))
+    })
+    .await
 }
 
 pub(crate) fn model_status(error: Error) -> Status {
@@ -47,7 +118,7 @@ pub(crate) async fn embed(
     router: &Router,
     spec: &CollectionSpec,
     name: &str,
-    mut texts: Vec<String>,
+    texts: Vec<String>,
     priority: Priority,
     deadline: Deadline,
 ) -> Result<Outcome<Vec<f32>>, Status> {
@@ -75,11 +146,10 @@ pub(crate) async fn embed(
     }
     let prefix =
         if priority == Priority::Search { &embedding.query_prefix } else { &embedding.passage_prefix };
-    texts.iter_mut().for_each(|text| text.insert_str(0, prefix.as_deref().unwrap_or_default()));
-    let outcome =
-        call_model(router, deadline, |deadline| router.models.embed(model, texts, priority, deadline))
-            .await?;
+    let prefix = prefix.as_deref().unwrap_or_default();
+    let outcome = Box::pin(embed_with_prefix(router, model, prefix, texts, priority, deadline)).await?;
     for output in outcome.results.iter().flatten() {
+        charge_pass(output.value.len()).await;
         let checked = vector.check_vector("returned an invalid vector", &output.value.clone().into());
         checked.map_err(|error| Status::failed_precondition(format!("model `{model}`: {error}")))?;
     }

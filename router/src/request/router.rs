@@ -35,6 +35,7 @@ use crate::nodes::summary_cache::SummaryCache;
 use crate::nodes::task::AbortOnDrop;
 use crate::nodes::traffic::Traffic;
 use crate::request::admission::{Admission, Arrival, Class, Limits, Permit};
+use crate::request::model_budget::{Payer, paid_by};
 use crate::request::request_ids::RequestIds;
 use crate::request::scope::{RequestTarget, Scope, ScopedRequest, ScopedResponse};
 use crate::request::server_files::ServerFiles;
@@ -133,7 +134,7 @@ pub struct Router {
     pub(crate) admission: Admission,
     pub(crate) ports: Ports,
     pub(crate) metrics: Metrics,
-    tenants: Tenants,
+    pub(crate) tenants: Tenants,
     pub(crate) ids: RequestIds,
     pub(crate) random: Arc<RandomSource>,
     pub(crate) server_files: ServerFiles,
@@ -499,7 +500,8 @@ impl Router {
         audited_collection: Option<String>,
         request: Pin<&mut (dyn Future<Output = Result<(), Status>> + Send + '_)>,
     ) -> Result<(), Status> {
-        let result = self.metrics.measure(operation.name, request).await;
+        let payer = self.models.list().next().map(|_| Payer::Request(scope.for_steps()));
+        let result = self.metrics.measure(operation.name, paid_by(payer, request)).await;
         let result = result.map_err(|status| self.status_for_caller(scope, status));
         match operation.class {
             Class::Read => self.traffic.reads.record(started.elapsed(), &result),

@@ -6,6 +6,7 @@
 //! collections that the names had at the start, so that a switch of an alias cannot move values from one
 //! collection to another.
 
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use flotilla_model::placement::PlacementMap;
@@ -19,6 +20,10 @@ use tonic::Status;
 pub struct RequestSteps {
     /// The result of the admission; `None` before the first step has one.
     pub(super) admission: Mutex<Option<Result<(), Status>>>,
+    /// The estimated tokens of all calls to models.
+    pub(super) model_tokens: AtomicU64,
+    /// The same with a minimum for each reranked hit.
+    pub(super) weighted_model_tokens: AtomicU64,
     /// The placement map at the first step.
     first_map: OnceLock<Arc<PlacementMap>>,
 }

@@ -12,7 +12,7 @@
 pub(crate) mod rate_limit;
 pub(crate) mod tenant_metrics;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
-use self::rate_limit::{LeaseClient, RequestBudget};
+use self::rate_limit::{LeaseClient, LeasedBudget};
 use self::tenant_metrics::TenantMetrics;
 use crate::nodes::deadline::{Deadline, deadline_exceeded};
 use crate::nodes::fanout::Fanout;
@@ -55,6 +55,8 @@ pub struct TenantSettings {
     pub isolation: Isolation,
     /// Request limits per class, used while no node of the meta group responds.
     pub classes: ClassLimits,
+    /// The tokens that models may read for one tenant. A class with 0, or without an entry, has no limit.
+    pub model_tokens_per_minute: BTreeMap<TenantClass, u64>,
 }
 
 /// The tenant of a caller.
@@ -112,7 +114,8 @@ pub(crate) struct Tenants {
 
 #[derive(Debug)]
 struct TenantState {
-    request_budget: RequestBudget,
+    request_budget: LeasedBudget,
+    token_budget: Arc<LeasedBudget>,
     permits: Arc<Semaphore>,
     waiting: AtomicUsize,
     delayed_refusals: AtomicUsize,
@@ -143,13 +146,24 @@ impl Tenants {
         }
         let permits = Arc::new(Semaphore::new(self.share.0));
         let new = Arc::new(TenantState {
-            request_budget: RequestBudget::default(),
+            request_budget: LeasedBudget::new(TenantLimit::Requests),
+            token_budget: Arc::new(LeasedBudget::new(TenantLimit::ModelTokens)),
             permits,
             waiting: AtomicUsize::new(0),
             delayed_refusals: AtomicUsize::new(0),
         });
         states.insert(tenant.to_owned(), new.clone());
         new
+    }
+
+    /// Returns `None` if the tenant has no such limit.
+    pub fn model_tokens_per_minute(&self, member: &TenantIdentity) -> Option<u64> {
+        self.settings.as_ref()?.model_tokens_per_minute.get(&member.class).copied().filter(|limit| *limit > 0)
+    }
+
+    /// Returns the model tokens that this router has leased for the tenant.
+    pub fn token_budget(&self, member: &TenantIdentity) -> Arc<LeasedBudget> {
+        self.tenant_state(&member.tenant).token_budget.clone()
     }
 
     /// Counts a request of a tenant; does nothing for callers without a tenant.
@@ -195,7 +209,7 @@ impl Tenants {
         let per_minute = settings.classes.limits(member.class).max_requests_per_minute;
         loop {
             let lease_client = LeaseClient { fanout, member, deadline: Deadline::after(timeout) };
-            match state.request_budget.take(lease_client, per_minute).await? {
+            match state.request_budget.take(lease_client, per_minute, 1).await? {
                 Ok(()) => break,
                 Err(retry_after) => tokio::time::sleep(retry_after).await,
             }

@@ -132,7 +132,7 @@ async fn embed(
     request: EmbedRequest,
     deadline: Deadline,
 ) -> Result<Vec<Output<Vec<f32>>>, Status> {
-    let EmbedRequest { collection, vector_name, model, mut texts, is_query } = request;
+    let EmbedRequest { collection, vector_name, model, texts, is_query } = request;
     let placement = router.placement.pinned(&collection, deadline).await?;
     let (name, vector) = placement.spec.vector(&vector_name).map_err(invalid)?;
     if !matches!(vector.form, VectorForm::Dense(Datatype::F32 | Datatype::F16)) {
@@ -164,10 +164,7 @@ async fn embed(
         return Err(wrong_model(reason));
     }
     let prefix = if is_query { description.query_prefix } else { description.passage_prefix };
-    texts.iter_mut().for_each(|text| text.insert_str(0, &prefix));
-    let outcome =
-        call_model(router, deadline, |deadline| router.models.embed(&model, texts, priority, deadline))
-            .await?;
+    let outcome = embedding::embed_with_prefix(router, &model, &prefix, texts, priority, deadline).await?;
     outcome.into_outputs(source).map_err(model_status)
 }
 

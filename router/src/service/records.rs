@@ -18,6 +18,7 @@ use crate::records::read::scan;
 use crate::records::write::{Write, WriteOutcome};
 use crate::records::{read, replace, write};
 use crate::request::admission::Arrival;
+use crate::request::model_budget::{Payer, paid_by};
 use crate::request::record_request::{Action, RecordRequest};
 use crate::request::router::Operation;
 use crate::request::scope::Scope;
@@ -81,6 +82,7 @@ impl Records for PublicApi {
             )
             .await
         };
+        let work = paid_by(scope.member().cloned().map(Payer::Stream), work);
         let result = self.0.run_stream("upsert_stream", &metadata, work).await;
         result.map_err(|status| self.0.status_for_caller(&scope, status))
     }
@@ -113,6 +115,7 @@ impl Records for PublicApi {
                 .await
         };
         let started = Instant::now();
+        let work = paid_by(scope.member().cloned().map(Payer::Stream), work);
         let result = self.0.run_stream("replace", &metadata, work).await;
         self.0.traffic.writes.record(started.elapsed(), &result);
         result.map_err(|status| self.0.status_for_caller(&scope, status))

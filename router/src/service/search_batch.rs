@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use flotilla_model::Violation;
 use flotilla_model::limits::{
-    GROUP_SIZE_DEFAULT, LIMIT_DEFAULT, LIMIT_MAX, PARTITION_SEARCHES_MAX, SEARCHES_MAX,
+    GROUP_SIZE_DEFAULT, LIMIT_DEFAULT, LIMIT_MAX, PARTITION_SEARCHES_MAX, RERANKED_HIT_TOKENS_MIN,
+    RERANKED_HITS_DEFAULT, RERANKED_HITS_MAX, SEARCHES_MAX,
 };
 use flotilla_proto::api_error::{invalid, rewrite_status};
 use flotilla_proto::convert::check_model_query;
@@ -26,6 +27,7 @@ use crate::nodes::task::run_on_task;
 use crate::query::model_results::QueryVectors;
 use crate::query::search::{SharedWork, run};
 use crate::query::shared_calls::SharedCalls;
+use crate::request::model_budget::check_request_tokens;
 use crate::request::router::Operation;
 use crate::request::scope::Scope;
 
@@ -61,6 +63,10 @@ pub(crate) async fn search_batch(
     deadline: Deadline,
 ) -> Result<passed::SearchBatchResponse, Status> {
     check(&searches).map_err(invalid)?;
+    // The searches start one after another, so the first ones would pay for texts before the budget is used
+    // up.
+    let reranked: u64 = searches.iter().map(|search| reranked_hits(&search.options)).sum();
+    check_request_tokens(reranked * RERANKED_HIT_TOKENS_MIN)?;
     let scope = Arc::new(scope.for_steps());
     let vectors = Arc::new(collect_texts(&searches));
     let count = searches.len();
@@ -139,4 +145,16 @@ fn hits_max(search: &v1::SearchRequest) -> u64 {
         (_, size) => size,
     };
     u64::from(search.limit.unwrap_or(LIMIT_DEFAULT)).saturating_mul(group_size.into())
+}
+
+/// Returns the number of hits that a valid search can rerank.
+fn reranked_hits(search: &v1::SearchRequest) -> u64 {
+    let limit = u64::from(search.limit.unwrap_or(LIMIT_DEFAULT)).max(1);
+    let candidates = match (&search.rerank, search.rerank_candidates) {
+        (None, _) => return 0,
+        (_, 0) => (u64::from(search.offset) + limit).max(RERANKED_HITS_DEFAULT as u64),
+        (_, count) => count.into(),
+    };
+    let group_size = hits_max(search) / limit;
+    candidates.saturating_mul(group_size).min(RERANKED_HITS_MAX as u64)
 }

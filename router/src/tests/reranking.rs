@@ -93,6 +93,29 @@ async fn model_reranks_only_the_candidates() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn batch_beyond_the_token_budget_calls_no_model() {
+    let (mut harness, model) = new_harness().await;
+    let searches = vec![v1::SearchRequest { rerank_candidates: 1_000, ..reranked() }; 100];
+    let status = harness.search.search_batch(v1::SearchBatchRequest { searches }).await.unwrap_err();
+    assert_eq!(status.code(), tonic::Code::ResourceExhausted);
+    assert!(status.message().contains("model tokens, but the limit is 16000000"), "{status}");
+    assert!(model.calls.lock().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn searches_of_a_batch_share_one_token_budget() {
+    let (mut harness, model) = new_harness().await;
+    // Each search needs 50 times 16,001 tokens.
+    let mut search = reranked();
+    search.rerank.as_mut().unwrap().query = "q".repeat(64_000);
+    let batch = |count| v1::SearchBatchRequest { searches: vec![search.clone(); count] };
+    let status = harness.search.search_batch(batch(30)).await.unwrap_err();
+    assert!(status.message().contains("model tokens"), "{status}");
+    assert_eq!(model.calls.lock().iter().sum::<usize>(), 1 + 19 * 50);
+    harness.search.search_batch(batch(19)).await.unwrap();
+}
+
 /// The fake node keeps no views, so each attempt loses its view while the model runs.
 #[tokio::test(start_paused = true)]
 async fn search_succeeds_if_its_best_hit_changes_during_each_call_of_the_model() {

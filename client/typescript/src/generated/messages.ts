@@ -3528,6 +3528,14 @@ export type TenantUsage = {
   class: string;
   collections: Int64;
   limits?: TenantLimits;
+  /**
+   * 0 without a limit
+   */
+  max_model_tokens_per_minute: Int64;
+  /**
+   * reserved by all routers and fills; 0 without a limit
+   */
+  model_tokens_last_minute: Int64;
   records: Int64;
   /**
    * over all routers

@@ -238,6 +238,7 @@ fn documented_limits_are_correct() {
         INHERITED_FILTER_BYTES_MAX as u64,
         DIVERSIFIED_HITS_MAX as u64,
         RERANKED_HITS_MAX as u64,
+        MODEL_TOKENS_MAX,
         MODEL_QUERY_BYTES_MAX as u64,
         EMBEDDED_FIELDS_MAX as u64,
         EMBEDDING_SETTING_BYTES_MAX as u64,

@@ -10,6 +10,7 @@ use flotilla_model::payload_change::CONDITION_FAILED;
 use flotilla_model::placement::CollectionPlacement;
 use flotilla_model::record::Key;
 use flotilla_model::schema::{Embedding, text_hash};
+use flotilla_model::tenant::Tenancy;
 use flotilla_models::Priority;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::shard;
@@ -26,7 +27,9 @@ use crate::records::read;
 use crate::records::write::check::CheckedWrite;
 use crate::records::write::{Write, apply};
 use crate::request::embedding;
+use crate::request::model_budget::{Payer, paid_by};
 use crate::request::record_request::RecordRequest;
+use crate::request::tenant::TenantIdentity;
 
 /// Timeout of one request to the model, including its wait behind searches and writes.
 const MODEL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -93,7 +96,7 @@ impl FillTarget {
         }
     }
 
-    /// Embeds the texts of records, and logs truncations.
+    /// Embeds the texts of records, as far as the budget of the tenant allows, and logs truncations.
     pub async fn embed(
         &self,
         router: &Router,
@@ -102,9 +105,12 @@ impl FillTarget {
         let placement = self.placement(router).await?;
         let texts: Vec<String> = records.iter().map(|(_, _, text)| text.clone()).collect();
         let deadline = Deadline::after(MODEL_TIMEOUT);
-        let outcome =
-            embedding::embed(router, &placement.spec, &self.vector, texts, Priority::Background, deadline)
-                .await?;
+        let payer = placement.tenancy.clone().map(|Tenancy { tenant, class, isolation, .. }| {
+            Payer::Fill(TenantIdentity { tenant, class, isolation })
+        });
+        let call =
+            embedding::embed(router, &placement.spec, &self.vector, texts, Priority::Background, deadline);
+        let outcome = paid_by(payer, call).await?;
         let outage = outcome.outage.map(embedding::model_status);
         let mut batch = EmbeddedBatch { embedded: Vec::new(), rejected: Vec::new(), outage };
         let mut truncated = Vec::new();

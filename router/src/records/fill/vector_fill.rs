@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_model::ids::{Epoch, PartitionId};
+use flotilla_model::tenant::TenantLimit;
+use flotilla_proto::api_error::tenant_limit;
 use smart_default::SmartDefault;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -168,6 +170,11 @@ impl<'a> VectorFill<'a> {
         let error = match self.process_batch(partition, fill).await {
             Ok(()) => {
                 fill.after_failure.reset();
+                fill.rejection.clone()
+            }
+            // Each attempt leases further tokens, so this is a pause and no error.
+            Err(status) if tenant_limit(&status).as_deref() == Some(TenantLimit::ModelTokens.name()) => {
+                fill.after_failure.schedule(&self.random);
                 fill.rejection.clone()
             }
             Err(status) => {

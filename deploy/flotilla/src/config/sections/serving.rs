@@ -141,6 +141,9 @@ pub struct TenantLimits {
     #[default(1_000)]
     #[schemars(range(min = 1, max = 1_000_000_000), extend("unit" = "requests"))]
     pub max_requests_per_minute: u64,
+    /// Maximum tokens per minute that models read for a tenant of this class; 0: no limit.
+    #[schemars(range(max = 1_000_000_000), extend("unit" = "tokens"))]
+    pub max_model_tokens_per_minute: u64,
 }
 
 const ENTERPRISE_LIMITS: TenantLimits = TenantLimits {
@@ -148,6 +151,7 @@ const ENTERPRISE_LIMITS: TenantLimits = TenantLimits {
     max_vectors_per_collection: 100_000_000,
     max_storage_bytes: TIB,
     max_requests_per_minute: 10_000,
+    max_model_tokens_per_minute: 0,
 };
 
 impl Hub {
@@ -159,16 +163,27 @@ impl Hub {
             TenantIsolation::Storage => Isolation::Storage,
         };
         let classes = TenantClass::ALL.map(|class| (class, self.tenant_limits.of(class)));
-        self.enabled.then(|| TenantSettings { isolation, classes: ClassLimits(classes.into()) })
+        self.enabled.then(|| TenantSettings {
+            isolation,
+            classes: ClassLimits(classes.map(|(class, limits)| (class, limits.into())).into()),
+            model_tokens_per_minute: classes
+                .map(|(class, limits)| (class, limits.max_model_tokens_per_minute))
+                .into(),
+        })
     }
 }
 
 impl TenantClasses {
-    fn of(&self, class: TenantClass) -> tenant::Limits {
-        let limits = match class {
+    fn of(&self, class: TenantClass) -> &TenantLimits {
+        match class {
             TenantClass::Default => &self.default,
             TenantClass::Enterprise => &self.enterprise,
-        };
+        }
+    }
+}
+
+impl From<&TenantLimits> for tenant::Limits {
+    fn from(limits: &TenantLimits) -> tenant::Limits {
         tenant::Limits {
             max_collections: limits.max_collections,
             max_vectors_per_collection: limits.max_vectors_per_collection,

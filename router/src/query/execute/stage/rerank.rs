@@ -7,14 +7,14 @@ use flotilla_model::query::{Candidate, Stage};
 use flotilla_model::record::Key;
 use flotilla_model::schema::joined_text;
 use flotilla_models::Output;
-use flotilla_port::budget::RequestAccount;
+use flotilla_port::budget::{RequestAccount, Reservation};
 use flotilla_proto::shard;
 use tonic::Status;
 
 use crate::query::execute::execution::Execution;
 use crate::query::execute::records::{decode, read_hits};
 use crate::query::execute::views::Interruption;
-use crate::request::embedding;
+use crate::request::embedding::{self, charge_pass};
 use crate::request::read_context::ReadContext;
 
 /// Size after which the router cuts the text of a hit, in bytes.
@@ -31,7 +31,9 @@ pub(super) async fn score(
 ) -> Result<Vec<Candidate>, Interruption> {
     let mut keys = BTreeSet::new();
     let hits: Vec<&Candidate> = hits.iter().filter(|hit| keys.insert(&hit.key)).collect();
-    let HitTexts { with_text, texts, mut without_text } = read_texts(execution, reranker, &hits).await?;
+    let mut memory = Reservation::empty();
+    let HitTexts { with_text, texts, mut without_text } =
+        read_texts(execution, reranker, &hits, &mut memory).await?;
     let text_keys: Vec<_> = with_text.iter().map(|(hit, _)| &hit.key).collect();
     let outputs = score_texts(execution, &stage.path, reranker, &text_keys, &texts).await?;
     let mut scored = Vec::with_capacity(hits.len());
@@ -76,6 +78,7 @@ async fn read_texts(
     execution: &mut Execution<'_>,
     reranker: &Reranker,
     hits: &[&Candidate],
+    memory: &mut Reservation,
 ) -> Result<HitTexts, Interruption> {
     let parts =
         shard::GetRequest { with_payload: true, fields: reranker.fields.clone(), ..Default::default() };
@@ -91,10 +94,13 @@ async fn read_texts(
         }
         for hit in hits.iter().copied() {
             let Some(record) = records.get(&hit.key) else { continue };
+            charge_pass(record.len() * reranker.fields.len()).await;
             let Some(text) = joined_text(&decode(record)?.payload, &reranker.fields) else {
                 result.without_text.push(hit.clone());
                 continue;
             };
+            // The model receives a copy.
+            memory.grow(2 * text.len().min(TEXT_BYTES_MAX)).map_err(Status::from)?;
             result.with_text.push((hit.clone(), text.len() > TEXT_BYTES_MAX));
             result.texts.push(text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned());
         }
@@ -114,17 +120,23 @@ async fn score_texts(
     let ReadContext { router, deadline, .. } = execution.views.context;
     let mut stages = execution.text_scores.0.lock().await;
     let scores = stages.entry(path.to_owned()).or_default();
-    let missing: BTreeMap<&String, &&Key> =
-        texts.iter().zip(keys).filter(|(text, _)| !scores.contains_key(*text)).collect();
-    // The caller, the model and this cache each have a copy.
-    RequestAccount::reserve_for_response(3 * missing.keys().map(|text| text.len()).sum::<usize>())?;
-    let copies = missing.keys().copied().cloned().collect();
-    let outcome = embedding::call_model(router, deadline, |deadline| {
-        router.models.rerank(&reranker.model, &reranker.query, copies, deadline)
-    });
+    let mut missing: BTreeMap<&String, &&Key> = BTreeMap::new();
+    for (text, key) in texts.iter().zip(keys) {
+        charge_pass(text.len()).await;
+        if !scores.contains_key(text) {
+            missing.insert(text, key);
+        }
+    }
+    RequestAccount::reserve_for_response(missing.keys().map(|text| text.len()).sum())?;
+    let copies = embedding::copy_texts(missing.keys().copied());
+    let outcome = embedding::rerank(router, reranker, copies, deadline).await?;
     let missing_keys: Vec<_> = missing.values().copied().collect();
-    let outputs = outcome.await?.into_outputs(|position| format!("record `{}`", missing_keys[position]));
+    let outputs = outcome.into_outputs(|position| format!("record `{}`", missing_keys[position]));
     let outputs = outputs.map_err(embedding::model_status)?;
-    scores.extend(missing.into_keys().cloned().zip(outputs));
-    Ok(texts.iter().map(|text| scores[text].clone()).collect())
+    for (text, output) in missing.into_keys().zip(outputs) {
+        charge_pass(text.len()).await;
+        scores.insert(text.clone(), output);
+    }
+    let charged = texts.iter().inspect(|text| flotilla_meter::charge(text.len()));
+    Ok(charged.map(|text| scores[text].clone()).collect())
 }
