@@ -7,13 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use flotilla_meter as meter;
 use flotilla_model::action::{Change, Get, PatchBatch, RecordContent};
 use flotilla_model::patch::{Patch, PayloadEdit};
 use flotilla_model::projection::Projection;
-use flotilla_model::record::{Key, Record, Vector};
+use flotilla_model::record::{Key, Payload, Record, Value, Vector};
 use flotilla_model::schema::{CollectionSpec, Embedding, squared_length, text_hash};
 use flotilla_models::Priority;
 use flotilla_port::budget::Reservation;
+use flotilla_port::schedule;
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{record_from_encoded, record_to_encoded};
 use smart_default::SmartDefault;
@@ -21,7 +23,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::records::read::get_for_step;
-use crate::request::embedding;
+use crate::request::embedding::{self, charge_pass};
 use crate::request::read_context::ReadContext;
 
 /// Number of records per read. They fit into one message even with the largest payloads.
@@ -29,6 +31,10 @@ const RECORDS_PER_READ: usize = 50;
 /// A vector exists as the output of its model, in its record, and in encoded form. So does a text on its way
 /// to the model.
 const COPIES: usize = 3;
+/// Memory of the first node of a map, which has room for 11 entries.
+const MAP_BYTES: usize = 640;
+/// The work to compare two paths.
+const PATH_WORK: usize = 30;
 const KEYS_NAMED_MAX: usize = 3;
 /// The beginning of the warning about truncated texts.
 pub(crate) const TRUNCATION: &str = "the texts of these records are too long";
@@ -86,28 +92,31 @@ impl Derivation {
         encoded: &mut [Bytes],
     ) -> Result<(), Status> {
         let spec = &context.placement.spec;
-        self.memory.grow(COPIES * encoded.iter().map(Bytes::len).sum::<usize>())?;
+        self.memory.grow(encoded.iter().map(Bytes::len).sum())?;
         // Only the texts remain decoded, because a decoded payload can be many times as large as its message.
         let sources = Projection::new(&source_fields(spec)).map_err(invalid)?;
         let mut records = Vec::with_capacity(encoded.len());
         for bytes in encoded.iter() {
+            charge_pass(bytes.len()).await;
             let mut record = decode(bytes)?;
             if let Some(sources) = &sources {
                 record.payload = sources.apply(record.payload);
             }
+            self.memory.grow(bytes.len().max(payload_bytes(&record.payload)))?;
             records.push(record);
         }
         let stored =
             self.read_stored(context, records.iter().map(|record| record.key.clone()).collect()).await?;
         for (name, embedding) in &spec.embeddings {
             let mut new_texts = Vec::new();
+            let mut text_memory = Reservation::empty();
             for (position, Record { key, payload, vectors, .. }) in records.iter_mut().enumerate() {
                 if self.skipped.get(name).is_some_and(|skipped| skipped.contains(&position)) {
                     continue;
                 }
-                let text = embedding.text(payload);
+                let text = text_of(embedding, payload).await;
                 if let Some(old) = stored.get(key) {
-                    let old_text = embedding.text(&old.payload);
+                    let old_text = text_of(embedding, &old.payload).await;
                     if !self.has_computed_vectors && (text.is_some() || old_text.is_some()) {
                         self.warn_if_ignored(name, vectors.remove(name).as_ref(), old);
                     }
@@ -119,7 +128,11 @@ impl Derivation {
                 }
                 match text {
                     _ if vectors.contains_key(name) => {}
-                    Some(text) => new_texts.push(NewText { position, key: key.clone(), text }),
+                    Some(text) => {
+                        // The model receives a copy.
+                        text_memory.grow(2 * text.len())?;
+                        new_texts.push(NewText { position, key: key.clone(), text });
+                    }
                     None => self.warn_without_text(name, embedding, key),
                 }
             }
@@ -127,7 +140,9 @@ impl Derivation {
                 records[new.position].vectors.insert(name.clone(), vector);
             }
         }
+        let derived_bytes: usize = spec.embeddings.keys().map(|name| spec.vectors[name].bytes_max()).sum();
         for (bytes, Record { vectors, .. }) in encoded.iter_mut().zip(records) {
+            charge_pass(bytes.len() + derived_bytes).await;
             *bytes = record_to_encoded(&Record { vectors, ..decode(bytes)? }).into();
         }
         Ok(())
@@ -143,6 +158,10 @@ impl Derivation {
         let spec = &context.placement.spec;
         let PatchBatch { patches, change, text_hashes, .. } = batch;
         let mut affecting: Vec<(usize, &mut Patch)> = patches.iter_mut().enumerate().collect();
+        let paths =
+            affecting.iter().map(|(_, patch)| patch.edit.set.len() + patch.edit.unset.len()).sum::<usize>();
+        let fields: usize = spec.embeddings.values().map(|embedding| embedding.fields.len()).sum();
+        schedule::prepare(PATH_WORK * paths * fields).await;
         affecting.retain(|(_, patch)| {
             change.is_some() || spec.embeddings.values().any(|embedding| is_affected(embedding, &patch.edit))
         });
@@ -152,20 +171,25 @@ impl Derivation {
         for (position, patch) in affecting {
             // The partition reports missing records and impossible changes as conflicts.
             let Some(record) = stored.get_mut(&patch.key) else { continue };
+            // A change can be of any size, and applies to each record.
+            schedule::prepare(if change.is_some() { usize::MAX } else { 0 }).await;
+            let old_bytes = payload_bytes(&record.payload);
+            charge_pass(old_bytes).await;
             let mut payload = record.payload.clone();
             if change.iter().any(|change| change.apply(&mut payload).is_err())
                 || patch.edit.apply(&mut payload).is_err()
             {
                 continue;
             }
+            self.memory.grow(payload_bytes(&payload).saturating_sub(old_bytes))?;
             for (name, embedding) in &spec.embeddings {
-                let text = embedding.text(&payload);
+                let text = text_of(embedding, &payload).await;
                 if !self.has_computed_vectors && (change.is_some() || is_affected(embedding, &patch.edit)) {
                     self.warn_if_ignored(name, patch.vectors.remove(name).as_ref(), record);
                 }
                 if patch.vectors.contains_key(name)
                     || patch.unset_vectors.contains(name)
-                    || text == embedding.text(&record.payload)
+                    || text == text_of(embedding, &record.payload).await
                 {
                     continue;
                 }
@@ -184,6 +208,7 @@ impl Derivation {
         }
         for (name, new_texts) in new_texts {
             for (new, vector) in new_texts.iter().zip(self.embed_or_defer(context, name, &new_texts).await?) {
+                charge_pass(new.text.len()).await;
                 patches[new.position].vectors.insert(name.clone(), vector);
                 text_hashes
                     .entry(positions[new.position])
@@ -213,7 +238,9 @@ impl Derivation {
             }
             for bytes in records {
                 self.memory.grow_for_records(bytes.len())?;
+                charge_pass(bytes.len()).await;
                 let mut record = decode(&bytes)?;
+                self.memory.grow(payload_bytes(&record.payload).saturating_sub(bytes.len()))?;
                 record.vectors.retain(|name, _| spec.embeddings.contains_key(name));
                 stored.insert(record.key.clone(), record);
             }
@@ -257,9 +284,12 @@ impl Derivation {
     ) -> Result<Vec<Vector>, Status> {
         let spec = &context.placement.spec;
         self.memory.grow(COPIES * new_texts.len() * spec.vectors[name].bytes_max())?;
-        let distinct: BTreeMap<&String, &Key> =
-            new_texts.iter().rev().map(|new| (&new.text, &new.key)).collect();
-        let texts = distinct.keys().copied().cloned().collect();
+        let mut distinct: BTreeMap<&String, &Key> = BTreeMap::new();
+        for new in new_texts {
+            charge_pass(new.text.len()).await;
+            distinct.entry(&new.text).or_insert(&new.key);
+        }
+        let texts = embedding::copy_texts(distinct.keys().copied());
         let keys: Vec<&Key> = distinct.values().copied().collect();
         let outputs = embedding::embed(context.router, spec, name, texts, Priority::Write, context.deadline)
             .await?
@@ -267,10 +297,16 @@ impl Derivation {
             .map_err(embedding::model_status)?;
         let outputs: BTreeMap<_, _> = distinct.into_keys().zip(outputs).collect();
         let model = &spec.embeddings[name].model;
-        for new in new_texts.iter().filter(|new| outputs[&new.text].is_truncated) {
-            self.warnings.add(format!("{TRUNCATION} for model `{model}`, and were truncated"), &new.key);
+        let mut vectors = Vec::with_capacity(new_texts.len());
+        for new in new_texts {
+            let output = &outputs[&new.text];
+            charge_pass(new.text.len() + output.value.len()).await;
+            if output.is_truncated {
+                self.warnings.add(format!("{TRUNCATION} for model `{model}`, and were truncated"), &new.key);
+            }
+            vectors.push(Vector::Dense(output.value.clone()));
         }
-        Ok(new_texts.iter().map(|new| Vector::Dense(outputs[&new.text].value.clone())).collect())
+        Ok(vectors)
     }
 
     /// A caller that returns the stored vector needs no warning.
@@ -307,6 +343,7 @@ pub(crate) fn remove(change: &mut Change, name: &str) -> Result<(), Status> {
     match change {
         Change::Upsert { records, .. } => {
             for bytes in records {
+                meter::charge(bytes.len());
                 let mut record = decode(bytes)?;
                 record.vectors.remove(name);
                 *bytes = record_to_encoded(&record).into();
@@ -320,6 +357,28 @@ pub(crate) fn remove(change: &mut Change, name: &str) -> Result<(), Status> {
         _ => {}
     }
     Ok(())
+}
+
+/// Returns [`Embedding::text`]. Each field can refer to the whole payload.
+async fn text_of(embedding: &Embedding, payload: &Payload) -> Option<String> {
+    charge_pass(payload_bytes(payload) * embedding.fields.len()).await;
+    embedding.text(payload)
+}
+
+/// Estimates the memory of a decoded payload, which can be 100 times its encoded size.
+fn payload_bytes(payload: &Payload) -> usize {
+    let entries = payload.iter().map(|(name, value)| size_of::<String>() + name.len() + value_bytes(value));
+    MAP_BYTES * usize::from(!payload.is_empty()) + entries.sum::<usize>()
+}
+
+fn value_bytes(value: &Value) -> usize {
+    size_of::<Value>()
+        + match value {
+            Value::Text(text) => text.len(),
+            Value::List(values) => values.iter().map(value_bytes).sum(),
+            Value::Map(map) => payload_bytes(map),
+            _ => 0,
+        }
 }
 
 fn decode(bytes: &Bytes) -> Result<Record, Status> {
@@ -339,6 +398,7 @@ fn source_fields(spec: &CollectionSpec) -> Vec<String> {
 fn is_affected(embedding: &Embedding, edit: &PayloadEdit) -> bool {
     let mut paths = edit.set.keys().chain(&edit.unset);
     paths.any(|path| {
+        meter::charge((PATH_WORK + path.len()) * embedding.fields.len());
         embedding.fields.iter().any(|field| path.split('.').zip(field.split('.')).all(|(a, b)| a == b))
     })
 }
@@ -346,6 +406,7 @@ fn is_affected(embedding: &Embedding, edit: &PayloadEdit) -> bool {
 /// Tolerates the rounding of JSON, and the normalization of the Qdrant API.
 fn has_same_direction(a: &Vector, b: &Vector) -> bool {
     let Some((a, b)) = a.dense().zip(b.dense()) else { return false };
+    meter::charge(3 * a.len());
     let product: f64 = a.iter().zip(b).map(|(a, b)| f64::from(*a) * f64::from(*b)).sum();
     product > (1.0 - 1e-6) * (squared_length(a) * squared_length(b)).sqrt()
 }
