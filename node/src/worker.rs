@@ -21,6 +21,9 @@
 //! **Backpressure.** Writes wait while sealing or indexing is too far behind ([`Worker::wait_while_behind`]).
 //! This limits the memory usage, and the number of vectors that searches scan during an import.
 //!
+//! **Fairness.** Tenants take turns on the permits. Jobs have a low CPU priority if they start while several
+//! callers are active. The builds and merges of tenants always have it, because they can take minutes.
+//!
 //! **Memory pressure** stops graph builds and merges, but not seals: see [`crate::resources`].
 //!
 //! **Errors.** A job that fails for lack of disk space is retried after a pause. Any other error stops the
@@ -41,12 +44,15 @@ use std::time::Duration;
 use flotilla_env::{clock, task};
 use flotilla_index::{Device, Progress};
 use flotilla_model::ids::CollectionId;
+use flotilla_model::tenant::split_qualified_name;
+use flotilla_port::schedule::{self, FairQueue};
 use flotilla_proto::api_error::ApiError;
 use flotilla_raft::Group;
 use flotilla_storage::store::{RestBudget, RestOutcome, Store, WorkConditions, Workload, WriteStall};
 use flotilla_storage::{Fault, Quarantine};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, watch};
+use xxhash_rust::xxh3::xxh3_64;
 
 use self::build_rate::BuildRate;
 use self::file_check::FileChecks;
@@ -100,9 +106,9 @@ impl Default for Options {
 #[derive(Clone, Debug)]
 pub struct WorkPermits {
     resources: Arc<ResourceLimits>,
-    sealing: Arc<Semaphore>,
-    building: Arc<Semaphore>,
-    merging: Arc<Semaphore>,
+    sealing: FairQueue,
+    building: FairQueue,
+    merging: FairQueue,
 }
 
 impl WorkPermits {
@@ -110,16 +116,18 @@ impl WorkPermits {
     /// are full at the same time. Two graph builds or merges can run at a time, but only one merge, so that a
     /// missing graph never waits for merges. No builds or merges start while memory is short.
     pub fn new(resources: Arc<ResourceLimits>) -> WorkPermits {
-        let [sealing, building, merging] = [2, 2, 1].map(|count| Arc::new(Semaphore::new(count)));
-        WorkPermits { resources, sealing, building, merging }
+        // A third seal or build is only for another tenant, so that its writes never wait for a foreign
+        // backlog.
+        let [sealing, building] = [(); 2].map(|()| FairQueue::with_owner_capacity(3, |_| 2));
+        WorkPermits { resources, sealing, building, merging: FairQueue::new(1) }
     }
 }
 
 #[cfg(test)]
 impl WorkPermits {
-    /// Prevents graph builds and merges while the returned permit is held.
-    pub(crate) async fn hold_builds(&self) -> tokio::sync::OwnedSemaphorePermit {
-        self.building.clone().acquire_many_owned(2).await.unwrap()
+    /// Prevents graph builds and merges without a tenant while the returned turns are held.
+    pub(crate) async fn hold_builds(&self) -> [schedule::Turn; 2] {
+        [self.building.acquire().await, self.building.acquire().await]
     }
 }
 
@@ -521,21 +529,22 @@ impl WorkerState {
     async fn step<T: Send + 'static>(
         self: &Arc<WorkerState>,
         track: Track,
-        work: impl FnOnce(&WorkerState) -> Result<T, Fault> + Send + 'static,
+        work: impl Fn(&WorkerState) -> Result<T, Fault> + Send + Sync + 'static,
     ) -> Result<T, Fault> {
         let WorkPermits { sealing, building, merging, .. } = &self.permits;
         while self.must_yield_space(track) && !self.is_stopping.load(Ordering::SeqCst) {
             let _ = tokio::time::timeout(self.options.space_pause, self.wake_of(track).notified()).await;
         }
         self.wait_for_memory(track).await;
-        let semaphores = match track {
+        let queues = match track {
             Track::Sealing => vec![sealing],
             Track::Indexing => vec![building],
             Track::Merging | Track::Reclaiming => vec![merging, building],
         };
-        let mut permits = Vec::with_capacity(semaphores.len());
-        for semaphore in semaphores {
-            permits.push(semaphore.clone().acquire_owned().await.map_err(|_| Fault::Cancelled)?);
+        let mut permits = Vec::with_capacity(queues.len());
+        let tenant = split_qualified_name(&self.store.spec().name).0.map(|tenant| xxh3_64(tenant.as_bytes()));
+        for queue in queues {
+            permits.push(queue.acquire_for(tenant).await);
         }
         match track {
             Track::Sealing => {}
@@ -553,7 +562,11 @@ impl WorkerState {
         let started = clock::now();
         let result = task::spawn_cpu(move || {
             let _permits = permits;
-            work(&state)
+            if schedule::is_contended() || tenant.is_some() && track != Track::Sealing {
+                task::run_with_low_priority(|| work(&state))
+            } else {
+                work(&state)
+            }
         })
         .await;
         tracing::debug!(elapsed = ?started.elapsed(), ?track, "background step");

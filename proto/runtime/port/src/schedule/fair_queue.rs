@@ -86,9 +86,15 @@ impl FairQueue {
 
     /// Waits for a turn of the current request. All work outside of requests has one owner.
     pub async fn acquire(&self) -> Turn {
+        self.acquire_for(None).await
+    }
+
+    /// Like [`FairQueue::acquire`]. A queue for work outside of requests can number its owners itself.
+    pub async fn acquire_for(&self, owner: Option<u64>) -> Turn {
         loop {
             let (sender, receiver) = oneshot::channel();
             let ticket = RequestAccount::current_or_background().ticket();
+            let ticket = Ticket { owner: owner.unwrap_or(ticket.owner), ..ticket };
             let _entry = self.enqueue(ticket, Box::new(|turn| drop(sender.send(turn))));
             if let Ok(turn) = receiver.await {
                 return turn;

@@ -191,6 +191,11 @@ impl Supervisor {
     }
 }
 
+/// Whether requests of several owners have run recently.
+pub fn is_contended() -> bool {
+    CONTENTION.is_pending()
+}
+
 fn blocking_poll() -> Duration {
     if CONTENTION.is_pending() { BLOCKING_POLL } else { BLOCKING_POLL_ALONE }
 }
