@@ -53,7 +53,7 @@ pub(super) fn measure_segment(args: &EngineArgs, input: &mut Input) -> Result<Ve
             exact,
             ..PartitionSearch::default()
         };
-        let result = query::search(&segments, &spec, &request, &|| false)?;
+        let result = query::search(&segments, &spec, &request)?;
         let neighbor = |hit: &query::PartialHit| match hit.key {
             Key::Number(row) => Ok(Neighbor { row: u32::try_from(row)?, distance: hit.distance }),
             Key::Text(_) => Err(anyhow!("unexpected text key")),

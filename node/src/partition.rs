@@ -12,6 +12,7 @@
 mod admit;
 mod aggregate;
 pub mod backup_runner;
+mod compute;
 pub mod cuts;
 pub mod divergence;
 mod elections;
@@ -65,9 +66,8 @@ use flotilla_proto::api_error::ApiError;
 use flotilla_query::KeyRange;
 use flotilla_raft::{self, Group, GroupStart, snapshot_receiver};
 use flotilla_storage::store::{self, Store, StoreStatus};
-use flotilla_storage::{Fault, Quarantine, SegmentView, cancellation};
+use flotilla_storage::{Fault, Quarantine, SegmentView};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
 use self::lag::ReplicaLag;
 pub use self::ownership::Ownership;
@@ -119,8 +119,6 @@ pub struct ReplicaContext {
     pub device: Arc<dyn Device>,
     /// Resources that all Raft groups share.
     pub home: flotilla_raft::NodeContext,
-    /// Limits the number of reads that compute at the same time on this node.
-    pub read_permits: Arc<Semaphore>,
     /// Limits the number of background jobs that run at the same time on this node.
     pub work_permits: worker::WorkPermits,
     /// Options of the background workers.
@@ -312,14 +310,13 @@ impl Replica {
         let spec = self.store.spec();
         let hidden = read_terms.ownership.hidden_keys(&view, &keys)?;
         let is_short = keys.len() <= INLINE_KEYS_MAX;
-        let memory = Reservation::empty();
         let read = move || {
-            let mut reader = RecordEncoder::new(&spec, &parts, keys.len(), memory);
-            for key in keys.into_iter().filter(|key| !hidden.contains(key)) {
-                let position = view.find(&key)?;
+            let mut reader = RecordEncoder::new(&spec, &parts, keys.len(), Reservation::empty());
+            for key in keys.iter().filter(|key| !hidden.contains(*key)) {
+                let position = view.find(key)?;
                 let position = position.and_then(|(ordinal, row)| Some((view.segment(ordinal)?, row)));
                 if let Some((segment, row)) = position {
-                    reader.add(segment, row, &key)?;
+                    reader.add(segment, row, key)?;
                 }
             }
             Ok(reader.finish())
@@ -338,7 +335,7 @@ impl Replica {
             let view = view.clone();
             let from = after.take();
             let page = self
-                .compute(move |_| {
+                .compute(move || {
                     let segments: Vec<&dyn SegmentView> = view.segments().collect();
                     let (rows, has_more) =
                         flotilla_query::scan(&segments, None, &KeyRange::after(from), KEYS_PER_PAGE)?;
@@ -369,68 +366,6 @@ impl Replica {
     /// Returns the target and the measured recall of each vector with an approximate index.
     pub fn recall_estimates(&self, status: &StoreStatus) -> BTreeMap<String, RecallEstimate> {
         self.recall.estimates(&self.store.spec(), status.records)
-    }
-
-    /// Runs `work` on a CPU thread, within the node's limit for reads. Its argument returns true after a
-    /// cancellation.
-    async fn compute<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&dyn Fn() -> bool) -> Result<T, Fault> + Send + 'static,
-    ) -> Result<T, ApiError> {
-        Box::pin(self.compute_shared(Arc::new(()), false, work)).await
-    }
-
-    /// Runs a cheap read on the calling task, where it saves two switches between threads.
-    async fn compute_unless_cheap<T: Send + 'static>(
-        &self,
-        is_cheap: bool,
-        read: impl FnOnce() -> Result<T, Fault> + Send + 'static,
-    ) -> Result<T, ApiError> {
-        if is_cheap {
-            read().map_err(|fault| self.read_failed(&fault))
-        } else {
-            self.compute(|_| read()).await
-        }
-    }
-
-    /// Like [`Replica::compute`], but `work` is canceled only when all holders of `alive` have dropped it.
-    /// Short work runs on the calling thread.
-    async fn compute_shared<T: Send + 'static>(
-        &self,
-        alive: Arc<()>,
-        is_short: bool,
-        work: impl FnOnce(&dyn Fn() -> bool) -> Result<T, Fault> + Send + 'static,
-    ) -> Result<T, ApiError> {
-        let waiting = self.shared.resources.load().count_waiting();
-        let permit = self.shared.read_permits.clone().acquire_owned().await;
-        drop(waiting);
-        let permit = permit.map_err(|_| ApiError::Unavailable("the node is stopping".to_owned()))?;
-        let running = self.computing.clone();
-        let callers = Arc::downgrade(&alive);
-        let work = move || {
-            let _guards = (permit, running);
-            cancellation::while_awaited(callers, || work(&cancellation::is_requested))
-        };
-        let done = if is_short { task::run_short(work).await } else { task::spawn_cpu(work).await };
-        drop(alive);
-        match done {
-            Ok(Ok(value)) => Ok(value),
-            Ok(Err(fault)) => Err(self.read_failed(&fault)),
-            Err(error) => {
-                Err(ApiError::Internal(format!("a read of partition {} did not finish: {error}", self.id)))
-            }
-        }
-    }
-
-    fn read_failed(&self, fault: &Fault) -> ApiError {
-        if matches!(fault, Fault::Cancelled) {
-            return ApiError::DeadlineExceeded("the caller canceled the request".to_owned());
-        }
-        tracing::error!(partition = self.id.0, %fault, "a read failed");
-        if matches!(fault, Fault::Damaged { .. }) {
-            self.quarantine.enter_for_fault(fault);
-        }
-        registry::quarantined(self.id, &fault.to_string())
     }
 
     /// Stops the worker and the group. The next start replays data that was only in memory from the log.

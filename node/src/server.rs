@@ -56,7 +56,7 @@ use flotilla_trace::LatencyHistograms;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use prometheus::IntCounter;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tonic::service::Routes;
 use tower::layer::layer_fn;
 
@@ -169,12 +169,11 @@ impl Node {
         segment_file::set_mapping_enabled(options.is_mmap_enabled);
         let bytes_max = options.vector_cache.bytes_max.min(resources.memory_fraction(VECTOR_CACHE_DIVISOR));
         VectorCache::shared(|| vector_cache::Options { bytes_max, ..options.vector_cache });
-        let read_permits = Arc::new(Semaphore::new(threads * 4));
+        flotilla_port::schedule::CORES.set_capacity(threads);
         let shared = ReplicaContext {
             store: options.store,
             device: options.device.clone(),
             home: context.clone(),
-            read_permits: read_permits.clone(),
             work_permits: worker::WorkPermits::new(resources.clone()),
             worker: options.worker,
             recall: RecallSampling::new(options.recall_interval),
@@ -217,8 +216,7 @@ impl Node {
             let announce = join::announce(handles.clone(), member, membership, seeds, join_rejection.clone());
             tasks.push(task::spawn(announce));
         }
-        let withheld = u32::try_from(threads * 2).unwrap_or(u32::MAX);
-        let pressure = PressureController::new(registry.clone(), read_permits, withheld);
+        let pressure = PressureController::new(registry.clone(), threads);
         tasks.push(task::spawn(pressure.run()));
         let disk = DiskController::new(registry.clone(), folder.path(), reserve_file);
         tasks.push(task::spawn(disk.run(options.worker.reclaim_after)));

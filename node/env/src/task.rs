@@ -7,13 +7,13 @@ use std::any::Any;
 use std::cell::Cell;
 use std::future::Future;
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
+use flotilla_meter as meter;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::oneshot;
 pub use tokio::task::JoinHandle;
@@ -26,14 +26,46 @@ use super::clock;
 pub struct WorkLost;
 
 /// Starts a task on the current runtime. The box lets all tasks with the same output share tokio's generic
-/// code.
+/// code. In debug builds, the task panics if one poll blocks a thread of the runtime with too much work.
 pub fn spawn<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    let future: Pin<Box<dyn Future<Output = F::Output> + Send>> = Box::pin(future);
-    tokio::spawn(future)
+    let future: BoxedTask<F::Output> = Box::pin(future);
+    tokio::spawn(if cfg!(debug_assertions) && has_several_threads() {
+        with_short_polls(future)
+    } else {
+        future
+    })
+}
+
+type BoxedTask<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// The work that one poll may do in debug builds.
+const POLL_WORK_MAX: u64 = 100 * meter::MILLISECOND as u64;
+
+fn with_short_polls<T: 'static>(mut future: BoxedTask<T>) -> BoxedTask<T> {
+    Box::pin(std::future::poll_fn(move |context| {
+        meter::supervise(check_poll, || future.as_mut().poll(context))
+    }))
+}
+
+fn check_poll(usage: meter::Usage) {
+    assert!(usage.work <= POLL_WORK_MAX, "a task did {} units of work without yielding", usage.work);
+}
+
+fn has_several_threads() -> bool {
+    Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread)
+}
+
+/// Whether this process is a simulation, in which computations must use [`spawn_cpu`] to take time.
+pub fn is_simulated() -> bool {
+    #[cfg(any(test, feature = "sim"))]
+    if super::sim::hooks().is_some() {
+        return true;
+    }
+    false
 }
 
 /// Immediately starts a computation or a series of file calls outside the runtime's worker threads. The
@@ -64,38 +96,12 @@ fn spawn_boxed(work: Box<dyn FnOnce() -> AnyResult + Send>) -> JoinHandle<AnyRes
 
 /// Runs a long computation on the calling thread, and passes the other tasks of this thread to another one.
 /// Unlike with [`spawn_cpu`], the work can borrow. On a runtime with a single thread, such as the
-/// simulator's, the other tasks wait.
+/// simulator's, the other tasks wait. The meter does not pause or stop the work.
 pub fn run_in_place<T>(work: impl FnOnce() -> T) -> T {
-    if Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread) {
-        tokio::task::block_in_place(work)
-    } else {
-        work()
-    }
+    if has_several_threads() { tokio::task::block_in_place(|| meter::uninterrupted(work)) } else { work() }
 }
 
-/// Units of its budget that a task uses for a short computation. A task with an empty budget lets other tasks
-/// run; tokio refills it to 128 units. So a task runs at most eight short computations in a row.
-const SHORT_WORK_UNITS: usize = 16;
-
-/// Runs a computation of at most about a millisecond on the calling thread: passing it to another thread and
-/// back takes about 50 us of CPU time. The simulator runs it like [`spawn_cpu`], so that it takes time there.
-///
-/// # Errors
-/// [`WorkLost`] if the computation panics.
-pub async fn run_short<T, F>(work: F) -> Result<T, WorkLost>
-where
-    T: Send + 'static,
-    F: FnOnce() -> T + Send + 'static,
-{
-    #[cfg(any(test, feature = "sim"))]
-    if super::sim::hooks().is_some() {
-        return spawn_cpu(work).await;
-    }
-    for _ in 0..SHORT_WORK_UNITS {
-        tokio::task::coop::consume_budget().await;
-    }
-    catch_unwind(AssertUnwindSafe(work)).map_err(|_| WorkLost)
-}
+const BACKGROUND_THREAD: &str = "background";
 
 /// Nice value of threads started by [`run_with_low_priority`]. Under contention, normal threads receive about
 /// ten times as much CPU time.
@@ -105,13 +111,13 @@ const BACKGROUND_NICE: i32 = 10;
 /// Runs background work on a thread with low CPU priority and waits for it. The work must not hold locks for
 /// long, because it would delay other threads.
 pub fn run_with_low_priority<T: Send>(work: impl Fn() -> T + Sync) -> T {
-    #[cfg(any(test, feature = "sim"))]
-    if super::sim::hooks().is_some() {
+    // A nested call must not lower the priority again.
+    if is_simulated() || thread::current().name() == Some(BACKGROUND_THREAD) {
         return work();
     }
     #[cfg(target_os = "linux")]
     let result = thread::scope(|scope| {
-        let handle = thread::Builder::new().name("background".to_owned()).spawn_scoped(scope, || {
+        let handle = thread::Builder::new().name(BACKGROUND_THREAD.to_owned()).spawn_scoped(scope, || {
             if let Err(error) = rustix::process::nice(BACKGROUND_NICE) {
                 tracing::debug!(%error, "cannot lower the priority of background work");
             }
@@ -233,20 +239,17 @@ mod tests {
         assert_eq!(blocked.await.unwrap(), Ok(7));
     }
 
-    #[tokio::test]
-    async fn short_work_runs_on_calling_thread() {
-        let caller = thread::current().id();
-        assert_eq!(run_short(move || thread::current().id() == caller).await, Ok(true));
-        assert_eq!(run_short(|| panic!("on purpose")).await, Err::<(), _>(WorkLost));
-    }
-
-    #[tokio::test]
-    async fn short_work_lets_other_tasks_run() {
-        let other = spawn(async {});
-        for _ in 0..9 {
-            assert_eq!(run_short(|| ()).await, Ok(()));
-        }
-        assert!(other.is_finished());
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn long_poll_fails_in_debug_builds() {
+        let work = 60 * meter::MILLISECOND;
+        assert_eq!(spawn(async move { meter::charge(2 * work) }).await.is_err(), cfg!(debug_assertions));
+        let polite = spawn(async move {
+            meter::charge(work);
+            tokio::task::yield_now().await;
+            meter::charge(work);
+            run_in_place(|| meter::charge(2 * work));
+        });
+        polite.await.unwrap();
     }
 
     #[test]

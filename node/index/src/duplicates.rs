@@ -15,6 +15,7 @@
 use std::collections::{HashMap, HashSet};
 use std::iter::{repeat_n, successors};
 
+use flotilla_meter as meter;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::neighbor::{from_ordered, to_ordered};
@@ -140,6 +141,7 @@ impl<'a> Duplicates<'a> {
     /// Returns all rows with the same vector, in ascending order.
     pub fn rows(self, row: u32) -> impl Iterator<Item = u32> + 'a {
         successors(Some(self.first(row)), move |row| {
+            meter::charge(3);
             self.nexts.get(*row as usize).copied().filter(|next| *next != NONE)
         })
     }
@@ -155,6 +157,7 @@ impl<'a> Duplicates<'a> {
         }
         let mut values = Vec::with_capacity(sample.len());
         let medians = (0..rows.dims()).map(|dim| {
+            meter::charge(10 * sample.len());
             values.clear();
             values.extend(
                 sample.iter().map(|row| to_ordered(if row[dim].is_finite() { row[dim] } else { 0.0 })),

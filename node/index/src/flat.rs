@@ -9,6 +9,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use flotilla_meter as meter;
 
 use super::distance::prefetch::prefetch;
 use super::file_format::{IndexFormat, check_len};
@@ -18,8 +19,8 @@ use super::{
     VectorQuery,
 };
 
-/// Number of rows between two checks for a cancellation. A multiple of 4.
-const CANCEL_CHECK_ROWS: u64 = 1_024;
+/// A scan charges once for about this number of bytes, or for 1,024 short rows.
+const CHARGED_BYTES: usize = 256 << 10;
 
 /// Maximum size of a batch of rows from files, in bytes and in rows.
 const BATCH_BYTES: usize = 8 << 20;
@@ -39,30 +40,25 @@ impl VectorQuery<'_> {
     /// number of the first row of the part as `base_row`: [`VectorQuery::filter`] and the neighbours then use
     /// `base_row + i` for row `i`.
     pub fn scan(&self, base_row: u32, top: &mut TopK) -> u64 {
-        self.scan_until(base_row, top, || false)
-    }
-
-    /// Like [`VectorQuery::scan`], but omits the remaining rows once `is_cancelled` returns true.
-    pub fn scan_until(&self, base_row: u32, top: &mut TopK, is_cancelled: fn() -> bool) -> u64 {
         let all = 0..self.rows.len() as u32;
         match self.filter {
-            RowFilter::All => self.offer(all, base_row, top, is_cancelled),
+            RowFilter::All => self.offer(all, base_row, top),
             RowFilter::Bits(bits) if base_row == 0 => {
                 let rows = bits.iter().take_while(|row| (*row as usize) < self.rows.len());
-                self.offer(rows, base_row, top, is_cancelled)
+                self.offer(rows, base_row, top)
             }
             RowFilter::Bits(bits) => {
                 let accepted = all.filter(|row| bits.contains(base_row.saturating_add(*row)));
-                self.offer(accepted, base_row, top, is_cancelled)
+                self.offer(accepted, base_row, top)
             }
             RowFilter::Live { deleted_at, at } => {
                 let live = all.filter(|row| is_live(deleted_at, at, base_row.saturating_add(*row)));
-                self.offer(live, base_row, top, is_cancelled)
+                self.offer(live, base_row, top)
             }
             RowFilter::AllExcept(excluded) => {
                 let accepted =
                     all.filter(|row| excluded.binary_search(&base_row.saturating_add(*row)).is_err());
-                self.offer(accepted, base_row, top, is_cancelled)
+                self.offer(accepted, base_row, top)
             }
         }
     }
@@ -75,26 +71,20 @@ impl VectorQuery<'_> {
     }
 
     /// Computes the distances of `row_ids`, which must exist and ascend, and adds them to `top`.
-    fn offer(
-        &self,
-        mut row_ids: impl Iterator<Item = u32>,
-        base_row: u32,
-        top: &mut TopK,
-        is_cancelled: fn() -> bool,
-    ) -> u64 {
+    fn offer(&self, mut row_ids: impl Iterator<Item = u32>, base_row: u32, top: &mut TopK) -> u64 {
         if top.k() == 0 {
             return 0;
         }
         if self.rows.file().is_none() {
-            return self.offer_in_place(row_ids, base_row, top, is_cancelled);
+            return self.offer_in_place(row_ids, base_row, top);
         }
         let mut count = 0;
         let mut next = self.request_batch(&mut row_ids);
-        while !next.is_empty() && !is_cancelled() {
+        while !next.is_empty() {
             let batch = std::mem::replace(&mut next, self.request_batch(&mut row_ids));
             count += batch.len() as u64;
             if let Some(range) = dense_range(&batch, self.row_bytes()) {
-                self.offer_in_place(batch.into_iter(), base_row, top, is_cancelled);
+                self.offer_in_place(batch.into_iter(), base_row, top);
                 self.rows.release(range);
             } else {
                 for found in self.rescore(top.k(), batch.into_iter(), &mut Stats::default()) {
@@ -109,6 +99,12 @@ impl VectorQuery<'_> {
         self.rows.dims() * size_of::<f32>()
     }
 
+    /// Charges for the distances to this number of rows.
+    pub(crate) fn charge_rows(&self, count: usize) {
+        meter::read(count * self.row_bytes());
+        meter::charge(count * 10);
+    }
+
     /// Returns the next batch of `row_ids`, and starts to load it if its rows are close together.
     fn request_batch(&self, row_ids: &mut dyn Iterator<Item = u32>) -> Vec<u32> {
         let batch: Vec<u32> = row_ids.take((BATCH_BYTES / self.row_bytes()).clamp(1, BATCH_ROWS)).collect();
@@ -119,18 +115,13 @@ impl VectorQuery<'_> {
     }
 
     /// Like [`VectorQuery::offer`], for rows in memory. Computes four distances at a time.
-    fn offer_in_place(
-        &self,
-        row_ids: impl Iterator<Item = u32>,
-        base_row: u32,
-        top: &mut TopK,
-        is_cancelled: fn() -> bool,
-    ) -> u64 {
+    fn offer_in_place(&self, row_ids: impl Iterator<Item = u32>, base_row: u32, top: &mut TopK) -> u64 {
         let VectorQuery { rows, distance, vector, .. } = *self;
         let mut count = 0_u64;
         let kernel = distance.kernel();
         let mut batch = [0u32; 4];
         let mut batch_len = 0;
+        let charged_rows = (CHARGED_BYTES / self.row_bytes().max(1)).clamp(4, 1_024).next_power_of_two();
         for row in row_ids {
             prefetch(rows.row(row), 2);
             batch[batch_len] = row;
@@ -142,11 +133,12 @@ impl VectorQuery<'_> {
                     top.push(Neighbor { row: base_row.saturating_add(row), distance });
                 }
                 batch_len = 0;
-                if count.is_multiple_of(CANCEL_CHECK_ROWS) && is_cancelled() {
-                    break;
+                if count as usize & (charged_rows - 1) == 0 {
+                    self.charge_rows(charged_rows);
                 }
             }
         }
+        self.charge_rows(count as usize % charged_rows);
         if let Some(&last) = batch[..batch_len].last() {
             // The kernel for one row rounds differently, so a score would depend on the position of its row.
             batch[batch_len..].fill(last);

@@ -23,6 +23,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
+use flotilla_meter as meter;
 
 use self::search::{Extremes, SparseList};
 use super::file_format::{IndexFormat, check_header, check_len, u64_at};
@@ -232,6 +233,7 @@ impl InvertedIndex {
         let mut posting = 0;
         let mut position = 0;
         while let Some(list) = lists.get(position) {
+            meter::charge(5);
             posting = skip_below(postings, posting, |[other, _]| other < list);
             let Some([next, _]) = postings.get(posting) else { break };
             count += usize::from(next == list);
@@ -246,6 +248,7 @@ impl InvertedIndex {
 
     /// Returns the positions of the postings of an index.
     fn range_of(&self, index: u32) -> Range<usize> {
+        meter::charge(100);
         let found = self.parts().and_then(|(indices, starts, _)| {
             let i = indices.binary_search(&index).ok()?;
             Some(*starts.get(i)? as usize..*starts.get(i + 1)? as usize)

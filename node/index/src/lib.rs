@@ -54,6 +54,7 @@ pub mod fuzz;
 pub mod hnsw;
 pub mod inverted;
 pub mod lsh;
+pub mod metered;
 pub mod neighbor;
 pub mod postings;
 pub mod progress;

@@ -32,6 +32,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use bytes::Bytes;
+use flotilla_meter as meter;
 
 use super::file_format::{IndexFormat, check_header, check_len};
 use super::rotation::Rotation;
@@ -39,6 +40,7 @@ use super::{
     BuildInput, Calibration, Cancelled, Duplicates, IndexError, IndexSearch, MAX_ROWS, Neighbor, Stats,
     VectorIndex, calibration, duplicates,
 };
+use crate::metered;
 
 pub(super) const FORMAT: IndexFormat<{ HEADER / 4 }> = IndexFormat { magic: *b"FLLSH\r\n\n", version: 1 };
 const HEADER: usize = 64;
@@ -236,8 +238,10 @@ impl VectorIndex for Lsh {
         let duplicates = self.duplicates();
         let mut found: Vec<(u32, u32)> = Vec::new();
         for bucket in BucketProbes::new(query_bucket, &sides[..self.functions.params.coarse as usize]) {
+            meter::charge(100);
             for (row, fine) in self.bucket(bucket) {
                 stats.visited += 1;
+                meter::charge(3);
                 if (row as usize) < query.rows.len()
                     && duplicates.is_first(row)
                     && duplicates.any(row, |row| query.filter.contains(row))
@@ -250,11 +254,12 @@ impl VectorIndex for Lsh {
             }
         }
         if found.len() > rerank_count && rerank_count > 0 {
-            found.select_nth_unstable(rerank_count - 1);
+            found.select_nth_unstable_by(rerank_count - 1, metered::compare);
             found.truncate(rerank_count);
         }
-        found.sort_unstable_by_key(|(_, row)| *row);
-        query.rescore(k, found.into_iter().map(|(_, row)| row), stats)
+        let mut rows: Vec<u32> = found.into_iter().map(|(_, row)| row).collect();
+        metered::sort(&mut rows);
+        query.rescore(k, rows.into_iter(), stats)
     }
 
     fn duplicates(&self) -> Duplicates<'_> {

@@ -16,6 +16,7 @@
 use std::ops::Range;
 
 use bitpacking::{BitPacker as _, BitPacker4x};
+use flotilla_meter as meter;
 
 use crate::pruning::{NO_ROW, skip_below};
 
@@ -170,6 +171,7 @@ impl PostingsWriter {
         let mut list_impact = Impact::NONE;
         let mut positions = self.positions.as_slice();
         for (rows, counts) in self.rows.chunks(BLOCK).zip(self.counts.chunks(BLOCK)) {
+            meter::charge(50 + 5 * rows.len());
             encode_block(last_rows.last().copied().unwrap_or(0), rows, counts, &mut self.blocks);
             let impact = Impact::of_block(rows, counts, lengths);
             list_impact = list_impact.join(impact);
@@ -331,6 +333,7 @@ impl<'a> PostingsCursor<'a> {
     }
 
     fn load_block_of(&mut self, target: u32) {
+        meter::charge(2 * BLOCK.min(self.list.len));
         let list = &self.list;
         let is_next = list.last_row(self.block) < target && target <= list.last_row(self.block + 1);
         self.block = if is_next {
@@ -365,6 +368,7 @@ impl<'a> PostingsCursor<'a> {
         let &[row_bits @ ..=32, count_bits @ ..=32] = bytes.split_off(..2)? else { return None };
         let rows = bytes.split_off(..BitPacker4x::compressed_block_size(row_bits))?;
         self.packed_counts = Some((bytes.get(..BitPacker4x::compressed_block_size(count_bits))?, count_bits));
+        meter::read(rows.len());
         BitPacker4x::new().decompress_sorted(previous, rows, &mut self.rows, row_bits);
         Some(())
     }
@@ -392,7 +396,9 @@ impl<'a> PostingsCursor<'a> {
                 let [_, start] = self.list.starts(self.block);
                 (0, self.list.positions.get(start..).unwrap_or_default())
             });
-        let mut bytes = skip_varints(bytes, total(&self.counts[from..self.index]));
+        let skipped = total(&self.counts[from..self.index]);
+        meter::charge(20 + skipped / 4 + 5 * count as usize);
+        let mut bytes = skip_varints(bytes, skipped);
         self.next_positions = Some((self.index, bytes));
         (0..count).scan(0_u32, move |position, _| {
             *position = position.saturating_add(take_varint(&mut bytes)?);
@@ -416,6 +422,7 @@ impl<'a> PostingsCursor<'a> {
     /// `rows`.
     #[inline]
     pub fn look_up(&mut self, rows: &[u32], mut visit: impl FnMut(usize, &mut Self)) {
+        meter::charge(10 + 2 * rows.len().min(self.list.len));
         let mut position = 0;
         while let Some(&row) = rows.get(position) {
             let next = self.seek(row);

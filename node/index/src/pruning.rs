@@ -18,7 +18,10 @@
 
 use std::ops::Range;
 
+use flotilla_meter as meter;
+
 use crate::Bitset;
+use crate::metered;
 
 /// The row after the end of each list.
 pub const NO_ROW: u32 = u32::MAX;
@@ -193,6 +196,7 @@ impl Candidates {
     #[inline]
     fn retain(&mut self, keeps: impl Fn(u32, f64, u32) -> bool) {
         let Candidates { rows, scores, votes } = self;
+        meter::charge(rows.len());
         let mut kept = 0;
         for position in 0..rows.len() {
             let is_kept = keeps(rows[position], scores[position], votes[position]);
@@ -340,6 +344,7 @@ impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
         share: f64,
         bound_of: impl Fn(&Entry<L>) -> f64,
     ) -> usize {
+        meter::charge(2 * entries.len());
         let score_min = self.collector.threshold() * share;
         let mut bounds = 0.0;
         let mut votes = 0;
@@ -353,6 +358,7 @@ impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
 
     /// Returns the score that a candidate needs before these lists add theirs.
     fn score_min(&self, remaining: &[Entry<L>]) -> f64 {
+        meter::charge(50 + remaining.len());
         self.collector.threshold() - remaining.iter().map(|entry| entry.bound).sum::<f64>()
     }
 
@@ -370,7 +376,7 @@ impl<L: ScoredList, C: Collector> ListSearch<'_, L, C> {
             start = first.list.next_row(end);
         }
         self.collected.append(&mut collected);
-        self.collected.sort();
+        metered::merge_runs(&mut self.collected);
         Ok(())
     }
 

@@ -6,6 +6,8 @@
 
 use std::ops::Range;
 
+use flotilla_meter as meter;
+
 use super::{Distance, Neighbor, Rows, Stats, TopK};
 
 /// Read-ahead of a scan over lists in files, in 32-bit words.
@@ -83,9 +85,12 @@ impl<'a> RowLists<'a> {
         let (start, end) = self.bounds(list);
         stats.visited += 1;
         stats.distances += u64::from(end - start) * query.len() as u64;
+        let list_rows = (end - start) as usize;
+        meter::read(list_rows * self.rows.dims() * size_of::<f32>());
         let mut sum = 0.0_f32;
         for i in 0..query.len() as u32 {
             let vector = query.row(i);
+            meter::charge(list_rows * (3 + vector.len() / 8));
             let mut nearest = f32::INFINITY;
             let mut row = start;
             while row + 4 <= end {
@@ -104,8 +109,11 @@ impl<'a> RowLists<'a> {
     /// Returns the negated dot product of a sparse query and a list, or `None` if they have no common index.
     /// Both contain pairs of index and value in ascending order of index.
     pub fn sparse_distance(&self, list: u32, query: &[f32]) -> Option<f32> {
+        let words = self.words(list);
+        meter::read(size_of_val(words));
+        meter::charge(10 + query.len());
         let mut sum = None;
-        let mut list_pairs = pairs(self.words(list)).peekable();
+        let mut list_pairs = pairs(words).peekable();
         for (index, value) in pairs(query) {
             while list_pairs.next_if(|(other, _)| *other < index).is_some() {}
             if let Some((_, other)) = list_pairs.next_if(|(other, _)| *other == index) {

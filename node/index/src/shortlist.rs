@@ -5,8 +5,11 @@
 //! few more than `k` rows to re-rank with their full vectors, and codes that are too coarse for the data
 //! leave many. The result is correct in both cases.
 
+use flotilla_meter as meter;
+
 use super::neighbor::to_ordered;
 use super::{Neighbor, Stats, TopK, VectorQuery};
+use crate::metered;
 
 /// Number of candidates at which the first ones are checked against the current bound.
 const COMPACTION_MIN: usize = 256;
@@ -81,6 +84,7 @@ impl Shortlist {
     }
 
     fn compact(&mut self) {
+        meter::charge(20 * self.candidates.len());
         let bound = self.bound();
         self.candidates.retain(|candidate| candidate.lower_bound <= bound);
         self.compaction_len = COMPACTION_MIN.max(2 * self.candidates.len());
@@ -110,7 +114,8 @@ impl Shortlist {
         if rerank_count.is_some() {
             return top.into_sorted();
         }
-        rest.sort_unstable_by_key(|candidate| (to_ordered(candidate.lower_bound), candidate.row));
+        let order = |candidate: &ShortlistEntry| (to_ordered(candidate.lower_bound), candidate.row);
+        rest.sort_unstable_by(|a, b| metered::compare(&order(a), &order(b)));
         let mut rest = rest.iter();
         let mut round_len = k.clamp(ROUND_ROWS_MIN, ROUND_ROWS_MAX);
         loop {

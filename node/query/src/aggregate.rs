@@ -8,8 +8,7 @@
 //!
 //! **Invariants.** The result depends only on the live rows, not on whether their segment is growing or
 //! sealed. The values of a declared field are read from its column if it exists, otherwise from payloads,
-//! with the same result. Memory is limited by [`GROUPS_MAX`] and [`PARTIAL_RESULT_BYTES_MAX`]; an aggregation
-//! that exceeds a limit is rejected with an error message.
+//! with the same result. The collectors and the results [reserve](meter::reserve) their memory.
 //!
 //! The router converts the merged results to their final form.
 
@@ -20,12 +19,13 @@ mod results;
 #[cfg(test)]
 mod tests;
 
+use flotilla_meter as meter;
 use flotilla_model::aggregate::{
     AggregationKind, Datum, Group, GroupName, Groups, NamedAggregation, PartialAggregation, PartialResult,
     ResultMismatch,
 };
 use flotilla_model::filter::CompiledFilter;
-use flotilla_model::limits::{GROUPS_MAX, MESSAGE_BYTES_MAX, PARTIAL_RESULT_BYTES_MAX};
+use flotilla_model::limits::{GROUPS_MAX, MESSAGE_BYTES_MAX};
 use flotilla_storage::{Fault, SegmentView};
 
 use self::collect::Collector;
@@ -39,7 +39,7 @@ const ROWS_PER_TERM: usize = 16;
 /// The reason why an aggregation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum AggregateError {
-    /// A segment cannot be read, or the request was cancelled.
+    /// A segment cannot be read.
     #[error(transparent)]
     Fault(#[from] Fault),
     /// The aggregation exceeds a limit.
@@ -56,18 +56,20 @@ impl From<ResultMismatch> for AggregateError {
 /// Aggregates the live records that pass the filter.
 ///
 /// # Errors
-/// See [`AggregateError`]. Returns [`Fault::Cancelled`] if `cancelled` returns true, which is checked between
-/// blocks.
+/// See [`AggregateError`].
 pub fn aggregate(
     segments: &[&dyn SegmentView],
     aggregations: &[NamedAggregation],
     filter: Option<&CompiledFilter>,
-    cancelled: &dyn Fn() -> bool,
 ) -> Result<PartialResult, AggregateError> {
     let mut result = PartialResult::new(aggregations);
+    let mut reserved_bytes = 0;
     for segment in segments {
-        result.merge(count(*segment, aggregations, filter, cancelled)?)?;
-        check_bytes(result.bytes())?;
+        result.merge(count(*segment, aggregations, filter, &mut reserved_bytes)?)?;
+        // The collectors of the segment are dropped, and only the result remains.
+        meter::release(reserved_bytes);
+        reserved_bytes = result.bytes();
+        meter::reserve(reserved_bytes);
     }
     for (partial, named) in result.aggregations.iter_mut().zip(aggregations) {
         limit_sent_groups(partial, named);
@@ -88,7 +90,7 @@ fn count(
     segment: &dyn SegmentView,
     aggregations: &[NamedAggregation],
     filter: Option<&CompiledFilter>,
-    cancelled: &dyn Fn() -> bool,
+    reserved_bytes: &mut usize,
 ) -> Result<PartialResult, AggregateError> {
     if let Some(result) = count_from_terms(segment, aggregations, filter)? {
         return Ok(result);
@@ -96,11 +98,11 @@ fn count(
     // Each iterator type gets its own loop, because dynamic dispatch would be a significant part of the cost
     // per row.
     match filter.map(|filter| segment.matching(filter)).transpose()? {
-        Some(matching) => count_rows(segment, aggregations, matching.iter(), cancelled),
+        Some(matching) => count_rows(segment, aggregations, matching.iter(), reserved_bytes),
         None if segment.live() == segment.rows() => {
-            count_rows(segment, aggregations, 0..segment.rows(), cancelled)
+            count_rows(segment, aggregations, 0..segment.rows(), reserved_bytes)
         }
-        None => count_rows(segment, aggregations, segment.live_rows(), cancelled),
+        None => count_rows(segment, aggregations, segment.live_rows(), reserved_bytes),
     }
 }
 
@@ -109,7 +111,7 @@ fn count_rows(
     segment: &dyn SegmentView,
     aggregations: &[NamedAggregation],
     mut rows: impl Iterator<Item = u32>,
-    cancelled: &dyn Fn() -> bool,
+    reserved_bytes: &mut usize,
 ) -> Result<PartialResult, AggregateError> {
     let mut readers = FieldReaders::open(segment, aggregations)?;
     let mut collectors: Vec<Collector<'_>> =
@@ -118,16 +120,13 @@ fn count_rows(
     let mut block = Vec::with_capacity(BLOCK_ROWS);
     // At the top level, all rows are in group 0.
     let mut ungrouped: Vec<(u32, u32)> = Vec::with_capacity(BLOCK_ROWS);
-    let mut total_bytes = 0;
     loop {
         block.clear();
         block.extend(rows.by_ref().take(BLOCK_ROWS));
         if block.is_empty() {
             break;
         }
-        if cancelled() {
-            return Err(Fault::Cancelled.into());
-        }
+        meter::charge(block.len());
         records += block.len() as u64;
         readers.load(segment, &block)?;
         if ungrouped.len() != block.len() {
@@ -135,12 +134,12 @@ fn count_rows(
             ungrouped.extend((0..block.len() as u32).map(|position| (position, 0)));
         }
         for collector in &mut collectors {
-            collector.collect(&ungrouped, &mut readers, &mut total_bytes)?;
+            collector.collect(&ungrouped, &mut readers, reserved_bytes)?;
         }
     }
     let mut partials = Vec::with_capacity(collectors.len());
     for collector in collectors {
-        partials.extend(collector.into_partials(&readers, 1)?);
+        partials.extend(collector.into_partials(&readers, 1, reserved_bytes)?);
     }
     Ok(PartialResult { records, aggregations: partials })
 }
@@ -168,6 +167,7 @@ fn count_from_terms(
         let mut list = Vec::with_capacity(counts.terms.len());
         let mut other_count = 0;
         for (text, count) in counts.terms {
+            meter::charge(50 + text.len());
             match GroupName::of(Datum::Text(&text), 0) {
                 Some(name) => list.push(Group { name, count, nested: vec![] }),
                 None => other_count += count,
@@ -179,14 +179,10 @@ fn count_from_terms(
     Ok(Some(PartialResult { records, aggregations: partials }))
 }
 
-fn check_bytes(bytes: usize) -> Result<(), AggregateError> {
-    if bytes <= PARTIAL_RESULT_BYTES_MAX {
-        return Ok(());
-    }
-    Err(AggregateError::TooLarge(format!(
-        "the aggregation needs {bytes} bytes of memory in one partition, at most {PARTIAL_RESULT_BYTES_MAX} are allowed: request fewer \
-         groups or metrics, or narrow the filter"
-    )))
+/// Reserves memory for the current segment, and adds it to `reserved_bytes`.
+fn reserve(bytes: usize, reserved_bytes: &mut usize) {
+    meter::reserve(bytes);
+    *reserved_bytes += bytes;
 }
 
 /// Returns the error for more than [`GROUPS_MAX`] groups.
@@ -204,6 +200,7 @@ fn limit_sent_groups(partial: &mut PartialAggregation, named: &NamedAggregation)
         groups.truncate_partial(named.aggregation.partition_groups_max(), order);
     }
     for group in &mut groups.list {
+        meter::charge(10 + 5 * group.nested.len());
         for (partial, named) in group.nested.iter_mut().zip(&named.aggregation.nested) {
             limit_sent_groups(partial, named);
         }

@@ -21,7 +21,6 @@ pub fn search_batch(
     spec: &CollectionSpec,
     searches: &[&PartitionSearch],
     device: &dyn Device,
-    cancelled: &dyn Fn() -> bool,
 ) -> Result<Vec<SearchResult>, Fault> {
     let filters =
         searches.iter().map(|search| Some(RoundFilter::new(search.filter.as_ref()?, segments.len())));
@@ -32,16 +31,13 @@ pub fn search_batch(
     });
     let mut rounds: Vec<Option<RunningRound<'_>>> = rounds.collect();
     for (number, segment) in segments.iter().enumerate() {
-        if cancelled() {
-            return Err(Fault::Cancelled);
-        }
         let scan = DeviceScan { number, segment: *segment, device };
         let unanswered = scan.run(rounds.iter_mut().flatten().collect())?;
         search_segment(number, *segment, unanswered)?;
     }
     let results = rounds.into_iter().zip(searches).map(|(round, search)| {
-        let Some(round) = round else { return super::search(segments, spec, search, cancelled) };
-        let (hits, plan) = round.finish(segments, cancelled)?;
+        let Some(round) = round else { return super::search(segments, spec, search) };
+        let (hits, plan) = round.finish(segments)?;
         Ok(SearchResult { hits, plan, ..SearchResult::default() })
     });
     results.collect()

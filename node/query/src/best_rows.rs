@@ -1,8 +1,9 @@
 //! Collects the best rows of a segment in a search of posting lists, by text or by a sparse vector.
 
 use flotilla_index::pruning::Collector;
-use flotilla_index::{Neighbor, TopK};
-use flotilla_storage::{Fault, FilterMatches, SegmentView, SparseIndex, WordIndexPart, cancellation};
+use flotilla_index::{Neighbor, TopK, metered};
+use flotilla_meter as meter;
+use flotilla_storage::{Fault, FilterMatches, SegmentView, SparseIndex, WordIndexPart};
 
 use super::merge::by_distance;
 
@@ -118,7 +119,7 @@ impl Numbering<'_> {
     /// Returns the numbers of those ascending rows of the segment that the index contains.
     pub(super) fn numbers(self, rows: impl Iterator<Item = u32>) -> Vec<u32> {
         match self {
-            Numbering::Words(part) => rows
+            Numbering::Words(part) => metered::each(2, rows)
                 .filter_map(|row| row.checked_sub(part.base))
                 .take_while(|row| *row < part.index.rows())
                 .collect(),
@@ -149,7 +150,7 @@ impl Collector for IndexCollector<'_, '_> {
     }
 
     fn collect(&mut self, numbers: &[u32], scores: &[f64]) -> Result<(), Fault> {
-        cancellation::check()?;
+        meter::charge(10 * numbers.len());
         numbers.iter().zip(scores).try_for_each(|(number, score)| {
             self.best.offer(Neighbor { row: self.numbering.segment_row(*number), distance: -*score as f32 })
         })

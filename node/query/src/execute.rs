@@ -161,15 +161,11 @@ pub(super) fn search_dense_segments(
     query: &[f32],
     merge: &mut Merge,
     plan: &mut PlanReport,
-    cancelled: &dyn Fn() -> bool,
 ) -> Result<(), Fault> {
     for (number, view) in segments.iter().enumerate() {
         let is_graph = plan.steps.get(number).is_some_and(|step| step.ef().is_some());
         if !is_graph || !is_dense(*view, round, merge.hits_in(number).min(round.limit)) {
             continue;
-        }
-        if cancelled() {
-            return Err(Fault::Cancelled);
         }
         let mut repeated = PlanReport::default();
         let all_candidates = SearchRound { rows: 0, ..*round };

@@ -18,11 +18,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_meter as meter;
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::group::{GroupBy, GroupKey};
 use flotilla_model::record::Value;
 use flotilla_model::schema::CollectionSpec;
-use flotilla_storage::{Fault, SegmentView, cancellation};
+use flotilla_storage::{Fault, SegmentView};
 
 use super::{PartialHit, PartitionSearch, PlanReport, RoundFilter, SearchResult, SearchRound, run_round};
 
@@ -74,7 +75,6 @@ pub(super) fn search_groups_within(
     spec: &CollectionSpec,
     search: &PartitionSearch,
     grouping: &Grouping,
-    cancelled: &dyn Fn() -> bool,
 ) -> Result<SearchResult, Fault> {
     let mut collector = GroupCollector { grouping, wanted: search.limit, groups: BTreeMap::new() };
     let mut stage = grouping.only.clone().map_or(Stage::Open, Stage::Fill);
@@ -82,11 +82,12 @@ pub(super) fn search_groups_within(
     let mut limit = search.limit.saturating_mul(grouping.size).clamp(ROWS_PER_ROUND.0, ROWS_PER_ROUND.1);
     let search_filter = search.filter.as_ref().map(|filter| RoundFilter::new(filter, segments.len()));
     while plan.rounds < rounds_max && !matches!(stage, Stage::Done) {
+        meter::charge(200 * collector.groups.len());
         let stage_filter = collector.next_filter(&stage, search.filter.as_ref());
         let stage_filter = stage_filter.as_ref().map(|filter| RoundFilter::new(filter, segments.len()));
         let filter = stage_filter.as_ref().or(search_filter.as_ref());
         let round = SearchRound { limit, ..SearchRound::new(search, filter) };
-        let (rows, report) = run_round(segments, spec, round, cancelled)?;
+        let (rows, report) = run_round(segments, spec, round)?;
         let is_exhausted = rows.len() < limit;
         plan.add(report);
         collector.add_round(&stage, rows, segments)?;
@@ -130,8 +131,8 @@ impl GroupCollector<'_> {
         };
         let mut round: BTreeMap<GroupKey, (Value, Vec<PartialHit>)> = BTreeMap::new();
         for hit in hits {
-            cancellation::check()?;
             for (key, value) in self.grouping.by.groups(&segments[hit.segment].payload(hit.row)?) {
+                meter::charge(100);
                 if let Some((_, hits)) = round.get_mut(&key) {
                     if hits.len() < self.grouping.size {
                         hits.push(hit.clone());

@@ -8,7 +8,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use flotilla_index::{Bitset, Calibration, Clusters, Neighbor, Stats};
+use flotilla_index::{Bitset, Calibration, Clusters, Neighbor, Stats, metered};
+use flotilla_meter as meter;
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::key_set::KeySet;
@@ -80,9 +81,10 @@ impl KeyMask {
         let mut shown = if segment.live() == rows {
             Bitset::full(rows as usize)
         } else {
-            Bitset::with_rows(rows as usize, (0..rows).filter(|row| segment.is_live(*row)))
+            Bitset::with_rows(rows as usize, metered::each(2, 0..rows).filter(|row| segment.is_live(*row)))
         };
         shown.and_not(&hidden);
+        meter::charge(rows as usize / 32);
         let live = u32::try_from(shown.count()).unwrap_or(u32::MAX);
         Ok(MaskedSegment { segment, shown: shown.into(), not_shown: OnceLock::new(), live })
     }

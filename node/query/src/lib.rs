@@ -48,6 +48,8 @@ mod tests;
 
 use std::time::Duration;
 
+use flotilla_index::metered;
+use flotilla_meter as meter;
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::fulltext::TermQuery;
 use flotilla_model::record::Key;
@@ -275,23 +277,21 @@ impl PlanReport {
 /// Returns no hits if `spec` does not contain the vector.
 ///
 /// # Errors
-/// [`Fault::Cancelled`] if `cancelled` returns true, which is checked between segments; errors of the
-/// segments.
+/// Those of the segments.
 pub fn search(
     segments: &[&dyn SegmentView],
     spec: &CollectionSpec,
     search: &PartitionSearch,
-    cancelled: &dyn Fn() -> bool,
 ) -> Result<SearchResult, Fault> {
     if search.statistics != Statistics::Given {
-        let weighted = statistics::with_local_statistics(segments, search.clone(), cancelled)?;
-        return self::search(segments, spec, &weighted, cancelled);
+        let weighted = statistics::with_local_statistics(segments, search.clone())?;
+        return self::search(segments, spec, &weighted);
     }
     if let Some(grouping) = &search.grouping {
-        return group::search_groups_within(group::ROUNDS_MAX, segments, spec, search, grouping, cancelled);
+        return group::search_groups_within(group::ROUNDS_MAX, segments, spec, search, grouping);
     }
     let filter = search.filter.as_ref().map(|filter| RoundFilter::new(filter, segments.len()));
-    let (hits, plan) = run_round(segments, spec, SearchRound::new(search, filter.as_ref()), cancelled)?;
+    let (hits, plan) = run_round(segments, spec, SearchRound::new(search, filter.as_ref()))?;
     Ok(SearchResult { hits, plan, ..SearchResult::default() })
 }
 
@@ -351,18 +351,14 @@ fn run_round(
     segments: &[&dyn SegmentView],
     spec: &CollectionSpec,
     round: SearchRound<'_>,
-    cancelled: &dyn Fn() -> bool,
 ) -> Result<(Vec<PartialHit>, PlanReport), Fault> {
     let Some(mut running) = RunningRound::start(segments, spec, round) else {
         return Ok((vec![], PlanReport::first_round(segments)));
     };
     for (number, segment) in segments.iter().enumerate() {
-        if cancelled() {
-            return Err(Fault::Cancelled);
-        }
         running.search_segment(number, *segment)?;
     }
-    running.finish(segments, cancelled)
+    running.finish(segments)
 }
 
 /// A pass over the segments in progress.
@@ -395,6 +391,7 @@ impl<'a> RunningRound<'a> {
     /// Adds the hits of the segment at position `number`.
     fn search_segment(&mut self, number: usize, segment: &dyn SegmentView) -> Result<(), Fault> {
         let RunningRound { round, query, merge, plan } = self;
+        meter::charge(1_000 + 4 * query.len());
         let neighbors = match (&round.search.text, round.search.sample_seed) {
             (Some(text), _) => text::segment(number, segment, round, text, merge.bound(), plan)?,
             (None, Some(seed)) => sample::segment(number, segment, round, seed, plan)?,
@@ -404,14 +401,10 @@ impl<'a> RunningRound<'a> {
         Ok(())
     }
 
-    fn finish(
-        self,
-        segments: &[&dyn SegmentView],
-        cancelled: &dyn Fn() -> bool,
-    ) -> Result<(Vec<PartialHit>, PlanReport), Fault> {
+    fn finish(self, segments: &[&dyn SegmentView]) -> Result<(Vec<PartialHit>, PlanReport), Fault> {
         let RunningRound { round, query, mut merge, mut plan } = self;
         if round.search.is_by_vector() {
-            execute::search_dense_segments(segments, &round, &query, &mut merge, &mut plan, cancelled)?;
+            execute::search_dense_segments(segments, &round, &query, &mut merge, &mut plan)?;
         }
         Ok((merge.finish(segments, &round.search.excluded)?, plan))
     }
@@ -435,7 +428,7 @@ pub fn matching_keys(segments: &[&dyn SegmentView], filter: &CompiledFilter) -> 
             keys.push(segment.key(row)?);
         }
     }
-    keys.sort_unstable();
+    metered::sort(&mut keys);
     keys.dedup();
     Ok(keys)
 }

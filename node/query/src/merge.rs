@@ -2,7 +2,8 @@
 
 use std::cmp::Ordering;
 
-use flotilla_index::Neighbor;
+use flotilla_index::{Neighbor, metered};
+use flotilla_meter as meter;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::record::Key;
 use flotilla_storage::{Fault, SegmentView};
@@ -102,6 +103,7 @@ impl Merge {
         if self.found.len() <= self.limit {
             return;
         }
+        meter::charge(30 * self.found.len());
         self.found.sort_by(|(_, a), (_, b)| by_distance(a.distance, b.distance));
         if let Some((_, last)) = self.limit.checked_sub(1).and_then(|last| self.found.get(last)) {
             let bound = last.distance;
@@ -118,6 +120,7 @@ impl Merge {
     ) -> Result<Vec<PartialHit>, Fault> {
         let mut hits = Vec::with_capacity(self.found.len());
         for (segment, Neighbor { row, distance }) in self.found {
+            meter::charge(5 * excluded.len());
             let view = segments[segment];
             let key = view.key(row)?;
             let version = view.version(row);
@@ -125,7 +128,7 @@ impl Merge {
                 hits.push(PartialHit { key, distance, version, segment, row });
             }
         }
-        hits.sort_unstable();
+        metered::sort(&mut hits);
         hits.truncate(self.limit.saturating_sub(excluded.len()));
         Ok(hits)
     }

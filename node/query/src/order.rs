@@ -9,12 +9,14 @@
 
 use std::collections::BinaryHeap;
 
+use flotilla_index::metered;
+use flotilla_meter as meter;
 use flotilla_model::aggregate::Datum;
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::limits::ORDER_BYTES_MAX;
 use flotilla_model::order::{NO_VALUE, OrderBy, sortable_number, sortable_time};
 use flotilla_model::record::Payload;
-use flotilla_storage::{ColumnBuffers, ColumnValue, Fault, FieldColumn, SegmentView, cancellation};
+use flotilla_storage::{ColumnBuffers, ColumnValue, Fault, FieldColumn, SegmentView};
 
 /// Number of rows read at a time.
 const BLOCK_ROWS: usize = 1_024;
@@ -38,15 +40,16 @@ pub fn scan_ordered(
     filter: Option<&CompiledFilter>,
     after: Option<&[u8]>,
     limit: usize,
-    cancelled: &dyn Fn() -> bool,
 ) -> Result<(Vec<OrderedRow>, bool), Fault> {
     let wanted = limit.saturating_add(1);
     let mut page = Vec::new();
     for (number, segment) in segments.iter().enumerate() {
-        let first = FirstRows::new(*segment, order, after, wanted)?.find(filter, cancelled)?;
+        let first = FirstRows::new(*segment, order, after, wanted)?.find(filter)?;
         page.extend(first.into_iter().map(|(sort_key, row)| OrderedRow { sort_key, segment: number, row }));
+        // Sort keys can be long, so those of all segments must not accumulate.
+        page.sort_by(metered::compare);
+        page.truncate(wanted);
     }
-    page.sort_unstable();
     let more = page.len() > limit;
     page.truncate(limit);
     Ok((page, more))
@@ -107,11 +110,7 @@ impl<'a> FirstRows<'a> {
         Ok(FirstRows { segment, order, after, wanted, column, bound, start, ranked, decoded })
     }
 
-    fn find(
-        mut self,
-        filter: Option<&CompiledFilter>,
-        cancelled: &dyn Fn() -> bool,
-    ) -> Result<Vec<(Vec<u8>, u32)>, Fault> {
+    fn find(mut self, filter: Option<&CompiledFilter>) -> Result<Vec<(Vec<u8>, u32)>, Fault> {
         let segment = self.segment;
         let matching = filter.map(|filter| segment.matching(filter)).transpose()?;
         let mut rows: Box<dyn Iterator<Item = u32> + '_> = match &matching {
@@ -127,9 +126,7 @@ impl<'a> FirstRows<'a> {
             if block.is_empty() {
                 return self.finish();
             }
-            if cancelled() {
-                return Err(Fault::Cancelled);
-            }
+            meter::charge(10 * block.len());
             let Some(column) = self.column.take() else {
                 block.iter().try_for_each(|row| self.add_decoded(*row))?;
                 continue;
@@ -181,7 +178,6 @@ impl<'a> FirstRows<'a> {
         if self.order.then_by.is_empty() {
             return Ok(key.to_bytes());
         }
-        cancellation::check()?;
         Ok(self.order.tie_breaker(&self.segment.payload(row)?, &key))
     }
 
@@ -198,7 +194,6 @@ impl<'a> FirstRows<'a> {
 
     /// Adds a row whose value must be decoded from the payload.
     fn add_decoded(&mut self, row: u32) -> Result<(), Fault> {
-        cancellation::check()?;
         let payload = if self.order.needs_payload() { self.segment.payload(row)? } else { Payload::new() };
         let sort_key = self.order.position(&payload, &self.segment.key(row)?);
         self.add_sort_key(sort_key, row);
@@ -206,6 +201,7 @@ impl<'a> FirstRows<'a> {
     }
 
     fn add_sort_key(&mut self, sort_key: Vec<u8>, row: u32) {
+        meter::charge(50 + sort_key.len());
         if self.after.is_some_and(|after| sort_key.as_slice() <= after) {
             return;
         }
@@ -226,9 +222,9 @@ impl<'a> FirstRows<'a> {
             None => vec![],
         };
         found.extend(
-            ranked.into_iter().zip(values).map(|((_, key, row), value)| ([value, key].concat(), row)),
+            metered::each(100, ranked).zip(values).map(|((_, key, row), value)| ([value, key].concat(), row)),
         );
-        found.sort_unstable();
+        found.sort_unstable_by(metered::compare);
         found.truncate(self.wanted);
         Ok(found)
     }
@@ -278,7 +274,9 @@ fn values(
     column.texts(&ordinals, |text| encoded.push(order.encode(Datum::Text(text)).unwrap_or_default()))?;
     let values = ranked.iter().map(|(rank, ..)| {
         let index = ordinals.binary_search(&term_ordinal(*rank, order)).ok();
-        index.and_then(|index| encoded.get(index)).cloned().unwrap_or_default()
+        let value = index.and_then(|index| encoded.get(index)).cloned().unwrap_or_default();
+        meter::charge(value.len());
+        value
     });
     Ok(values.collect())
 }

@@ -2,7 +2,8 @@
 //! uniform sample.
 
 use flotilla_index::{Neighbor, TopK};
-use flotilla_storage::{Fault, SegmentView, cancellation};
+use flotilla_meter as meter;
+use flotilla_storage::{Fault, SegmentView};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{PlanReport, SearchRound, SegmentPlan};
@@ -23,7 +24,7 @@ pub(super) fn segment(
     };
     let mut top = TopK::new(round.limit);
     for row in rows {
-        cancellation::check()?;
+        meter::charge(30);
         // A 32-bit float represents 24 bits exactly.
         let random = xxh3_64_with_seed(&segment.key(row)?.to_bytes(), seed) >> 40;
         top.push(Neighbor { row, distance: -(random as f32) / (1 << 24) as f32 });

@@ -7,9 +7,10 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
+use flotilla_meter as meter;
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::record::Key;
-use flotilla_storage::{Fault, FilterMatches, PrefetchPart, SegmentView, cancellation};
+use flotilla_storage::{Fault, FilterMatches, PrefetchPart, SegmentView};
 
 /// Number of rows whose payload is decoded to check the filter, before the filter is evaluated for the whole
 /// segment. The evaluation is too expensive if most records pass, and cheaper if few do.
@@ -20,6 +21,8 @@ pub const ROWS_AHEAD: usize = 8;
 
 /// Matching rows are looked up and sorted if they are at most 1/`MATCHING_RATIO_MIN` of all rows.
 const MATCHING_RATIO_MIN: usize = 8;
+/// Number of collected rows from which those beyond the page are dropped.
+const SELECTED_ROWS_MIN: usize = 16_384;
 
 /// The range of keys for a page.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -123,7 +126,7 @@ fn add_adjacent(
         }
     }
     while let Some(Reverse((key, number, row))) = heads.pop() {
-        cancellation::check()?;
+        meter::charge(50);
         if !range.has_prefix(Some(&key)) {
             return Ok(Some(key));
         }
@@ -191,7 +194,8 @@ fn scan_matching(
     after: Option<&Key>,
     limit: usize,
 ) -> Result<(Vec<PageRow>, bool), Fault> {
-    let mut found = Vec::with_capacity(passing.iter().map(MatchingRows::count).sum());
+    let found_max = limit.saturating_mul(2).max(SELECTED_ROWS_MIN);
+    let mut found = Vec::with_capacity(passing.iter().map(MatchingRows::count).sum::<usize>().min(found_max));
     for (number, (segment, rows)) in segments.iter().zip(passing).enumerate() {
         let rows = rows.into_rows();
         for (index, row) in rows.iter().copied().enumerate() {
@@ -204,6 +208,10 @@ fn scan_matching(
             let key = segment.key(row)?;
             if after.is_none_or(|after| key > *after) {
                 found.push((key, number, row));
+            }
+            if found.len() >= found_max {
+                found.select_nth_unstable_by(limit, |(a, ..), (b, ..)| a.cmp(b));
+                found.truncate(limit + 1);
             }
         }
     }

@@ -9,14 +9,14 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_index::metered;
 use flotilla_index::postings::PostingList;
 use flotilla_index::pruning::NO_ROW;
 use flotilla_index::row_lists::pairs;
+use flotilla_meter as meter;
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::fulltext::{Analyzer, FieldTotals, TermExpansion, Word, bm25};
-use flotilla_storage::{
-    Fault, FilterMatches, SegmentView, SparseStats, SumKey, TextField, WordIndexPart, cancellation,
-};
+use flotilla_storage::{Fault, FilterMatches, SegmentView, SparseStats, SumKey, TextField, WordIndexPart};
 
 use super::PartitionSearch;
 use super::best_rows::Numbering;
@@ -73,18 +73,16 @@ pub struct FieldStats {
 /// Returns the statistics of each requested field.
 ///
 /// # Errors
-/// [`Fault::Cancelled`] if `cancelled` returns true, which is checked between segments; errors of the
-/// segments.
+/// Those of the segments.
 pub fn text_stats(
     segments: &[&dyn SegmentView],
     request: &TextStatsRequest,
-    cancelled: &dyn Fn() -> bool,
 ) -> Result<Vec<FieldStats>, Fault> {
     let expansions: usize = request.fields.iter().map(|field| field.expansions.len()).sum();
     let counted = segments.iter().map(|segment| Ok((*segment, matching(*segment, request.filter.as_ref())?)));
     let counted = counted.collect::<Result<Vec<_>, Fault>>()?;
     let words_max = request.expansions_max / expansions.max(1);
-    request.fields.iter().map(|field| field_stats(&counted, field, words_max, cancelled)).collect()
+    request.fields.iter().map(|field| field_stats(&counted, field, words_max)).collect()
 }
 
 /// Counts the records with the sparse vector `column`, and those with each of `indices`, which ascend.
@@ -99,7 +97,6 @@ pub fn sparse_stats(
 ) -> Result<SparseStats, Fault> {
     let mut stats = SparseStats::new(indices);
     for segment in segments {
-        cancellation::check()?;
         segment.add_sparse_stats(column, matching(*segment, filter)?.as_ref(), &mut stats)?;
     }
     Ok(stats)
@@ -109,7 +106,6 @@ pub fn sparse_stats(
 pub(super) fn with_local_statistics(
     segments: &[&dyn SegmentView],
     mut search: PartitionSearch,
-    cancelled: &dyn Fn() -> bool,
 ) -> Result<PartitionSearch, Fault> {
     let Statistics::Local(filter) = std::mem::take(&mut search.statistics) else { return Ok(search) };
     let Some(query) = &mut search.text else {
@@ -127,7 +123,7 @@ pub(super) fn with_local_statistics(
         expansions: Vec::new(),
     });
     let request = TextStatsRequest { fields: fields.collect(), filter, expansions_max: 0 };
-    for (number, stats) in text_stats(segments, &request, cancelled)?.into_iter().enumerate() {
+    for (number, stats) in text_stats(segments, &request)?.into_iter().enumerate() {
         query.fields[number].totals = stats.totals;
         query.words_mut(number).zip(stats.containing).for_each(|(word, records)| word.records = records);
     }
@@ -146,15 +142,11 @@ fn field_stats(
     segments: &[(&dyn SegmentView, Option<FilterMatches>)],
     request: &FieldStatsRequest,
     words_max: usize,
-    cancelled: &dyn Fn() -> bool,
 ) -> Result<FieldStats, Fault> {
     let field = TextField::new(&request.name, &request.analyzer);
     let mut stats = FieldStats { containing: vec![0; request.words.len()], ..FieldStats::default() };
     let mut expanded = vec![TopWords::new(words_max); request.expansions.len()];
     for (segment, rows) in segments {
-        if cancelled() {
-            return Err(Fault::Cancelled);
-        }
         for part in &segment.words(&field)? {
             let selected = rows.as_ref().map(|rows| Numbering::Words(part).numbers(rows.iter()));
             let counter = RowCounter { segment: *segment, field: &field, part, selected };
@@ -268,6 +260,7 @@ impl TopWords {
 
     /// Adds `rows` to the word's number of rows.
     fn add(&mut self, word: &str, rows: u64) {
+        meter::charge(300);
         match self.words.get_mut(word) {
             Some(sum) => *sum = sum.saturating_add(rows),
             None => {
@@ -292,7 +285,7 @@ impl TopWords {
             return;
         }
         let mut ranked: Vec<(String, u64)> = std::mem::take(&mut self.words).into_iter().collect();
-        ranked.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
+        ranked.sort_by(|a, b| metered::compare(&b.1, &a.1).then_with(|| a.0.cmp(&b.0)));
         ranked.truncate(self.words_max);
         self.words = ranked.into_iter().collect();
         self.is_truncated = true;

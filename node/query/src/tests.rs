@@ -6,11 +6,11 @@ mod recall;
 mod sparse;
 mod text;
 
-use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flotilla_index::Stats;
+use flotilla_meter as meter;
 use flotilla_model::filter::{Bounds, Filter};
 use flotilla_model::record::{Payload, Value};
 use flotilla_model::schema::{Distance, IndexKind, VectorSpec};
@@ -149,7 +149,7 @@ proptest! {
         max_distance in prop::option::weighted(0.2, component()),
     ) {
         let request = PartitionSearch { query, max_distance, exact: true, ..new_search(limit, filter.as_ref()) };
-        let result = search(&views(&segments), &spec(segments[0].distance), &request, &|| false).unwrap();
+        let result = search(&views(&segments), &spec(segments[0].distance), &request).unwrap();
         let naive = naive_hits(&segments, &request);
         prop_assert_eq!(&result.hits, &naive);
         for (hit, naive) in result.hits.iter().zip(&naive) {
@@ -167,7 +167,7 @@ proptest! {
         ef in 0_usize..6,
     ) {
         let request = PartitionSearch { query, ef, ..new_search(limit, filter.as_ref()) };
-        let result = search(&views(&segments), &spec(segments[0].distance), &request, &|| false).unwrap();
+        let result = search(&views(&segments), &spec(segments[0].distance), &request).unwrap();
         prop_assert_eq!(result.hits.len(), naive_hits(&segments, &request).len());
         prop_assert!(result.hits.is_sorted());
         let all = naive_hits(&segments, &PartitionSearch { limit: usize::MAX, ..request });
@@ -342,7 +342,7 @@ fn group_below(bound: i64) -> CompiledFilter {
 fn plan_report_describes_search() {
     let segments = [segment(0..2_000, true), segment(2_000..2_100, false)];
     let spec = spec(Distance::Euclidean);
-    let run = |request: &PartitionSearch| search(&views(&segments), &spec, request, &|| false).unwrap();
+    let run = |request: &PartitionSearch| search(&views(&segments), &spec, request).unwrap();
     let plain = run(&new_search(3, None));
     assert_eq!(plain.hits.iter().map(|hit| hit.version).collect::<Vec<_>>(), [0, 1, 2]);
     assert_eq!(plain.plan.step_names(), "graph,exact");
@@ -355,7 +355,7 @@ fn plan_report_describes_search() {
     assert_eq!(run(&new_search(3, Some(&few))).plan.matches, Some(210));
     assert_eq!(run(&PartitionSearch { exact: true, ..new_search(3, None) }).plan.step_names(), "exact,exact");
     let blind = [NaiveSegment { graph_finds_one_in: 1_500, ..segments[0].clone() }];
-    let short = search(&views(&blind), &spec, &new_search(3, Some(&most)), &|| false).unwrap();
+    let short = search(&views(&blind), &spec, &new_search(3, Some(&most))).unwrap();
     assert_eq!((short.plan.step_names().as_str(), short.hits.len()), ("exact", 3));
 }
 
@@ -363,10 +363,10 @@ fn plan_report_describes_search() {
 fn empty_requests_and_views() {
     let segments = [segment(0..10, true)];
     let spec = spec(Distance::Euclidean);
-    let hits = |request: &PartitionSearch| search(&views(&segments), &spec, request, &|| false).unwrap().hits;
+    let hits = |request: &PartitionSearch| search(&views(&segments), &spec, request).unwrap().hits;
     assert_eq!(hits(&new_search(0, None)), []);
     assert_eq!(hits(&PartitionSearch { vector: "w".to_owned(), ..new_search(5, None) }), []);
-    assert_eq!(search(&[], &spec, &new_search(5, None), &|| false).unwrap().hits, []);
+    assert_eq!(search(&[], &spec, &new_search(5, None)).unwrap().hits, []);
     assert_eq!(hits(&new_search(usize::MAX, None)).len(), 10);
     assert_eq!(hits(&PartitionSearch { max_distance: Some(4.0), ..new_search(5, None) }).len(), 3);
     assert_eq!(scan(&views(&segments), None, &KeyRange::default(), 0).unwrap(), (vec![], true));
@@ -379,21 +379,18 @@ fn only_cosine_normalises_query() {
     segment.rows = vec![row(1, [0.6, 0.8]), row(2, [1.0, 0.0])];
     segment.distance = Distance::Cosine;
     let request = PartitionSearch { query: vec![3.0, 4.0], ..new_search(2, None) };
-    let hits = search(&[&segment], &spec(Distance::Cosine), &request, &|| false).unwrap().hits;
+    let hits = search(&[&segment], &spec(Distance::Cosine), &request).unwrap().hits;
     assert!(hits[0].distance.abs() < 1e-6 && (hits[1].distance - 0.4).abs() < 1e-6, "{hits:?}");
     segment.distance = Distance::Dot;
-    let hits = search(&[&segment], &spec(Distance::Dot), &request, &|| false).unwrap().hits;
+    let hits = search(&[&segment], &spec(Distance::Dot), &request).unwrap().hits;
     assert_eq!(hits[0].distance, -5.0);
 }
 
 #[test]
 fn a_cancelled_search_stops_between_segments() {
-    let segments = [segment(0..10, true), segment(10..20, true)];
-    let calls = Cell::new(0);
-    let cancelled = || calls.replace(calls.get() + 1) == 1;
-    let result = search(&views(&segments), &spec(Distance::Euclidean), &new_search(5, None), &cancelled);
-    assert!(matches!(result, Err(Fault::Cancelled)));
-    assert_eq!(calls.get(), 2);
+    let segments: Vec<_> = (0..200).map(|n| segment(n..n + 1, true)).collect();
+    let run = || search(&views(&segments), &spec(Distance::Euclidean), &new_search(5, None));
+    assert!(meter::within(0, run).is_none());
 }
 
 #[test]
@@ -404,7 +401,7 @@ fn ties_at_limit_are_broken_by_key() {
         row.vector = Some(vec![1.0, 1.0]);
     }
     let spec = spec(Distance::Euclidean);
-    let hits = search(&[&segment], &spec, &new_search(4, None), &|| false).unwrap().hits;
+    let hits = search(&[&segment], &spec, &new_search(4, None)).unwrap().hits;
     assert_eq!(hits.iter().map(|hit| hit.key.clone()).collect::<Vec<_>>(), [1, 2, 3, 4].map(Key::Number));
     let nearest = NearestQuery {
         vector: "v",

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use flotilla_meter as meter;
 use flotilla_model::filter::{CompiledFilter, Filter};
 use flotilla_model::record::{Payload, Value};
 use flotilla_model::schema::CollectionSpec;
@@ -29,17 +30,17 @@ pub struct UnknownFields {
 
 /// Returns those of `fields` that no record has. `fields` contains dotted paths that the collection does not
 /// declare.
-pub fn unknown_fields(
-    segments: &[&dyn SegmentView],
-    fields: &[String],
-    cancelled: &dyn Fn() -> bool,
-) -> Result<UnknownFields, Fault> {
+pub fn unknown_fields(segments: &[&dyn SegmentView], fields: &[String]) -> Result<UnknownFields, Fault> {
     let has_records = segments.iter().any(|segment| segment.live() > 0);
     let mut unknown = UnknownFields { has_records, fields: Vec::new() };
-    let known = sample_names(segments, cancelled)?;
+    let known = sample_names(segments)?;
     for field in fields {
-        if !known.contains(field) && !has_value(segments, field, cancelled)? {
-            let similar = most_similar(field, known.iter().map(String::as_str)).map(str::to_owned);
+        if !known.contains(field) && !has_value(segments, field)? {
+            let similar = most_similar(
+                field,
+                known.iter().map(String::as_str).inspect(|name| meter::charge(name.len() * field.len())),
+            )
+            .map(str::to_owned);
             unknown.fields.push((field.clone(), similar));
         }
     }
@@ -47,18 +48,11 @@ pub fn unknown_fields(
 }
 
 /// Returns whether any record has a value other than null in the field.
-fn has_value(
-    segments: &[&dyn SegmentView],
-    field: &str,
-    cancelled: &dyn Fn() -> bool,
-) -> Result<bool, Fault> {
+fn has_value(segments: &[&dyn SegmentView], field: &str) -> Result<bool, Fault> {
     let filter = CompiledFilter::new(&Filter::Exists(field.to_owned()), &CollectionSpec::default());
     let Ok(filter) = filter else { return Ok(false) };
     // The last segments are the smallest.
     for segment in segments.iter().rev() {
-        if cancelled() {
-            return Err(Fault::Cancelled);
-        }
         if segment.matching(&filter)?.count() > 0 {
             return Ok(true);
         }
@@ -67,18 +61,12 @@ fn has_value(
 }
 
 /// Returns the paths of the fields in some records, evenly distributed over the segments.
-fn sample_names(
-    segments: &[&dyn SegmentView],
-    cancelled: &dyn Fn() -> bool,
-) -> Result<BTreeSet<String>, Fault> {
+fn sample_names(segments: &[&dyn SegmentView]) -> Result<BTreeSet<String>, Fault> {
     let mut names = BTreeSet::new();
     let share = (SAMPLE_ROWS_MAX / u32::try_from(segments.len()).unwrap_or(u32::MAX).max(1)).max(1);
     for segment in segments {
         let step = (segment.rows() / share).max(1) as usize;
         for row in (0..segment.rows()).step_by(step).filter(|row| segment.is_live(*row)) {
-            if cancelled() {
-                return Err(Fault::Cancelled);
-            }
             add_names(&segment.payload(row)?, &mut String::new(), &mut names);
         }
     }
@@ -135,7 +123,7 @@ mod tests {
         let segments: Vec<&dyn SegmentView> =
             segments.iter().map(|segment| segment as &dyn SegmentView).collect();
         let fields: Vec<String> = fields.iter().map(|field| (*field).to_owned()).collect();
-        unknown_fields(&segments, &fields, &|| false).unwrap()
+        unknown_fields(&segments, &fields).unwrap()
     }
 
     #[test]
@@ -173,13 +161,5 @@ mod tests {
             find(&[segment([])], &["a"]),
             UnknownFields { has_records: false, fields: vec![("a".into(), None)] }
         );
-    }
-
-    #[test]
-    fn cancelled_search_ends() {
-        let segments = [segment([(Payload::new(), true)])];
-        let views: Vec<&dyn SegmentView> =
-            segments.iter().map(|segment| segment as &dyn SegmentView).collect();
-        assert!(matches!(unknown_fields(&views, &["a".into()], &|| true), Err(Fault::Cancelled)));
     }
 }

@@ -107,7 +107,7 @@ fn digest_is_independent_of_batch_boundaries() {
     other.publish(4);
     assert_eq!(other.signals.digests.rolling_digest(3), Some(digest));
     let view = other.signals.digests.view(3).unwrap();
-    assert_eq!((view.live(), recount(&view, &|| false).unwrap()), (49, digest));
+    assert_eq!((view.live(), recount(&view).unwrap()), (49, digest));
     assert_ne!(other.store.digest(), digest);
     assert_eq!(other.signals.digests.rolling_digest(4), None);
 }
@@ -154,7 +154,7 @@ fn digest_survives_reopen_and_replay() {
     replica.publish(4);
     drop(replica);
     let mut replica = open(dir.path());
-    assert_eq!(replica.store.digest(), recount(&replica.store.view(), &|| false).unwrap());
+    assert_eq!(replica.store.digest(), recount(&replica.store.view()).unwrap());
     for (index, body) in (2..).zip(bodies()) {
         replica.apply(index, body);
     }

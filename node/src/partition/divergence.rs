@@ -235,8 +235,8 @@ impl Replica {
         self.check_files().await?;
         loop {
             let (returned_scan, digest) = self
-                .compute(move |is_cancelled| {
-                    let digest = scan.step(DIGEST_CHUNK_BYTES, is_cancelled)?;
+                .compute(move || {
+                    let digest = scan.step(DIGEST_CHUNK_BYTES)?;
                     Ok((scan, digest))
                 })
                 .await?;

@@ -76,7 +76,7 @@ impl Replica {
         let spec = CollectionSpec { fields, lenient_fields, strict, ..(*self.store.spec()).clone() };
         let filter = CompiledFilter::new(&patch.filter, &spec)?;
         let view = self.store.view();
-        self.compute(move |_| {
+        self.compute(move || {
             let segments: Vec<&dyn SegmentView> = view.segments().collect();
             flotilla_query::matching_keys(&segments, &filter)
         })

@@ -14,7 +14,7 @@ use flotilla_model::record::Key;
 use flotilla_model::schema::Embedding;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1;
-use flotilla_storage::{Fault, SegmentView, cancellation};
+use flotilla_storage::{Fault, SegmentView};
 use parking_lot::Mutex;
 
 use super::Replica;
@@ -67,7 +67,6 @@ struct PendingLookup {
 impl PendingLookup {
     fn run(mut self, segments: &[&dyn SegmentView]) -> Result<PendingRecords, Fault> {
         segments.iter().try_for_each(|segment| self.add(*segment))?;
-        cancellation::check()?;
         let mut state = self.state.lock();
         state.blank_rows.retain(|id, _| segments.iter().any(|segment| segment.identity() == Some(*id)));
         state.pending = self.found.pending;
@@ -84,7 +83,6 @@ impl PendingLookup {
         rows.and_not(&blank);
         self.found.pending += rows.count() as u64;
         for row in rows.iter() {
-            cancellation::check()?;
             if self.is_full() {
                 self.found.has_more = true;
                 break;
@@ -143,7 +141,7 @@ impl Replica {
             blank_rows: 0,
             found: PendingRecords::default(),
         };
-        self.compute(move |_| read.with_segments(|segments| lookup.run(segments))).await
+        self.compute(move || read.with_segments(|segments| lookup.run(segments))).await
     }
 
     /// Returns the progress of each derived vector in the local state.

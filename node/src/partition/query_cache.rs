@@ -11,16 +11,15 @@
 //! ones. It evicts the least recently used entry first.
 //!
 //! **Single flight.** Identical concurrent searches share one computation; each caller keeps its own timeout.
-//! The computation continues as long as any caller waits, even if the first caller has canceled. If it fails,
-//! a waiting caller restarts it.
+//! The computation belongs to its first caller. If it fails or is stopped, a waiting caller restarts it.
 
 mod stripe;
 #[cfg(test)]
 mod tests;
 
 use std::mem::size_of;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use flotilla_model::ids::PartitionId;
@@ -40,6 +39,8 @@ const STRIPES: usize = 16;
 const DECODED_BYTES_PER_BYTE: usize = 8;
 /// The cache uses at most 1/8 of the process's memory limit.
 const MEMORY_LIMIT_DIVISOR: u64 = 8;
+/// Larger searches do not use the cache.
+const KEY_BYTES_MAX: u64 = 2 << 20;
 
 /// Options of the query cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,6 +86,11 @@ impl CacheKey {
         CacheKey { partition, search, hash, bytes: (vector_bytes + other_bytes) as u64, spec }
     }
 
+    /// Whether a comparison with other keys is short enough for the lock of a stripe.
+    pub(super) fn is_small(&self) -> bool {
+        self.bytes <= KEY_BYTES_MAX
+    }
+
     /// Whether `spec` is still the specification that the request was interpreted with.
     pub(super) fn uses_spec(&self, spec: &Arc<CollectionSpec>) -> bool {
         Arc::ptr_eq(&self.spec, spec)
@@ -127,7 +133,6 @@ pub(super) enum CacheLookup {
 /// Waits for a result that another caller computes.
 pub(super) struct PendingResult {
     result_receiver: oneshot::Receiver<Arc<SearchResult>>,
-    _alive: Arc<()>,
 }
 
 impl PendingResult {
@@ -137,28 +142,9 @@ impl PendingResult {
     }
 }
 
-/// A computation that other callers can wait for.
+/// A computation that other callers can wait for. If it is dropped without a result, the waiting callers look
+/// the result up again.
 pub(super) struct InFlight {
-    writer: InFlightWriter,
-    alive: Arc<()>,
-}
-
-impl InFlight {
-    /// Returns a handle that all waiting callers share. The computation is canceled once every copy has been
-    /// dropped.
-    pub fn waiter_handle(&self) -> Arc<()> {
-        self.alive.clone()
-    }
-
-    /// Starts the computation. The returned value does not count as a waiting caller.
-    pub fn start(self) -> InFlightWriter {
-        self.writer
-    }
-}
-
-/// The computing side of an [`InFlight`]. If it is dropped without a result, the waiting callers look the
-/// result up again.
-pub(super) struct InFlightWriter {
     cache: Arc<QueryCache>,
     key: CacheKey,
     state: CachedState,
@@ -166,7 +152,7 @@ pub(super) struct InFlightWriter {
     is_complete: bool,
 }
 
-impl InFlightWriter {
+impl InFlight {
     /// Sends the result to the waiting callers and adds it to the cache, if the search was seen before.
     pub fn complete(mut self, result: &Arc<SearchResult>) {
         let CacheKey { hash, .. } = self.key;
@@ -185,7 +171,7 @@ impl InFlightWriter {
     }
 }
 
-impl Drop for InFlightWriter {
+impl Drop for InFlight {
     fn drop(&mut self) {
         if !self.is_complete {
             // Dropping the senders wakes the waiting callers, after the lock is released.
@@ -261,22 +247,14 @@ impl QueryCache {
         }
         self.misses.fetch_add(1, Ordering::Relaxed);
         let number = self.flights.fetch_add(1, Ordering::Relaxed);
-        let alive = Arc::new(());
-        let entry = InFlightEntry {
-            key: key.clone(),
-            state: state.clone(),
-            number,
-            waiting: Vec::new(),
-            alive: Arc::downgrade(&alive),
-        };
+        let entry = InFlightEntry { key: key.clone(), state: state.clone(), number, waiting: Vec::new() };
         if !stripe.start(entry) {
             return CacheLookup::Miss(None);
         }
         drop(stripe);
         let key = key.clone();
         let state = state.clone();
-        let writer = InFlightWriter { cache: self.clone(), key, state, number, is_complete: false };
-        CacheLookup::Miss(Some(InFlight { writer, alive }))
+        CacheLookup::Miss(Some(InFlight { cache: self.clone(), key, state, number, is_complete: false }))
     }
 
     /// Removes all results.
@@ -309,7 +287,6 @@ pub(super) struct InFlightEntry {
     number: u64,
     /// The callers that wait for the result.
     waiting: Vec<oneshot::Sender<Arc<SearchResult>>>,
-    alive: Weak<()>,
 }
 
 /// Returns the approximate size of a result in bytes.

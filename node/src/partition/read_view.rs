@@ -9,7 +9,7 @@ use std::sync::Arc;
 use flotilla_model::ids::LogIndex;
 use flotilla_proto::api_error::ApiError;
 use flotilla_query::KeyMask;
-use flotilla_storage::{Fault, SegmentView, View, cancellation};
+use flotilla_storage::{Fault, SegmentView, View};
 
 use super::freshness::ReadFreshness;
 use super::{Ownership, Replica};
@@ -41,9 +41,7 @@ impl ReadView {
         work: impl FnOnce(&[&dyn SegmentView]) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
         let segments: Vec<&dyn SegmentView> = self.view.segments().collect();
-        let result = KeyMask::apply(self.ownership_filter.as_deref(), &segments, work)?;
-        // Loops end early after a cancellation. Their results must not reach the query cache.
-        cancellation::check().map(|()| result)
+        KeyMask::apply(self.ownership_filter.as_deref(), &segments, work)
     }
 }
 
@@ -59,11 +57,11 @@ impl Replica {
     pub(crate) async fn read_segments<T: Send + 'static>(
         &self,
         read_terms: ReadTerms<'_>,
-        work: impl FnOnce(&[&dyn SegmentView], &dyn Fn() -> bool) -> Result<T, Fault> + Send + 'static,
+        work: impl FnOnce(&[&dyn SegmentView]) -> Result<T, Fault> + Send + 'static,
     ) -> Result<(T, LogIndex), ApiError> {
         let read = self.read_view(read_terms).await?;
         let log_index = read.view.at;
-        let result = self.compute(move |cancelled| read.with_segments(|segments| work(segments, cancelled)));
+        let result = self.compute(move || read.with_segments(work));
         Ok((result.await?, log_index))
     }
 

@@ -124,6 +124,8 @@ impl RecallMonitor {
         let former = vectors.remove(&search.vector).filter(|vector| vector.settings == settings);
         let window = former.map(|vector| vector.window).unwrap_or_default();
         vectors.insert(search.vector.clone(), VectorRecall { settings, last: clock::now(), window });
+        // The hash of a filter can reach a checkpoint of the meter.
+        drop(vectors);
         Some(RecallSample {
             recall: Arc::downgrade(self),
             vector: search.vector.clone(),

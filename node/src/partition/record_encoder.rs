@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use flotilla_meter as meter;
 use flotilla_model::record::{Key, Vector};
 use flotilla_model::schema::CollectionSpec;
 use flotilla_port::budget::Reservation;
@@ -11,7 +12,7 @@ use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::{FieldEncoder, RecordWithoutPayload, ValueEncoder, encode_record};
 use flotilla_query::ROWS_AHEAD;
 use flotilla_storage::payload_reader::{self, FieldCallback, InvalidPayload, ValueHead, for_each_field};
-use flotilla_storage::{Fault, PrefetchPart, SegmentView, View, cancellation, encode_payload};
+use flotilla_storage::{Fault, PrefetchPart, SegmentView, View, encode_payload};
 
 use super::RecordParts;
 
@@ -94,7 +95,7 @@ impl<'a> RecordEncoder<'a> {
 
     /// Encodes the record in this row.
     pub fn add(&mut self, segment: &dyn SegmentView, row: u32, key: &Key) -> Result<(), Fault> {
-        cancellation::check()?;
+        meter::charge(100);
         if self.memory.is_err() {
             return Ok(());
         }
@@ -134,6 +135,7 @@ impl<'a> RecordEncoder<'a> {
 
     fn finish_buffer(&mut self) {
         let buffer = Bytes::from(std::mem::take(&mut self.buffer));
+        meter::charge(buffer.len() / 2);
         if let Ok(memory) = &mut self.memory
             && let Err(refusal) = memory.grow_for_records(buffer.len())
         {

@@ -10,6 +10,7 @@ use flotilla_model::ids::LogIndex;
 use flotilla_model::order::OrderBy;
 use flotilla_model::schema::CollectionSpec;
 use flotilla_port::budget::Reservation;
+use flotilla_port::schedule;
 use flotilla_proto::api_error::ApiError;
 use flotilla_query::KeyRange;
 use flotilla_storage::{Fault, View};
@@ -31,9 +32,12 @@ const INLINE_VALUES_MAX: u64 = 32_000;
 
 /// Whether indexes can evaluate the filter on this view, and at a low cost.
 fn is_cheap(view: &View, filter: &CompiledFilter) -> bool {
-    let costs = view.segments().map(|segment| segment.cost(filter));
-    view.segments().all(|segment| segment.evaluates_cheaply(filter))
-        && costs.fold(0, u64::saturating_add) <= INLINE_VALUES_MAX
+    schedule::try_inline(|| {
+        let costs = view.segments().map(|segment| segment.cost(filter));
+        view.segments().all(|segment| segment.evaluates_cheaply(filter))
+            && costs.fold(0, u64::saturating_add) <= INLINE_VALUES_MAX
+    })
+    .unwrap_or(false)
 }
 
 /// A request for a page of records.
@@ -99,7 +103,7 @@ impl PageReader {
         }
     }
 
-    fn find(&self, cancelled: &dyn Fn() -> bool) -> Result<PageRows, Fault> {
+    fn find(&self) -> Result<PageRows, Fault> {
         let ScanQuery { filter, start, limit, .. } = &self.scan;
         self.read.with_segments(|segments| match start {
             ScanStart::Key(range) => {
@@ -109,7 +113,7 @@ impl PageReader {
             ScanStart::Field(order, after) => {
                 let after = after.as_deref();
                 let (ordered, has_more) =
-                    flotilla_query::scan_ordered(segments, order, filter.as_ref(), after, *limit, cancelled)?;
+                    flotilla_query::scan_ordered(segments, order, filter.as_ref(), after, *limit)?;
                 let rows =
                     ordered.iter().map(|row| Ok((segments[row.segment].key(row.row)?, row.segment, row.row)));
                 let rows = rows.collect::<Result<Vec<flotilla_query::PageRow>, Fault>>()?;
@@ -122,7 +126,11 @@ impl PageReader {
         })
     }
 
-    fn read(&self, found: &PageRows, memory: Reservation) -> Result<EncodedRecords, Fault> {
+    fn read(&self, found: &PageRows) -> Result<EncodedRecords, Fault> {
+        let mut memory = Reservation::empty();
+        if let Err(refusal) = memory.grow(found.positions.iter().map(Vec::len).sum()) {
+            return Ok(Err(refusal));
+        }
         let rows = found.rows.iter().map(|(key, segment, row)| (key, *segment, *row));
         encode_rows(&self.read.view, &self.spec, &self.scan.parts, rows, PAGE_BYTES, memory)
     }
@@ -135,21 +143,14 @@ impl Replica {
         let log_index = read.view.at;
         let kept_view = scan.keep_view.then(|| read.view.clone());
         let page = PageReader { read, spec: self.store.spec(), scan };
-        let found = page.runs_inline().then(|| page.find(&|| false)).transpose();
-        let found = found.map_err(|fault| self.read_failed(&fault))?;
-        let memory = Reservation::empty();
-        let (records, found) = match found {
-            Some(found) if found.rows.len() <= INLINE_ROWS_MAX => {
-                (page.read(&found, memory).map_err(|fault| self.read_failed(&fault))?, found)
-            }
-            found => {
-                self.compute(move |cancelled| {
-                    let found = found.map_or_else(|| page.find(cancelled), Ok)?;
-                    Ok((page.read(&found, memory)?, found))
-                })
-                .await?
-            }
-        };
+        let found = page.runs_inline().then(|| schedule::try_inline(|| page.find())).flatten();
+        let mut found = found.transpose().map_err(|fault| self.read_failed(&fault))?;
+        let is_short = found.as_ref().is_some_and(|found| found.rows.len() <= INLINE_ROWS_MAX);
+        let read = self.compute_unless_cheap(is_short, move || {
+            let found = found.take().map_or_else(|| page.find(), Ok)?;
+            Ok((page.read(&found)?, found))
+        });
+        let (records, found) = read.await?;
         let records = records?;
         let PageRows { rows, mut positions, has_more } = found;
         let has_more = has_more || records.len() < rows.len();

@@ -21,11 +21,13 @@ use flotilla_index::Device;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_model::schema::CollectionSpec;
 use flotilla_port::budget::Reservation;
+use flotilla_port::schedule;
 use flotilla_proto::api_error::ApiError;
 use flotilla_query::{PartitionSearch, RecallGoal, SearchResult};
 use flotilla_storage::{Fault, SegmentView, View};
 
-use super::query_cache::{CacheKey, CacheLookup, CachedState, InFlight};
+use super::compute::on_own_thread;
+use super::query_cache::{CacheKey, CacheLookup, CachedState};
 use super::read_view::ReadView;
 use super::record_encoder::encode_rows;
 use super::scan::INLINE_ROWS_MAX;
@@ -38,6 +40,19 @@ const COLD_SEARCH_MICROS: u64 = 5_000;
 /// Once the records have this size in bytes, [`Replica::hit_records`] omits the others. The rest of the
 /// message is reserved for the last record, which can exceed this size, and for the hits.
 const HIT_RECORDS_BYTES: usize = MESSAGE_BYTES_MAX / 4;
+
+/// Interval at which a measurement of the recall checks whether its replica was closed.
+const RECALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Returns false in the simulator, where each search must take time.
+async fn may_search_inline() -> bool {
+    if task::is_simulated() {
+        return false;
+    }
+    // An embedded database has no port that would end a long series of searches in one poll.
+    tokio::task::coop::consume_budget().await;
+    true
+}
 
 impl Replica {
     /// Returns the nearest records of this partition. With a `cache_key`, the result may come from the query
@@ -62,7 +77,7 @@ impl Replica {
         started: Instant,
     ) -> Result<PartitionSearchResult, ApiError> {
         let cache_key = cache_key.filter(|cache_key| self.uses_cache(cache_key, &view_search));
-        let in_flight = loop {
+        let mut in_flight = loop {
             let Some(cache_key) = &cache_key else { break None };
             let result = match self.shared.query_cache.find(cache_key, &view_search.cached_state()) {
                 CacheLookup::Hit(result) => Some(result),
@@ -74,19 +89,17 @@ impl Replica {
                 return Ok(self.finish_search(view_search, result, started, true));
             }
         };
-        let alive = in_flight.as_ref().map_or_else(Arc::default, InFlight::waiter_handle);
-        let computation = in_flight.map(InFlight::start);
         let device = self.device_for(&view_search.read, &view_search.spec, [&*view_search.search]);
         let is_short = device.is_none() && view_search.is_short();
-        let runs_here = is_short && !self.is_cold.load(Ordering::Relaxed);
+        let runs_here = is_short && !self.is_cold.load(Ordering::Relaxed) && may_search_inline().await;
         let running_search = view_search.clone();
         let result = self
-            .compute_shared(alive, runs_here, move |cancelled| {
+            .compute_unless_cheap(runs_here, move || {
                 let compute_start = clock::now();
-                let mut result = running_search.run(&running_search.search, device.as_deref(), cancelled)?;
+                let mut result = running_search.run(&running_search.search, device.as_deref())?;
                 result.plan.set_times(compute_start.duration_since(started), compute_start.elapsed());
                 let result = Arc::new(result);
-                if let Some(computation) = computation {
+                if let Some(computation) = in_flight.take() {
                     computation.complete(&result);
                 }
                 Ok(result)
@@ -112,7 +125,7 @@ impl Replica {
     }
 
     fn uses_cache(&self, cache_key: &CacheKey, view_search: &ViewSearch) -> bool {
-        self.shared.query_cache.is_active() && cache_key.uses_spec(&view_search.spec)
+        self.shared.query_cache.is_active() && cache_key.is_small() && cache_key.uses_spec(&view_search.spec)
     }
 
     /// Records the duration and the recall of a search.
@@ -151,11 +164,10 @@ impl Replica {
         let may_be_on_disk = self.is_cold.load(Ordering::Relaxed) || answer.plan.has_clusters;
         let runs_here = count <= INLINE_ROWS_MAX && !may_be_on_disk;
         let spec = self.store.spec();
-        let memory = Reservation::empty();
         let read = move || {
             let hits = answer.hits.get(offset..).unwrap_or_default();
             let rows = hits.iter().map(|hit| (&hit.key, hit.segment, hit.row));
-            encode_rows(&view, &spec, &parts, rows, HIT_RECORDS_BYTES, memory)
+            encode_rows(&view, &spec, &parts, rows, HIT_RECORDS_BYTES, Reservation::empty())
         };
         self.compute_unless_cheap(runs_here, read).await?
     }
@@ -176,16 +188,22 @@ impl Replica {
         let device = self.shared.device.clone();
         let quarantine = self.quarantine.clone();
         drop(task::spawn(async move {
-            let compared = task::spawn_cpu(move || {
+            let partitions = flotilla_query::partitions_sharing_hits(&view_search.spec);
+            // This task belongs to no request, so the scan takes its turns as background work.
+            let mut scan = Box::pin(on_own_thread(move || {
                 let exact =
                     PartitionSearch { recall_goal: RecallGoal::Reference, ..(*view_search.search).clone() };
-                let exact = view_search.run(&exact, Some(&*device), &|| sample.is_canceled())?;
-                let partitions = flotilla_query::partitions_sharing_hits(&view_search.spec);
-                sample.compare(&result, &exact, partitions);
-                Ok::<_, Fault>(())
-            });
-            match compared.await {
-                Ok(Ok(()) | Err(Fault::Cancelled)) => {}
+                view_search.run(&exact, Some(&*device))
+            }));
+            let exact = loop {
+                match tokio::time::timeout(RECALL_CHECK_INTERVAL, &mut scan).await {
+                    Ok(exact) => break exact,
+                    Err(_) if sample.is_canceled() => return,
+                    Err(_) => {}
+                }
+            };
+            match exact {
+                Ok(Ok(exact)) => sample.compare(&result, &exact, partitions),
                 Ok(Err(fault)) => {
                     tracing::error!(%partition, %fault, "could not measure the recall of a search");
                     if matches!(fault, Fault::Damaged { .. }) {
@@ -224,26 +242,27 @@ impl ViewSearch {
     /// Whether the search is short. A request may search all partitions of the collection one after the other
     /// on the same thread, so the limit applies to all of them together.
     fn is_short(&self) -> bool {
-        let ReadView { view, ownership_filter } = &self.read;
-        let segments: Vec<&dyn SegmentView> = view.segments().collect();
-        let time = flotilla_query::estimated_time(&segments, &self.spec, &self.search);
-        let total = time.map(|time| time.saturating_mul(self.spec.partitions));
-        ownership_filter.is_none() && total.is_some_and(|total| total <= SHORT_SEARCH_MAX)
+        self.short_time().is_some()
     }
 
-    fn run(
-        &self,
-        search: &PartitionSearch,
-        device: Option<&dyn Device>,
-        cancelled: &dyn Fn() -> bool,
-    ) -> Result<SearchResult, Fault> {
+    /// Returns the estimated duration in this partition if the search is short.
+    fn short_time(&self) -> Option<Duration> {
+        let ReadView { view, ownership_filter } = &self.read;
+        let segments: Vec<&dyn SegmentView> = view.segments().collect();
+        // The estimate itself is long for a large filter.
+        let time =
+            schedule::try_inline(|| flotilla_query::estimated_time(&segments, &self.spec, &self.search))??;
+        (ownership_filter.is_none() && time.saturating_mul(self.spec.partitions) <= SHORT_SEARCH_MAX)
+            .then_some(time)
+    }
+
+    fn run(&self, search: &PartitionSearch, device: Option<&dyn Device>) -> Result<SearchResult, Fault> {
         self.read.with_segments(|segments| match device {
             Some(device) => {
-                let mut results =
-                    flotilla_query::search_batch(segments, &self.spec, &[search], device, cancelled)?;
+                let mut results = flotilla_query::search_batch(segments, &self.spec, &[search], device)?;
                 Ok(results.pop().unwrap_or_default())
             }
-            None => flotilla_query::search(segments, &self.spec, search, cancelled),
+            None => flotilla_query::search(segments, &self.spec, search),
         })
     }
 }

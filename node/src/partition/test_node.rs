@@ -11,7 +11,6 @@ use flotilla_model::placement::{CollectionPlacement, Partition, PlacementMap};
 use flotilla_model::record::Record;
 use flotilla_model::schema::{CollectionSpec, Distance, Hnsw, IndexKind, Strategy, VectorSpec};
 use flotilla_raft::peers::Peers;
-use tokio::sync::Semaphore;
 use uuid::Uuid;
 
 use super::freshness::{Consistency, ReadFreshness};
@@ -26,9 +25,6 @@ pub const FRESH: ReadFreshness =
 
 /// Maximum number of vectors of a partition that wait for their index.
 pub const BACKLOG_MAX: usize = 150;
-
-/// Number of reads that can compute at the same time.
-pub const READ_PERMITS: u32 = 4;
 
 /// Returns the ownership of all keys. Every partition uses it, because these tests choose the partition of
 /// each record.
@@ -53,8 +49,6 @@ pub struct ReplicaTestNode {
     pub permits: worker::WorkPermits,
     pub resources: Arc<ResourceLimits>,
     pub query_cache: Arc<QueryCache>,
-    /// Contains [`READ_PERMITS`] permits.
-    pub reads: Arc<Semaphore>,
 }
 
 pub fn placement(partitions: u64) -> PlacementMap {
@@ -107,7 +101,6 @@ impl ReplicaTestNode {
         let resources = Arc::<ResourceLimits>::default();
         let permits = worker::WorkPermits::new(resources.clone());
         let query_cache = Arc::new(QueryCache::new(query_cache::Options::default(), resources.clone()));
-        let reads = Arc::new(Semaphore::new(READ_PERMITS as usize));
         let shared = ReplicaContext {
             device: Arc::new(flotilla_index::Processor),
             store: store::Options {
@@ -122,7 +115,6 @@ impl ReplicaTestNode {
                 throttle: Arc::default(),
                 options: flotilla_raft::Options { heartbeat_ms: 80, ..Default::default() },
             },
-            read_permits: reads.clone(),
             work_permits: permits.clone(),
             worker,
             recall: recall::RecallSampling::new(Duration::from_nanos(1)),
@@ -131,7 +123,7 @@ impl ReplicaTestNode {
             quotas: Arc::default(),
         };
         let registry = Arc::new(Registry::new(dir.join("partitions"), lanes.clone(), shared));
-        ReplicaTestNode { lanes, registry, permits, resources, query_cache, reads }
+        ReplicaTestNode { lanes, registry, permits, resources, query_cache }
     }
 
     pub async fn replica(&self, id: u64) -> Result<Arc<Replica>, ApiError> {

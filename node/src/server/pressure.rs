@@ -15,8 +15,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_port::schedule::CORES;
 use flotilla_storage::vector_cache::VectorCache;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::partition::Replica;
 use crate::partition::registry::Registry;
@@ -34,26 +34,18 @@ const VIEW_AGE_MAX: Duration = Duration::from_secs(2);
 pub(super) struct PressureController {
     resources: Arc<ResourceLimits>,
     registry: Arc<Registry>,
-    /// Permits for concurrent reads.
-    read_permits: Arc<Semaphore>,
-    /// Number of permits that the last step withholds.
-    withheld_permits_max: u32,
-    withheld_permits: Option<OwnedSemaphorePermit>,
+    /// Number of long reads that compute at a time, except in the last step.
+    threads: usize,
 }
 
 impl PressureController {
-    /// Creates the controller. The last step withholds `withheld_permits_max` of the read permits.
-    pub fn new(
-        registry: Arc<Registry>,
-        read_permits: Arc<Semaphore>,
-        withheld_permits_max: u32,
-    ) -> PressureController {
+    pub fn new(registry: Arc<Registry>, threads: usize) -> PressureController {
         let resources = registry.resources().clone();
-        PressureController { resources, registry, read_permits, withheld_permits_max, withheld_permits: None }
+        PressureController { resources, registry, threads }
     }
 
     /// Runs until the task is aborted.
-    pub async fn run(mut self) {
+    pub async fn run(self) {
         let mut ticks = tokio::time::interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         for tick in 0_u64.. {
@@ -80,9 +72,9 @@ impl PressureController {
         }
     }
 
-    async fn free_resources(&mut self, before: PressureStep, now: PressureStep) {
-        if now < PressureStep::FromDisk {
-            self.withheld_permits = None;
+    async fn free_resources(&self, before: PressureStep, now: PressureStep) {
+        if now != before {
+            CORES.set_capacity(if now == PressureStep::FromDisk { self.threads / 2 } else { self.threads });
         }
         if now == PressureStep::Normal {
             return;
@@ -95,10 +87,6 @@ impl PressureController {
         }
         if now >= PressureStep::DropCaches && before < PressureStep::DropCaches {
             replicas.iter().for_each(|replica| replica.worker.cancel_builds());
-        }
-        if now == PressureStep::FromDisk && self.withheld_permits.is_none() {
-            self.withheld_permits =
-                self.read_permits.clone().try_acquire_many_owned(self.withheld_permits_max).ok();
         }
         if now >= PressureStep::RefuseWrites {
             let is_last = now == PressureStep::FromDisk;

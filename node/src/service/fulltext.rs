@@ -4,6 +4,7 @@ use flotilla_model::Violation;
 use flotilla_model::limits::{TEXT_FIELDS_MAX, TEXT_PARTITION_EXPANSIONS_MAX};
 use flotilla_model::record::Vector;
 use flotilla_model::schema::{CollectionSpec, check_max};
+use flotilla_port::budget::Reservation;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::{expansions_from_wire, words_from_wire};
 use flotilla_proto::{legacy_text, shard};
@@ -24,7 +25,8 @@ pub(super) async fn term_stats(
     }
     check_max("sources", "fields", TEXT_FIELDS_MAX, request.sources.len())?;
     let spec = replica.spec();
-    let filter = compiled(request.filter, &spec)?;
+    let mut memory = Reservation::empty();
+    let filter = compiled(request.filter, &spec, &mut memory).await?;
     let (sources, log_index) = if let [shard::StatsSource { is_vector: true, name, indices, .. }] =
         &request.sources[..]
     {
@@ -35,7 +37,7 @@ pub(super) async fn term_stats(
         )?;
         let column = spec.column_name(name).to_owned();
         let indices = indices.clone();
-        let read = replica.read_segments(read_terms, move |segments, _| {
+        let read = replica.read_segments(read_terms, move |segments| {
             flotilla_query::sparse_stats(segments, &column, indices, filter.as_ref())
         });
         let (stats, log_index) = read.await?;
@@ -46,9 +48,8 @@ pub(super) async fn term_stats(
         let fields = request.sources.into_iter().map(|source| field_from_wire(source, &spec));
         let fields = fields.collect::<Result<_, _>>()?;
         let request = TextStatsRequest { fields, filter, expansions_max: TEXT_PARTITION_EXPANSIONS_MAX };
-        let read = replica.read_segments(read_terms, move |segments, cancelled| {
-            flotilla_query::text_stats(segments, &request, cancelled)
-        });
+        let read =
+            replica.read_segments(read_terms, move |segments| flotilla_query::text_stats(segments, &request));
         let (stats, log_index) = read.await?;
         (stats.into_iter().map(field_stats_to_wire).collect(), log_index)
     };

@@ -11,6 +11,8 @@ use flotilla_model::limits::{EXAMPLES_MAX, LIMIT_DEFAULT, LIMIT_MAX};
 use flotilla_model::projection::Projection;
 use flotilla_model::record::Key;
 use flotilla_model::schema::{CollectionSpec, Hnsw, check_max};
+use flotilla_port::budget::Reservation;
+use flotilla_port::schedule;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::{
     check_search_effort, filter_from_wire, key_from_wire, term_query_from_wire, value_from_wire,
@@ -24,6 +26,12 @@ use prost::Message as _;
 use super::search_result::search_result_to_wire;
 use crate::partition::query_cache::CacheKey;
 use crate::partition::{PartitionSearchResult, RecordParts, Replica};
+
+/// The work and the memory of a compiled filter, per encoded byte.
+const FILTER_BYTE_WORK: usize = 20;
+const FILTER_BYTE_MEMORY: usize = 4;
+/// The work to convert a hit with a long key.
+const HIT_WORK: usize = 100;
 
 /// The requested content of the response to a search, besides its hits.
 #[derive(Default)]
@@ -48,17 +56,28 @@ impl SearchOutput {
         found: &PartitionSearchResult,
     ) -> Result<shard::SearchResponse, ApiError> {
         let records = replica.hit_records(found, self.offset, self.parts).await?;
+        let grouped: usize = found.answer.groups.iter().map(|group| group.hits.len()).sum();
+        schedule::prepare((found.answer.hits.len() + grouped) * HIT_WORK).await;
         Ok(search_result_to_wire(replica.id(), found, records, self.explain))
     }
 }
 
-pub(super) fn search_with_cache_key(
-    request: shard::SearchRequest,
+pub(super) async fn search_with_cache_key(
+    mut request: shard::SearchRequest,
     replica: &Replica,
-) -> Result<(Arc<PartitionSearch>, CacheKey), Violation> {
+    memory: &mut Reservation,
+) -> Result<(Arc<PartitionSearch>, CacheKey), ApiError> {
     let spec = replica.spec();
     let encoded_bytes = request.encoded_len();
-    let search = Arc::new(search_from_wire(request, &spec)?);
+    let search = request.search.as_mut().ok_or_else(|| Violation::new("search", "is missing"))?;
+    let filter = compiled(search.filter.take(), &spec, memory).await?;
+    let statistics = if request.counts_terms || request.unweighted.is_some() {
+        Statistics::Local(compiled(search.statistics_filter.take(), &spec, memory).await?)
+    } else {
+        Statistics::Given
+    };
+    schedule::prepare(5 * encoded_bytes).await;
+    let search = Arc::new(PartitionSearch { filter, statistics, ..search_from_wire(request, &spec)? });
     Ok((search.clone(), CacheKey::new(replica.id(), search, encoded_bytes, spec)))
 }
 
@@ -69,13 +88,30 @@ pub(super) fn keys_from_wire(keys: Vec<v1::Key>) -> Result<Vec<Key>, Violation> 
     keys.collect()
 }
 
-pub(super) fn compiled(
+/// Compiles a filter on a suitable thread. Each partition has its own copy, which `memory` must outlive.
+pub(super) async fn compiled(
     filter: Option<v1::Filter>,
     spec: &CollectionSpec,
-) -> Result<Option<CompiledFilter>, Violation> {
-    filter.map(|filter| CompiledFilter::new(&filter_from_wire(filter)?, spec)).transpose()
+    memory: &mut Reservation,
+) -> Result<Option<CompiledFilter>, ApiError> {
+    let Some(filter) = filter else { return Ok(None) };
+    let encoded_bytes = filter.encoded_len();
+    memory.grow(encoded_bytes * FILTER_BYTE_MEMORY)?;
+    schedule::prepare(encoded_bytes * FILTER_BYTE_WORK).await;
+    let filter = filter_from_wire(filter)?;
+    // Short patterns and texts can take long too.
+    let compiled = match schedule::try_inline(|| CompiledFilter::new(&filter, spec)) {
+        Some(compiled) => compiled?,
+        None => {
+            schedule::prepare(usize::MAX).await;
+            CompiledFilter::new(&filter, spec)?
+        }
+    };
+    memory.grow(compiled.condition_count() * size_of::<CompiledFilter>())?;
+    Ok(Some(compiled))
 }
 
+/// Converts everything except the filters.
 fn search_from_wire(
     request: shard::SearchRequest,
     spec: &CollectionSpec,
@@ -96,7 +132,6 @@ fn search_from_wire(
         field => Some(grouping_from_wire(field, search.group_size, limit, request.groups, spec)?),
     };
     let mut partition_search = PartitionSearch {
-        filter: compiled(search.filter, spec)?,
         limit: limit as usize,
         target_recall: search.target_recall,
         oversampling: search.oversampling,
@@ -105,9 +140,6 @@ fn search_from_wire(
         grouping,
         ..PartitionSearch::default()
     };
-    if request.counts_terms || request.unweighted.is_some() {
-        partition_search.statistics = Statistics::Local(compiled(search.statistics_filter, spec)?);
-    }
     let terms = request.terms.or_else(|| Some(legacy_text::upgrade_search(&search.text?, &request.scoring?)));
     if let Some(terms) = terms {
         // The distance of a text match is its negated score, so the minimum score becomes a maximum.

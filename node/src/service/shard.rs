@@ -11,6 +11,7 @@ use flotilla_model::ids::{CollectionId, Epoch, PartitionId};
 use flotilla_model::limits::{LAG_MS_MAX, LIMIT_MAX, PARTITION_SEARCHES_MAX, UNKNOWN_FIELDS_MAX};
 use flotilla_model::placement::PlacementMap;
 use flotilla_model::schema::{CollectionSpec, check_key_prefix, check_max, check_path};
+use flotilla_port::budget::Reservation;
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::checked_records::CheckedRecords;
 use flotilla_proto::convert::{
@@ -236,7 +237,8 @@ impl shard_server::Shard for ShardService {
         let output = SearchOutput::of(&request).map_err(invalid)?;
         let response = with_timeout(timeout, async {
             let (replica, ownership) = self.target(target, timeout).await?;
-            let (search, key) = search_with_cache_key(request, &replica)?;
+            let mut memory = Reservation::empty();
+            let (search, key) = search_with_cache_key(request, &replica, &mut memory).await?;
             let read_terms = ReadTerms { at: view, fresh, ownership: &ownership };
             let found = replica.search(search, Some(key), read_terms).await?;
             output.response(&replica, &found).await
@@ -259,9 +261,13 @@ impl shard_server::Shard for ShardService {
             searches.iter().map(SearchOutput::of).collect::<Result<_, _>>().map_err(invalid)?;
         let responses = with_timeout(timeout, async {
             let (replica, ownership) = self.target(target, timeout).await?;
-            let searches = searches.into_iter().map(|request| search_with_cache_key(request, &replica));
+            let mut memory = Reservation::empty();
+            let mut converted = Vec::with_capacity(searches.len());
+            for request in searches {
+                converted.push(search_with_cache_key(request, &replica, &mut memory).await?);
+            }
             let read_terms = ReadTerms { at: view, fresh, ownership: &ownership };
-            let results = replica.search_batch(searches.collect::<Result<_, _>>()?, read_terms).await?;
+            let results = replica.search_batch(converted, read_terms).await?;
             let mut responses = Vec::with_capacity(results.len());
             for (output, found) in outputs.into_iter().zip(&results) {
                 responses.push(output.response(&replica, found).await?);
@@ -328,7 +334,8 @@ impl shard_server::Shard for ShardService {
         let page = with_timeout(timeout, async {
             let (replica, ownership) = self.target(target, timeout).await?;
             let spec = replica.spec();
-            let filter = compiled(filter, &spec)?;
+            let mut memory = Reservation::empty();
+            let filter = compiled(filter, &spec, &mut memory).await?;
             let start = start_from_wire(request, &spec)?;
             let scan = ScanQuery { filter, start, limit: limit as usize, parts, keep_view: keep };
             replica.scan(scan, ReadTerms { at: view, fresh, ownership: &ownership }).await
@@ -352,7 +359,9 @@ impl shard_server::Shard for ShardService {
         let (count, log_index) = with_timeout(timeout, async {
             let (replica, ownership) = self.target(target, timeout).await?;
             let read_terms = ReadTerms { at: 0, fresh, ownership: &ownership };
-            replica.count(compiled(filter, &replica.spec())?, read_terms).await
+            let mut memory = Reservation::empty();
+            let filter = compiled(filter, &replica.spec(), &mut memory).await?;
+            replica.count(filter, read_terms).await
         })
         .await?;
         timer.record();
@@ -372,9 +381,7 @@ impl shard_server::Shard for ShardService {
             let (replica, ownership) = self.target(target, timeout).await?;
             let read_terms = ReadTerms { at: 0, fresh, ownership: &ownership };
             replica
-                .read_segments(read_terms, move |segments, cancelled| {
-                    flotilla_query::unknown_fields(segments, &fields, cancelled)
-                })
+                .read_segments(read_terms, move |segments| flotilla_query::unknown_fields(segments, &fields))
                 .await
         })
         .await?;
@@ -394,13 +401,12 @@ impl shard_server::Shard for ShardService {
             let spec = replica.spec();
             let aggregations = aggregations_from_wire(aggregations, &spec)?;
             let read_terms = ReadTerms { at: view, fresh, ownership: &ownership };
-            replica.aggregate(aggregations, compiled(filter, &spec)?, read_terms).await
+            let mut memory = Reservation::empty();
+            let filter = compiled(filter, &spec, &mut memory).await?;
+            replica.aggregate(aggregations, filter, read_terms).await
         })
         .await?;
         timer.record();
-        let counted = counted
-            .encode()
-            .map_err(|error| ApiError::Internal(format!("could not encode the result: {error}")))?;
         Ok(Response::new(shard::AggregateResponse { counted, log_index }))
     }
 

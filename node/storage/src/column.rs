@@ -9,14 +9,14 @@ use std::ops::Range;
 use std::sync::atomic::AtomicU64;
 
 use flotilla_index::{Bitset, Distance, Neighbor, RowFilter, RowLists, Rows, Stats, TopK, VectorQuery};
+use flotilla_meter as meter;
 use flotilla_model::record::Vector;
 use flotilla_model::schema::VectorForm;
 
 use super::lazy_codes::{CODED_ROWS, LazyCodes};
 use super::row::StoredVector;
 use super::shape::VectorShape;
-use super::{Fault, NearestQuery, vectors};
-use crate::cancellation;
+use super::{NearestQuery, vectors};
 
 /// The borrowed values of one vector.
 #[derive(Clone, Copy, Debug)]
@@ -72,6 +72,7 @@ impl RowVisibility<'_> {
 
     /// Returns the slots of `map` that a search may return.
     pub fn slots(&self, map: &[u32]) -> Bitset {
+        meter::charge(map.len());
         let accepted = map.iter().zip(0..).filter(|(row, _)| self.accepts(**row));
         Bitset::with_rows(map.len(), accepted.map(|(_, slot)| slot))
     }
@@ -89,11 +90,6 @@ pub(super) fn stored_vectors<'a>(
         Some(StoredVector { ordinal, norm: column.norm(slot), values: column.words(slot).to_vec() })
     });
     vectors.collect()
-}
-
-/// Returns the result of a search, or [`Fault::Cancelled`] if a cancellation may have shortened it.
-pub(super) fn unless_cancelled(found: Vec<Neighbor>) -> Result<Vec<Neighbor>, Fault> {
-    cancellation::check().map(|()| found)
 }
 
 impl<'a> VectorColumn<'a> {
@@ -149,6 +145,7 @@ impl<'a> VectorColumn<'a> {
     /// Returns the row's vector as the user wrote it.
     pub fn vector(&self, row: u32) -> Option<Vector> {
         let slot = self.slot(row)?;
+        meter::read(size_of_val(self.words(slot)));
         Some(vectors::unpack(&self.shape.spec, self.words(slot), self.norm(slot)))
     }
 
@@ -166,7 +163,7 @@ impl<'a> VectorColumn<'a> {
         self.norms.and_then(|norms| norms.get(slot as usize)).copied().unwrap_or(1.0)
     }
 
-    /// Adds every accepted row to `top`, as a row of the segment. Omits rows after a cancellation.
+    /// Adds every accepted row to `top`, as a row of the segment.
     pub fn scan(
         &self,
         request: &NearestQuery<'_>,
@@ -187,7 +184,7 @@ impl<'a> VectorColumn<'a> {
                 (None, None) => (RowFilter::Live { deleted_at, at }, 0, &mut nearest),
             };
             let query = VectorQuery::new(self.rows, self.distance, request.query).with_filter(filter);
-            let scanned = query.scan_until(base_row, output, cancellation::is_requested);
+            let scanned = query.scan(base_row, output);
             stats.visited += scanned;
             stats.distances += scanned;
         }
@@ -254,7 +251,7 @@ impl<'a> VectorColumn<'a> {
         nearest: &mut TopK,
         stats: &mut Stats,
     ) {
-        let accepts = |slot| visibility.accepts(self.row_of(slot)) && !cancellation::is_requested();
+        let accepts = |slot| visibility.accepts(self.row_of(slot));
         let NearestQuery { query, sums_squares, .. } = *request;
         match (self.shape.spec.form, Rows::new(query, self.rows.dims())) {
             (VectorForm::Multi(_), Ok(query)) => {

@@ -15,15 +15,13 @@
 //! A digest is not a signature: an attacker could choose keys that collide. It detects faults, not
 //! manipulation.
 
+use flotilla_meter as meter;
 use flotilla_model::ids::LogIndex;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128, xxh3_128_with_seed};
 
 use super::backup::SealedFiles;
 use super::{Fault, StoredRow, View};
-
-/// Number of rows between two checks for cancellation.
-const CANCEL_CHECK_ROWS: u32 = 4_096;
 
 /// The sum of the rows' marks; zero without rows. See the module.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -75,13 +73,10 @@ fn hash_part(hasher: &mut Xxh3, bytes: &[u8]) {
 }
 
 /// Computes the rolling digest of a view from the keys and write indexes of its rows.
-pub fn recount(view: &View, is_cancelled: &dyn Fn() -> bool) -> Result<Digest, Fault> {
+pub fn recount(view: &View) -> Result<Digest, Fault> {
     let mut digest = Digest::default();
     for segment in view.segments() {
         for row in 0..segment.rows() {
-            if row.is_multiple_of(CANCEL_CHECK_ROWS) && is_cancelled() {
-                return Err(Fault::Cancelled);
-            }
             if segment.is_live(row) {
                 digest.add(row_mark(&segment.key(row)?.to_bytes(), segment.write_index(row)));
             }
@@ -110,9 +105,8 @@ impl DeepDigestScan {
     /// Reads about `bytes` more bytes. Returns the digest after the last row, else `None`.
     ///
     /// # Errors
-    /// Damage, if a row cannot be read or the rows do not match the rolling digest. [`Fault::Cancelled`] soon
-    /// after `is_cancelled` returns true.
-    pub fn step(&mut self, bytes: usize, is_cancelled: &dyn Fn() -> bool) -> Result<Option<Digest>, Fault> {
+    /// Damage, if a row cannot be read or the rows do not match the rolling digest.
+    pub fn step(&mut self, bytes: usize) -> Result<Option<Digest>, Fault> {
         let mut bytes_read = 0;
         while let Some(segment) = self.view.segment(self.segment) {
             let sealed = segment.sealed_files();
@@ -120,9 +114,7 @@ impl DeepDigestScan {
                 if bytes_read >= bytes {
                     return Ok(None);
                 }
-                if is_cancelled() {
-                    return Err(Fault::Cancelled);
-                }
+                meter::charge(10);
                 if let Some(SealedFiles(sealed)) = &sealed {
                     sealed.read_ahead(self.row);
                 }
@@ -130,6 +122,7 @@ impl DeepDigestScan {
                     let row = self.view.stored(segment, self.row)?;
                     let write_index = segment.write_index(self.row);
                     bytes_read += row.size();
+                    meter::charge(row.size());
                     self.rows_read += 1;
                     self.rolling.add(row_mark(&row.key, write_index));
                     self.digest.add(deep_row_mark(&row, write_index));

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use flotilla_index::Bitset;
+use flotilla_index::{Bitset, metered};
+use flotilla_meter as meter;
 use flotilla_model::filter::{
     CompiledFilter, CompiledSelector, FieldCondition, KeySlice, StructureCondition,
 };
@@ -12,7 +13,6 @@ use flotilla_model::limits::FILTER_NODES_MAX;
 use flotilla_model::record::{Key, Payload};
 
 use super::Fault;
-use crate::cancellation;
 
 /// Indexes that evaluate a condition on one field without reading each row.
 pub(super) trait FilterIndex {
@@ -96,7 +96,7 @@ impl PartialMatch {
     }
 
     /// Returns the rows that satisfy the condition. Calls `decide` for each undecided row, in ascending
-    /// order. Returns [`Fault::Cancelled`] after a cancellation, even if `decide` has returned.
+    /// order.
     pub(super) fn resolve_undecided(
         self,
         mut decide: impl FnMut(u32) -> Result<bool, Fault>,
@@ -108,7 +108,7 @@ impl PartialMatch {
                 if decide(row)? {
                     rows.insert(row);
                 }
-                cancellation::check()?;
+                meter::charge(10);
             }
         }
         Ok(rows)
@@ -196,7 +196,7 @@ impl SharedLookups<'_> {
             return Ok(hashes.clone());
         }
         let hashes = (0..self.lookup.rows).map(|row| {
-            cancellation::check()?;
+            meter::charge(30);
             Ok(KeySlice::hash_of(&(self.lookup.key_of)(row)?))
         });
         Ok(self.key_hashes.insert(hashes.collect::<Result<_, Fault>>()?).clone())
@@ -211,6 +211,7 @@ impl<'a> FilterNode<'a> {
     }
 
     fn convert(filter: &'a CompiledFilter, shared: &mut SharedLookups<'_>) -> Result<FilterNode<'a>, Fault> {
+        meter::charge(30);
         Ok(match filter {
             CompiledFilter::All(parts) => FilterNode::All(FilterNode::of_each(parts, shared)?),
             CompiledFilter::Any(parts) => FilterNode::Any(FilterNode::of_each(parts, shared)?),
@@ -228,10 +229,10 @@ impl<'a> FilterNode<'a> {
             CompiledFilter::Keys(keys) => {
                 let mut rows = Vec::new();
                 for key in keys {
-                    cancellation::check()?;
+                    meter::charge(200);
                     rows.extend((shared.lookup.row_of)(key)?);
                 }
-                rows.sort_unstable();
+                metered::sort(&mut rows);
                 FilterNode::Rows(rows)
             }
         })
@@ -246,10 +247,7 @@ impl<'a> FilterNode<'a> {
 
     /// Evaluates the filter with the indexes. Stores at most one pair of sets per nesting level at a time.
     pub(super) fn known(&self, indexes: &dyn FilterIndex) -> Result<PartialMatch, Fault> {
-        if cancellation::is_requested() {
-            // Always a correct result. The caller reports the cancellation at the first undecided row.
-            return Ok(PartialMatch::undecided(indexes.rows()));
-        }
+        meter::charge(100 + indexes.rows() / 32);
         Ok(match self {
             FilterNode::All(parts) => {
                 let mut parts = cheapest_first(parts, indexes)?.into_iter();
@@ -261,6 +259,7 @@ impl<'a> FilterNode<'a> {
                     if result.matches_none() {
                         break;
                     }
+                    meter::charge(100 + indexes.rows() / 32);
                     let looked_up = match part {
                         FilterNode::Leaf(leaf) if is_few(result.maybe().count() as u64, indexes.rows()) => {
                             indexes.evaluate_among(leaf, result.maybe())?
@@ -290,10 +289,12 @@ impl<'a> FilterNode<'a> {
                 let mut counts = vec![[0_u16; 2]; indexes.rows()];
                 for part in parts {
                     let part = part.known(indexes)?;
+                    meter::charge(2 * indexes.rows());
                     for (n, rows) in [&part.sure, part.maybe()].into_iter().enumerate() {
                         rows.iter().for_each(|row| counts[row as usize][n] += 1);
                     }
                 }
+                meter::charge(2 * indexes.rows());
                 let [sure, maybe] = [0, 1].map(|n| {
                     let rows = (0..).zip(&counts).filter(|(_, counts)| usize::from(counts[n]) >= *count);
                     Bitset::with_rows(indexes.rows(), rows.map(|(row, _)| row))
@@ -314,6 +315,7 @@ impl<'a> FilterNode<'a> {
                 None => PartialMatch::undecided(indexes.rows()),
             },
             FilterNode::Slice(slice, hashes) => {
+                meter::charge(2 * hashes.len());
                 let rows = (0..).zip(hashes.iter()).filter(|(_, hash)| slice.contains(**hash));
                 PartialMatch::decided(Bitset::with_rows(indexes.rows(), rows.map(|(row, _)| row)))
             }
@@ -326,8 +328,9 @@ impl<'a> FilterNode<'a> {
         })
     }
 
-    /// Whether a row with this payload passes. After a cancellation, the result has no meaning.
+    /// Whether a row with this payload passes.
     pub(super) fn matches(&self, row: u32, payload: &Payload) -> bool {
+        meter::charge(5);
         match self {
             FilterNode::All(parts) => parts.iter().all(|part| part.matches(row, payload)),
             FilterNode::Any(parts) => parts.iter().any(|part| part.matches(row, payload)),

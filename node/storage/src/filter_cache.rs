@@ -6,19 +6,23 @@
 //! a newly evaluated one. When a filter is repeated, the quantized codes of its rows are also copied to
 //! contiguous memory ([`PackedCodes`]), up to [`CODE_BYTES_PER_ROW`] bytes per row of the segment.
 
+use std::fmt::Write as _;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use flotilla_index::{Bitset, PackedCodes};
-use flotilla_model::filter::CompiledFilter;
-use flotilla_model::limits::SMALL_FILTER_NODES_MAX;
+use flotilla_meter as meter;
+use flotilla_model::filter::{CompiledFilter, FieldCondition, Predicate, Scalar};
 use parking_lot::Mutex;
 
 use super::Fault;
 
 /// Maximum number of cached filters per segment.
 const FILTERS_MAX: usize = 32;
+/// Memory for the filters themselves, in bytes per row of the segment, and its minimum and maximum.
+const FILTER_BYTES_PER_ROW: usize = 64;
+const FILTER_BYTES: (usize, usize) = (64 << 10, 4 << 20);
 /// Memory for the packed codes of all filters, in bytes per row of the segment.
 const CODE_BYTES_PER_ROW: usize = 64;
 /// Number of uses from which a filter's codes are packed.
@@ -93,6 +97,8 @@ pub(super) struct CachedFilter {
     /// All rows that pass, including deleted ones.
     rows: Arc<Bitset>,
     uses: AtomicU64,
+    /// The memory of the filter.
+    filter_bytes: usize,
     /// Packed codes, by ordinal of the vector.
     packed: Box<[OnceLock<BudgetedCodes>]>,
     budget: Arc<CodeBudget>,
@@ -151,16 +157,19 @@ impl FilterCache {
         let cached = Arc::new(CachedFilter {
             rows: Arc::new(evaluate()?),
             uses: AtomicU64::new(1),
+            filter_bytes: cached_bytes(filter),
             packed: (0..self.vectors).map(|_| OnceLock::new()).collect(),
             budget: Arc::clone(&self.budget),
         });
         // Each segment stores its own copy of the filter.
-        if is_worth_caching(filter) && filter.condition_count() <= SMALL_FILTER_NODES_MAX {
+        let bytes_max = (self.rows * FILTER_BYTES_PER_ROW).clamp(FILTER_BYTES.0, FILTER_BYTES.1);
+        if cached.filter_bytes <= bytes_max {
             let mut entries = self.entries.lock();
             entries
                 .retain(|(other_fingerprint, other, _)| *other_fingerprint != fingerprint || other != filter);
-            if entries.len() >= FILTERS_MAX {
-                entries.remove(0);
+            let mut bytes: usize = entries.iter().map(|(.., other)| other.filter_bytes).sum();
+            while entries.len() >= FILTERS_MAX || bytes + cached.filter_bytes > bytes_max {
+                bytes -= entries.remove(0).2.filter_bytes;
             }
             assert!(entries.len() < FILTERS_MAX, "the cache of a segment is bounded");
             entries.push((fingerprint, filter.clone(), Arc::clone(&cached)));
@@ -203,18 +212,38 @@ impl FilterCache {
     }
 }
 
-/// Whether to cache the filter. Filters with lists of keys are long, rarely repeated, and quickly evaluated.
-fn is_worth_caching(filter: &CompiledFilter) -> bool {
-    match filter {
+/// Estimates the memory of a copy of the filter. Returns the maximum for filters with lists of keys, which
+/// are long, rarely repeated, and quickly evaluated.
+fn cached_bytes(filter: &CompiledFilter) -> usize {
+    let content = match filter {
         CompiledFilter::All(parts) | CompiledFilter::Any(parts) | CompiledFilter::AtLeast(_, parts) => {
-            parts.iter().all(is_worth_caching)
+            parts.iter().map(cached_bytes).fold(0, usize::saturating_add)
         }
-        CompiledFilter::Not(part) => is_worth_caching(part),
-        CompiledFilter::Leaf(_)
-        | CompiledFilter::Structure(_)
-        | CompiledFilter::Slice(_)
-        | CompiledFilter::HasVector(_) => true,
-        CompiledFilter::Keys(_) => false,
+        CompiledFilter::Not(part) => cached_bytes(part),
+        CompiledFilter::Keys(_) => usize::MAX,
+        CompiledFilter::Leaf(FieldCondition { field, test: Predicate::In(values), .. }) => {
+            meter::charge(values.len());
+            let texts =
+                values.iter().map(|value| if let Scalar::Text(text) = value { text.len() } else { 0 });
+            2 * field.len() + size_of_val(&values[..]) + texts.sum::<usize>()
+        }
+        // The printed form covers all kinds of conditions, which take far longer to evaluate.
+        other => {
+            let mut length = PrintedLength(0);
+            write!(length, "{other:?}").map_or(usize::MAX, |()| 2 * length.0)
+        }
+    };
+    content.saturating_add(size_of::<CompiledFilter>())
+}
+
+/// Counts bytes, and fails beyond the size of the largest cached filter.
+struct PrintedLength(usize);
+
+impl std::fmt::Write for PrintedLength {
+    fn write_str(&mut self, text: &str) -> std::fmt::Result {
+        meter::charge(20 + text.len());
+        self.0 += text.len();
+        if self.0 > FILTER_BYTES.1 { Err(std::fmt::Error) } else { Ok(()) }
     }
 }
 
@@ -253,6 +282,16 @@ mod tests {
         assert_eq!(live.iter().collect::<Vec<_>>(), [3, 8]);
         let visible = live.within(&Bitset::with_rows(100, [8, 9]));
         assert_eq!(visible.iter().collect::<Vec<_>>(), [8]);
+    }
+
+    #[test]
+    fn large_filters_are_limited_by_their_size() {
+        let cache = FilterCache::new(100, 1);
+        for length in [30_000, 30_001, 30_002, 100_000] {
+            let equal = Filter::Equal("a".into(), Value::Text("x".repeat(length)));
+            cache.get(&CompiledFilter::new(&equal, &CollectionSpec::default()).unwrap(), rows).unwrap();
+        }
+        assert_eq!(cache.entries.lock().len(), 2);
     }
 
     #[test]

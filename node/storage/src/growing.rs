@@ -13,6 +13,7 @@
 //! as deleted.
 
 mod chunk;
+mod index_set;
 mod lazy_index;
 
 use std::collections::{BTreeSet, HashMap};
@@ -22,13 +23,14 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 pub(super) use chunk::Chunk;
 use flotilla_index::row_lists::pairs;
-use flotilla_index::{Bitset, Neighbor, RowFilter, Stats, TopK};
+use flotilla_index::{Bitset, Neighbor, RowFilter, Stats, TopK, metered};
+use flotilla_meter as meter;
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Payload, Vector};
 
-use super::column::{RowVisibility, VectorColumn, stored_vectors, unless_cancelled};
+use super::column::{RowVisibility, VectorColumn, stored_vectors};
 use super::evaluate::{FilterNode, RowLookup};
 use super::payload_filter::PayloadFilter;
 use super::payload_reader::FieldCallback;
@@ -36,7 +38,7 @@ use super::row::{StoredRow, decode_payload, for_each_stored_field};
 use super::shape::{Shapes, VectorShape, ordinal};
 use super::{
     Fault, FilterMatches, Method, NearestQuery, ROW_COST, RowsByKey, SegmentView, SparseStats, SumKey,
-    TextField, WordIndexPart, cancellation, vectors,
+    TextField, WordIndexPart, vectors,
 };
 
 /// Number of chunks from which large chunks are merged too. With the default size of a seal, there are fewer.
@@ -253,6 +255,7 @@ impl SegmentView for GrowingView {
     }
 
     fn key(&self, row: u32) -> Result<Key, Fault> {
+        meter::charge(30);
         let found = self.chunks.place(row).and_then(|(chunk, local)| Key::from_bytes(chunk.key(local)));
         found.ok_or_else(|| invalid_row(row))
     }
@@ -270,9 +273,10 @@ impl SegmentView for GrowingView {
     }
 
     fn find(&self, key: &Key) -> Result<Option<u32>, Fault> {
+        meter::charge(50 * self.chunks.list.len());
         let key = key.to_bytes();
         let found = self.chunks.list.iter().rev().find_map(|chunk| {
-            let row = chunk.rows_of(&key).find(|row| self.is_live_in(chunk, *row))?;
+            let row = metered::each(10, chunk.rows_of(&key)).find(|row| self.is_live_in(chunk, *row))?;
             Some(chunk.base() + row)
         });
         Ok(found)
@@ -280,7 +284,7 @@ impl SegmentView for GrowingView {
 
     fn payload(&self, row: u32) -> Result<Payload, Fault> {
         let (chunk, local) = self.chunks.place(row).ok_or_else(|| invalid_row(row))?;
-        decode_payload(chunk.payload(local)).map_err(|_| invalid_row(row))
+        decode_payload(chunk.read_payload(local)).map_err(|_| invalid_row(row))
     }
 
     fn fields(
@@ -290,7 +294,7 @@ impl SegmentView for GrowingView {
         each: &mut FieldCallback<'_>,
     ) -> Result<(), Fault> {
         let (chunk, local) = self.chunks.place(row).ok_or_else(|| invalid_row(row))?;
-        for_each_stored_field(chunk.payload(local), wanted, each).map_err(|_| invalid_row(row))
+        for_each_stored_field(chunk.read_payload(local), wanted, each).map_err(|_| invalid_row(row))
     }
 
     fn payload_fault(&self, row: u32) -> Fault {
@@ -299,7 +303,7 @@ impl SegmentView for GrowingView {
 
     fn words(&self, field: &TextField) -> Result<Vec<WordIndexPart>, Fault> {
         let parts = self.chunks.list.iter().map(|chunk| {
-            cancellation::check()?;
+            meter::charge(100);
             let index = chunk.lazy_indexes().words(chunk, field).ok_or_else(|| invalid_row(chunk.base()))?;
             Ok(WordIndexPart { base: chunk.base(), index })
         });
@@ -307,6 +311,7 @@ impl SegmentView for GrowingView {
     }
 
     fn deleted_sum(&self, _: SumKey, sum_of: &dyn Fn(&[u32]) -> u64) -> u64 {
+        meter::charge(5 * (self.rows() - self.live) as usize);
         sum_of(self.deleted.get_or_init(|| (0..self.rows()).filter(|row| !self.is_live(*row)).collect()))
     }
 
@@ -353,7 +358,10 @@ impl SegmentView for GrowingView {
             let lookup = RowLookup {
                 rows: chunk.len(),
                 key_of: &|row| Key::from_bytes(chunk.key(row)).ok_or_else(|| invalid_row(row)),
-                row_of: &|key| Ok(chunk.rows_of(&key.to_bytes()).find(|row| self.is_live_in(chunk, *row))),
+                row_of: &|key| {
+                    Ok(metered::each(10, chunk.rows_of(&key.to_bytes()))
+                        .find(|row| self.is_live_in(chunk, *row)))
+                },
                 rows_with_vector: &|name| {
                     let ordinal = ordinal(&self.shapes, name)?;
                     Some(chunk.column(ordinal, &self.shapes[ordinal])?.row_set(chunk.rows()))
@@ -361,11 +369,12 @@ impl SegmentView for GrowingView {
             };
             let node = FilterNode::of(filter, lookup)?;
             let partial = node.known(&**chunk)?;
+            meter::charge(chunk.rows());
             let found = partial.resolve_undecided(|local| {
                 if !self.is_live_in(chunk, local) {
                     return Ok(false);
                 }
-                let fields = payload_filter.decode(chunk.payload(local));
+                let fields = payload_filter.decode(chunk.read_payload(local));
                 Ok(node.matches(local, &fields.map_err(|_| invalid_row(chunk.base() + local))?))
             })?;
             for local in found.iter().filter(|local| self.is_live_in(chunk, *local)) {
@@ -384,7 +393,7 @@ impl SegmentView for GrowingView {
                 _ => column.scan(request, &visibility, &mut top, stats),
             }
         }
-        unless_cancelled(top.into_sorted())
+        Ok(top.into_sorted())
     }
 
     fn add_sparse_stats(
@@ -395,6 +404,7 @@ impl SegmentView for GrowingView {
     ) -> Result<(), Fault> {
         for (chunk, column) in self.columns(vector) {
             for slot in column.accepted_slots(&self.visibility(chunk, rows.map(|rows| &**rows))) {
+                meter::charge(10 + 5 * column.words(slot).len());
                 stats.add_record(pairs(column.words(slot)).map(|(index, _)| index));
             }
         }
@@ -434,6 +444,7 @@ impl Iterator for KeyOrderIter<'_> {
     type Item = Result<(Key, u32), Fault>;
 
     fn next(&mut self) -> Option<Self::Item> {
+        meter::charge(20 * self.cursors.len());
         for (chunk, position) in &mut self.cursors {
             while chunk.by_key(*position).is_some_and(|row| !self.view.is_live_in(chunk, row)) {
                 *position += 1;

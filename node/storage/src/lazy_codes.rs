@@ -18,11 +18,12 @@ use flotilla_index::codes::scan::CodeScan;
 use flotilla_index::codes::{CodeBuildParams, CodeKind};
 use flotilla_index::hnsw::HnswBuildParams;
 use flotilla_index::{BuildInput, Codes, Distance, Duplicates, Neighbor, Progress, Rows, Stats, VectorQuery};
+use parking_lot::Mutex;
 
 /// Number of rows in a block with codes. Fewer are scanned as quickly without codes. A search waits for the
 /// creation, which takes about 0.3 s for the maximum.
 pub(super) const CODED_ROWS: RangeInclusive<usize> = 1_024..=100_000;
-/// Number of scans before the codes are created.
+/// Number of scans before the codes are created. A power of two.
 const SCANS_MIN: u32 = 16;
 /// Factor of the error bound of sketches. With 1.5, as for sealed segments with a graph, scans of uniformly
 /// distributed vectors missed up to 3 % of the nearest rows. With 2.5 they missed none, and read the scalar
@@ -33,6 +34,7 @@ const ERROR_FACTOR: f32 = 2.5;
 #[derive(Debug, Default)]
 pub(super) struct LazyCodes {
     scans: AtomicU32,
+    building: Mutex<()>,
     codes: OnceLock<Option<Box<Codes>>>,
 }
 
@@ -43,9 +45,14 @@ impl LazyCodes {
         if let Some(codes) = self.codes.get() {
             return codes.as_deref();
         }
-        // Exactly one scan creates the codes. The others do not wait for it.
-        let is_due = self.scans.fetch_add(1, Ordering::Relaxed) == SCANS_MIN;
-        if is_due { self.codes.get_or_init(|| build(rows, distance)).as_deref() } else { None }
+        // One scan creates the codes, and the others do not wait for it. If it is stopped, further attempts
+        // become rarer.
+        let scans = self.scans.fetch_add(1, Ordering::Relaxed);
+        if scans < SCANS_MIN || !scans.is_power_of_two() {
+            return None;
+        }
+        let _building = self.building.try_lock()?;
+        self.codes.get_or_init(|| build(rows, distance)).as_deref()
     }
 
     /// Whether a scan may have to create the codes first.

@@ -21,7 +21,6 @@
 
 pub mod backup;
 mod byte_strings;
-pub mod cancellation;
 mod column;
 mod compression;
 pub mod digest;
@@ -57,6 +56,7 @@ pub use digest::Digest;
 pub use filter_cache::FilterMatches;
 pub use flotilla_env::Fault;
 use flotilla_index::{Calibration, Clusters, Device, Neighbor, Stats, VectorBlock};
+use flotilla_meter as meter;
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::projection::Projection;
@@ -219,6 +219,7 @@ pub trait SegmentView: Send + Sync {
     }
     /// Iterates over the live rows, ascending.
     fn live_rows(&self) -> Box<dyn Iterator<Item = u32> + Send + '_> {
+        meter::charge(self.rows() as usize);
         Box::new((0..self.rows()).filter(|row| self.is_live(*row)))
     }
     /// Whether the segment evaluates the filter without reading many rows: with indexes, or because it has

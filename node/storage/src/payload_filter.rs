@@ -4,6 +4,7 @@
 //! [`CompiledFilter::matches`] defines the meaning of a filter; this module gives it a payload that contains
 //! only the necessary fields.
 
+use flotilla_meter as meter;
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::projection::Projection;
 use flotilla_model::record::{Payload, Value, names_on_path};
@@ -38,6 +39,7 @@ impl PayloadFilter {
 }
 
 fn collect<'a>(filter: &'a CompiledFilter, fields: &mut Vec<&'a str>) {
+    meter::charge(50);
     match filter {
         CompiledFilter::All(parts) | CompiledFilter::Any(parts) | CompiledFilter::AtLeast(_, parts) => {
             parts.iter().for_each(|part| collect(part, fields));

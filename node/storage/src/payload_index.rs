@@ -46,6 +46,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_index::Bitset;
+use flotilla_meter as meter;
 use flotilla_model::filter::{CompiledFilter, FieldCondition, Predicate};
 use flotilla_model::record::{Key, Payload};
 use flotilla_model::schema::FieldType;
@@ -156,12 +157,14 @@ impl PayloadIndex {
     /// Returns the values of a declared field by row; `None` if the segment has no column for it and callers
     /// must read payloads.
     pub fn column(&self, field: &str) -> Result<Option<FieldColumn>, Fault> {
+        meter::charge(2_000 + self.rows as usize / 64);
         let column = self.columns.open(field, &self.dir, &|| self.leaves.unindexed_rows(field));
         column.map_err(|error| self.fault(error))
     }
 
     /// Whether indexes can decide every row, except unindexed ones.
     pub fn evaluates_cheaply(&self, filter: &CompiledFilter) -> bool {
+        meter::charge(30);
         match filter {
             // One part without an index would require reading all rows that pass the other parts, even to
             // return a small page.
@@ -176,6 +179,7 @@ impl PayloadIndex {
 
     /// Estimates the cost of evaluating the filter, in index values read; an upper bound.
     pub fn cost(&self, filter: &CompiledFilter) -> u64 {
+        meter::charge(30);
         match filter {
             // The cost of finding the rows of the cheapest part, and of looking up each of them in the
             // others.
@@ -292,7 +296,15 @@ impl FilterIndex for PayloadIndex {
     fn evaluate(&self, leaf: &FieldCondition) -> Result<PartialMatch, Fault> {
         if self.uses_words(leaf) {
             let field = TextField::of(leaf);
-            if let Some(rows) = self.words(&field)?.evaluate(&leaf.test, &field.analyzer)? {
+            // State machines evaluate filters too, and must not wait for a paused read. The payloads then
+            // decide.
+            let words = match self.stored_words(&field) {
+                Some(index) => Some(index.clone()),
+                None => self.interim_words.try_get(&field, &self.dir, self.rows, &|row| self.payload(row))?,
+            };
+            if let Some(words) = words
+                && let Some(rows) = words.evaluate(&leaf.test, &field.analyzer)?
+            {
                 return Ok(rows);
             }
         }

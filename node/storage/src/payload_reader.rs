@@ -5,6 +5,7 @@
 //! number, then its content: integers in zigzag encoding, text after its length, lists and maps after their
 //! number of elements.
 
+use flotilla_meter as meter;
 use flotilla_model::limits::NESTING_MAX;
 
 /// Maximum nesting depth of values.
@@ -34,6 +35,13 @@ pub enum ValueHead<'a> {
     Map(u64),
     /// An integer above `i64::MAX`.
     Unsigned(u64),
+}
+
+/// Charges for reading and decoding a stored payload of this size.
+#[inline]
+pub(crate) fn charge_payload(bytes: usize) {
+    meter::read(bytes);
+    meter::charge(100 + bytes);
 }
 
 /// Reads the head of a value and advances `input` past it.

@@ -1,6 +1,6 @@
 //! The index of a sparse vector, and its statistics for inverse document frequencies.
 
-use flotilla_index::InvertedIndex;
+use flotilla_index::{InvertedIndex, metered};
 
 /// The index of a sparse vector in a sealed segment. It numbers the rows that have the vector by *slots*.
 #[derive(Clone, Copy, Debug)]
@@ -17,8 +17,10 @@ impl SparseIndex<'_> {
     /// Returns the slots of those rows that have the vector with at least one index.
     pub fn slots(&self, rows: impl Iterator<Item = u32>) -> Vec<u32> {
         let mut slots: Vec<u32> = match self.slot_rows {
-            Some(map) => rows.filter_map(|row| Some(map.binary_search(&row).ok()? as u32)).collect(),
-            None => rows.collect(),
+            Some(map) => {
+                metered::each(20, rows).filter_map(|row| Some(map.binary_search(&row).ok()? as u32)).collect()
+            }
+            None => metered::each(2, rows).collect(),
         };
         if !self.empty_slots.is_empty() {
             slots.retain(|slot| self.empty_slots.binary_search(slot).is_err());

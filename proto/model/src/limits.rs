@@ -83,8 +83,6 @@ pub const DISTINCT_VALUES_MAX: usize = 1_000_000;
 pub const HAVING_MAX: usize = 16;
 /// Maximum number of empty histogram buckets in a response.
 pub const EMPTY_GROUPS_MAX: usize = 100_000;
-/// Maximum memory of a partition for the aggregations of one request, in bytes.
-pub const PARTIAL_RESULT_BYTES_MAX: usize = 128 << 20;
 /// Number of leading bytes of a text that determine its sort position.
 pub const ORDER_BYTES_MAX: usize = 32 << 10;
 /// Maximum number of fields by which a scan sorts.

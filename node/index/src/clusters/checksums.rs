@@ -9,6 +9,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use flotilla_meter as meter;
 use parking_lot::Mutex;
 
 /// Size of the header of the file in bytes. It has its own checksum.
@@ -16,6 +17,8 @@ pub(super) const HEADER: usize = 128;
 const PAGE_BYTES: usize = 4_096;
 /// Maximum number of noted ranges that wait for their verification.
 const PENDING_MAX: usize = 1 << 16;
+/// Maximum number of pages that a search verifies without releasing the lock.
+const STEP_PAGES: usize = 256;
 
 /// Returns the length of the table for the first `covered_len` bytes of a file.
 pub(super) fn table_len(covered_len: u64) -> u64 {
@@ -81,19 +84,32 @@ impl PageChecksums {
 
     /// Verifies the noted pages, and returns whether no page was damaged so far.
     pub fn verify(&self) -> bool {
+        while let Some(pages) = self.verify_step() {
+            meter::charge(pages * PAGE_BYTES / 8);
+        }
+        self.damage().is_none()
+    }
+
+    /// Verifies some noted pages and returns their number, or `None` if none is left.
+    fn verify_step(&self) -> Option<usize> {
         // The lock is held to the end, so that a search whose pages another thread verifies waits for the
         // result.
         let mut pending = self.pending.lock();
+        let mut pages = pending.pop()?;
+        if pages.len() > STEP_PAGES {
+            pending.push(pages.start + STEP_PAGES..pages.end);
+            pages.end = pages.start + STEP_PAGES;
+        }
         let file = &self.file;
         let table = file[self.covered_len..].as_chunks::<4>().0;
-        for page in pending.drain(..).flatten().filter(|page| !self.is_verified(*page)) {
+        for page in pages.clone().filter(|page| !self.is_verified(*page)) {
             let bytes = &file[HEADER.max(page * PAGE_BYTES)..self.covered_len.min((page + 1) * PAGE_BYTES)];
             if crc32fast::hash(bytes).to_le_bytes() != table[page] {
                 self.report_damage(page * PAGE_BYTES);
             }
             self.verified[page / 64].fetch_or(1 << (page % 64), Ordering::SeqCst);
         }
-        self.damage().is_none()
+        Some(pages.len())
     }
 
     /// Lets searches verify all pages again.

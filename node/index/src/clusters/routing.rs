@@ -12,6 +12,8 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
+use flotilla_meter as meter;
+
 use super::format::List;
 use super::space::squared_length;
 use super::tables::Tables;
@@ -74,6 +76,7 @@ impl<'a> ListRouter<'a> {
         let count = index.header.lists as usize;
         let mut estimates = Vec::with_capacity(count.next_multiple_of(SLOTS));
         let mut lower_bounds = Vec::with_capacity(count.next_multiple_of(SLOTS));
+        meter::read(count * (query.len() / 8 + 16));
         let error_factor = 2.0 * ERROR_FACTOR * tables.length;
         vectorized(
             #[inline(always)]
@@ -149,6 +152,7 @@ impl<'a> ListRouter<'a> {
 
     /// Compares the lists that may be among the `count` nearest of all that were not compared yet.
     fn compare_nearest(&mut self, count: usize) {
+        meter::charge(self.estimates.len());
         let blocks = self.estimates.chunks(SLOTS);
         let threshold = if self.distances == 0 && count.saturating_mul(BLOCKS_PER_LIST_MIN) <= blocks.len() {
             // Two of the lowest estimates are rarely in the same block, unless they are neighbours, which
@@ -174,6 +178,7 @@ impl<'a> ListRouter<'a> {
         lists.iter().for_each(|list| self.body.request_centroid(*list));
         let kernel = Distance::Euclidean.kernel();
         for (position, list) in lists.iter().enumerate() {
+            meter::read(size_of_val(self.query));
             if let Some(next) = lists.get(position + 1) {
                 prefetch(self.body.centroid(*next), LINES_AHEAD);
             }

@@ -4,6 +4,8 @@
 //! rows, reads further lists until it has seen as many rows as one without, and it returns fewer than `k`
 //! rows only if it has read all lists.
 
+use flotilla_meter as meter;
+
 use super::routing::{ListRouter, RoutedList};
 use super::space::QueryPoint;
 use super::tables::Tables;
@@ -152,6 +154,7 @@ impl Clusters {
             let list = body.list(number);
             let mut routed = RoutedList { number, list, squared_distance: 0.0 };
             for scan in &mut scans {
+                meter::read(size_of_val(body.centroid(number)));
                 routed.squared_distance = kernel.one(&scan.prepared.point.values, body.centroid(number));
                 scan.scan_list(&routed, None);
             }
@@ -269,6 +272,7 @@ impl<'a> ListScan<'a> {
                 self.body.prefetch_block(next_block);
             }
             self.slots += SLOTS;
+            meter::read(SLOTS * (point.values.len() / 8 + 16));
             let maybe_accepted = self.count_accepted(&block);
             if maybe_accepted == 0 {
                 continue;

@@ -5,11 +5,13 @@
 //! 100,000 x 384 (2026-11).
 
 use bytes::BytesMut;
+use flotilla_meter as meter;
 
 use super::super::distance::code_kernels::SketchBlock;
 use super::link_sketches::{self, LinkSketches};
 use super::{CodeKind, Codes, RowCode, part};
 use crate::file_format::aligned_zeros;
+use crate::metered;
 
 /// The copied codes of selected rows. With 384 dims, it takes 64 bytes per row, or 60 bytes with product
 /// codes.
@@ -33,14 +35,18 @@ impl PackedCodes {
         let empty = PackedCodes { dims, rows: rows.len(), ..PackedCodes::default() };
         if codes.kind() == CodeKind::Product {
             let stride = codes.layout.row;
-            let each: Vec<&[u8]> =
-                rows.iter().map(|row| codes.row_bytes(codes.layout.rows, *row, stride)).collect();
+            let each: Vec<&[u8]> = metered::each(20, &rows)
+                .map(|row| codes.row_bytes(codes.layout.rows, *row, stride))
+                .collect();
             return PackedCodes { codes: each.concat(), stride, coded_rows: rows, ..empty };
         }
         let mut blocks =
             aligned_zeros(link_sketches::blocks(rows.len()) * link_sketches::block_words(dims) * 4);
         let sketches = codes.sketches();
-        let sketch_of = |row| part(sketches.bytes, row, sketches.stride);
+        let sketch_of = |row| {
+            meter::charge(sketches.stride);
+            part(sketches.bytes, row, sketches.stride)
+        };
         link_sketches::write_blocks(rows.into_iter(), dims, sketch_of, &mut blocks);
         PackedCodes { blocks, ..empty }
     }

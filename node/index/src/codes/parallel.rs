@@ -1,5 +1,6 @@
 //! Fills the sections of the codes row by row, on several threads.
 
+use flotilla_meter as meter;
 use parking_lot::Mutex;
 
 use crate::{BuildInput, Cancelled};
@@ -43,6 +44,7 @@ pub(super) fn in_parallel(
         let (mut first, mut second, mut rows) = std::mem::take(&mut *task.lock());
         let mut buffer = Vec::new();
         rows.try_for_each(|row| {
+            meter::charge(100 + 5 * input.rows.dims());
             work(row as u32, first.take(1).bytes, second.take(1).bytes, &mut buffer);
             input.progress.advance(0)
         })

@@ -32,6 +32,11 @@ pub struct ProductQuery<'a> {
 }
 
 impl<'a> ProductQuery<'a> {
+    /// Returns the number of bytes that a distance reads.
+    pub(crate) fn code_bytes(&self) -> usize {
+        self.counts.len()
+    }
+
     pub(super) fn new(codes: &'a Codes, centred: &CentredVector) -> ProductQuery<'a> {
         let mut products = vec![[0.0f32; CENTROIDS_MAX]; codebooks::subvectors(codes.dims())];
         let mut widest_range = 0.0f32;

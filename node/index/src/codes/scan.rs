@@ -7,12 +7,15 @@
 //!
 //! Only the first of several equal rows is a candidate, because copies could displace better candidates.
 
+use flotilla_meter as meter;
+
 use super::super::distance::code_kernels::BATCH_MAX;
 use super::super::distance::prefetch::prefetch;
 use super::super::duplicates::DuplicateSkipper;
 use super::super::{Duplicates, Neighbor, Shortlist, Stats, TopK, VectorQuery};
 use super::packed::PackedCodes;
 use super::{CodeKind, Codes, ScalarQuery, SketchQuery};
+use crate::metered;
 
 /// Factor of the error bound of sketches, for the codes of a graph.
 pub const ERROR_FACTOR: f32 = 2.0;
@@ -27,6 +30,8 @@ const BATCH_MIN: usize = 16;
 const LINES_AHEAD: usize = 8;
 /// Maximum number of vectors that a re-ranking copies from files at once.
 const COPIED_ROWS_MAX: usize = 512;
+/// The same limit in words, for long vectors.
+const COPIED_WORDS_MAX: usize = 1 << 20;
 
 /// Rows that are processed together.
 struct RowBatch {
@@ -97,6 +102,7 @@ impl CodeScan<'_> {
         let mut candidates = ScanCandidates::new(self, estimator);
         let prefetch_row = |row| self.codes.prefetch_sketch(row);
         for_each_batch(rows, prefetch_row, |batch| {
+            self.charge_codes(batch.len());
             let bound = candidates.shortlist.bound();
             sketch_query.for_each(batch, |row, distance, error| {
                 let lower_bound = distance - self.error_factor * error;
@@ -115,6 +121,7 @@ impl CodeScan<'_> {
         let mut shortlist = self.shortlist();
         let prefetch_row = |row| tables.prefetch(row);
         for_each_batch(rows, prefetch_row, |batch| {
+            self.charge_codes(batch.len());
             for row in batch {
                 shortlist.offer(*row, tables.one(*row), PRODUCT_ERROR_FACTOR * tables.error(*row));
             }
@@ -148,6 +155,7 @@ impl CodeScan<'_> {
         let estimator = sketch_query.as_ref().map_or(Estimator::Bytes(&query), Estimator::Sketches);
         let mut candidates = ScanCandidates::new(self, estimator);
         for block in packed.blocks() {
+            meter::read(block.links.len() * (self.codes.dims() / 8 + 8));
             let mut mask = query.links_within(&block, candidates.shortlist.bound(), self.error_factor);
             while mask != 0 {
                 let row = block.links[mask.trailing_zeros() as usize];
@@ -174,6 +182,7 @@ impl CodeScan<'_> {
         let tables = self.codes.product_query(self.query.vector);
         let mut shortlist = self.shortlist();
         for (row, code) in packed.rows().filter(|(row, _)| accepts(*row)) {
+            self.charge_codes(1);
             shortlist.offer(
                 row,
                 tables.distance_to_code(code),
@@ -188,6 +197,12 @@ impl CodeScan<'_> {
     /// Returns an empty shortlist for this scan.
     pub(crate) fn shortlist(&self) -> Shortlist {
         Shortlist::new(self.k.max(self.rerank_count.unwrap_or(0)))
+    }
+
+    /// Charges for scattered sketches or product codes, which have about one bit per dimension.
+    fn charge_codes(&self, count: usize) {
+        meter::read(count * self.codes.dims() / 8);
+        meter::charge(count * 10);
     }
 
     /// Returns the `k` nearest rows of a [`CodeScan::shortlist`].
@@ -254,6 +269,7 @@ impl<'a> ScanCandidates<'a> {
                 let offer =
                     |row, distance| shortlist.offer(row, distance, SCALAR_ERROR_FACTOR * query.error(row));
                 measure(&self.batch, offer, |row| query.one(row), |rows| query.four(rows));
+                meter::read(self.batch.len() * self.scan.codes.dims());
                 stats.distances += self.batch.len() as u64;
             }
             Estimator::Sketches(query) => query.for_each(&self.batch, |row, distance, error| {
@@ -268,7 +284,7 @@ impl VectorQuery<'_> {
     /// Returns the `k` nearest of `best` by their full vectors. Does not check the filter again.
     pub fn rescore(&self, k: usize, best: impl Iterator<Item = u32>, stats: &mut Stats) -> Vec<Neighbor> {
         let mut top = TopK::new(k);
-        self.rescore_into(&best.collect::<Vec<u32>>(), &mut top, stats);
+        self.rescore_into(&metered::each(2, best).collect::<Vec<u32>>(), &mut top, stats);
         top.into_sorted()
     }
 
@@ -276,7 +292,8 @@ impl VectorQuery<'_> {
     pub(crate) fn rescore_into(&self, best: &[u32], top: &mut TopK, stats: &mut Stats) {
         let rows = self.rows;
         stats.distances += best.len() as u64;
-        for best in best.chunks(COPIED_ROWS_MAX) {
+        for best in best.chunks((COPIED_WORDS_MAX / rows.dims().max(1)).clamp(4, COPIED_ROWS_MAX)) {
+            self.charge_rows(best.len());
             match rows.file().and_then(|file| file.vectors(best, &|row| rows.row(row))) {
                 Some(vectors) => {
                     self.measure_vectors(best, |i| vectors.get(i).map_or(&[], |vector| vector), top)

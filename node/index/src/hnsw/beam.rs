@@ -8,6 +8,7 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
+use flotilla_meter as meter;
 use parking_lot::Mutex;
 
 use super::super::neighbor::from_ordered;
@@ -151,6 +152,8 @@ impl Scratch {
     /// Stores up to `count` of the nearest unexpanded vertices in `expanding`.
     #[inline]
     pub(super) fn select_vertices(&mut self, count: usize) {
+        // Each insertion of the step moves a part of the beam.
+        meter::charge(500 + self.beam.entries.len());
         let count = if self.beam.cursor < SINGLE_STEPS { 1 } else { count };
         self.expanding.clear();
         while self.expanding.len() < count

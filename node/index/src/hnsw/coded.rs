@@ -1,5 +1,7 @@
 //! Graph searches that use quantized codes instead of rows.
 
+use flotilla_meter as meter;
+
 use super::super::codes::link_sketches::LinkSketches;
 use super::super::codes::scan::{PRODUCT_ERROR_FACTOR, SCALAR_ERROR_FACTOR};
 use super::super::codes::{ProductQuery, ScalarQuery};
@@ -85,6 +87,7 @@ impl<'a> ScalarProbe<'a> {
     /// Passes each of the vertices `fresh` to `found`, with its distance.
     #[inline]
     pub(super) fn measure(&mut self, fresh: &[u32], mut found: impl FnMut(u32, u32)) {
+        meter::read(fresh.len() * self.codes.dims());
         let (fours, rest) = fresh.as_chunks::<4>();
         for four in fours {
             four.iter().zip(self.four(*four)).for_each(|(vertex, distance)| found(*vertex, distance));
@@ -174,6 +177,10 @@ impl<'a> ProductProbe<'a> {
 }
 
 impl QueryDistance for ProductProbe<'_> {
+    fn row_bytes(&self) -> usize {
+        self.tables.code_bytes()
+    }
+
     #[inline]
     fn one(&mut self, row: u32) -> u32 {
         self.distances += 1;

@@ -20,6 +20,7 @@ use std::collections::HashSet;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
+use flotilla_meter as meter;
 
 use super::super::distance::prefetch::prefetch;
 use super::super::{Codes, Duplicates, IndexError, PackedCodes};
@@ -131,7 +132,9 @@ impl Graph {
                 rows.sort_unstable_by_key(|row| row.wrapping_mul(0x9e37_79b9));
                 rows
             });
-            Box::new(PackedCodes::new(codes, rows.filter(|row| seen.insert(*row)).take(START_SKETCHES_MAX)))
+            let rows = rows.filter(|row| seen.insert(*row)).take(START_SKETCHES_MAX);
+            // Other searches wait for the result.
+            Box::new(meter::uninterrupted(|| PackedCodes::new(codes, rows)))
         })
     }
 

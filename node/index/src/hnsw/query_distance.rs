@@ -1,5 +1,7 @@
 //! The distances of a query to the vertices of a graph, and the traversals of layers that use them.
 
+use flotilla_meter as meter;
+
 use super::super::distance::Kernel;
 use super::super::distance::prefetch::prefetch;
 use super::super::neighbor::to_ordered;
@@ -25,9 +27,15 @@ pub(super) trait QueryDistance: Sized {
 
     fn prefetch_row(&self, row: u32);
 
+    /// Returns the number of bytes that one distance reads. Builds do not count them.
+    fn row_bytes(&self) -> usize {
+        0
+    }
+
     /// Calls `found` with each vertex of `fresh` and its distance.
     #[inline]
     fn for_each<L: Layer>(&mut self, layer: &L, fresh: &[u32], mut found: impl FnMut(u32, u32)) {
+        meter::read(fresh.len() * self.row_bytes());
         let (fours, rest) = fresh.as_chunks::<4>();
         for (i, four) in fours.iter().enumerate() {
             let ahead = fours.get(i + 1).map_or(rest, |four| four);
@@ -58,7 +66,11 @@ pub(super) trait QueryDistance: Sized {
         fresh.clear();
         fresh.extend((0..view.layer(top).len() as u32).take(SCANNED_PER_CANDIDATE * width));
         let mut nearest = (u32::MAX, 0);
-        self.for_each(&view.layer(top), fresh, |vertex, distance| nearest = nearest.min((distance, vertex)));
+        for vertices in fresh.chunks(256) {
+            self.for_each(&view.layer(top), vertices, |vertex, distance| {
+                nearest = nearest.min((distance, vertex))
+            });
+        }
         let mut start = (nearest.1, nearest.0);
         for number in (1..=top).rev() {
             let layer = view.layer(number);
@@ -119,6 +131,10 @@ impl<'a> Probe<'a> {
 }
 
 impl QueryDistance for Probe<'_> {
+    fn row_bytes(&self) -> usize {
+        size_of_val(self.query)
+    }
+
     #[inline]
     fn one(&mut self, row: u32) -> u32 {
         self.distances += 1;

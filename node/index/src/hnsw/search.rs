@@ -4,6 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::mem::take;
 
+use flotilla_meter as meter;
+
 use super::super::codes::CodeKind;
 use super::super::codes::scan::{CodeScan, ERROR_FACTOR};
 use super::super::neighbor::from_ordered;
@@ -15,6 +17,7 @@ use super::format::{FrozenLayer, Graph};
 use super::layer::Layer;
 use super::query_distance::{Probe, QueryDistance};
 use super::{coarse_codes, near_copies};
+use crate::metered;
 
 impl Graph {
     /// Returns the `k` nearest vectors of accepted rows that a beam of `ef` (at least `k`) finds, nearest
@@ -114,7 +117,7 @@ impl Graph {
     fn accepted_vertices<'a>(&'a self, rows: usize, filter: RowFilter<'a>) -> impl Iterator<Item = u32> + 'a {
         let duplicates = self.duplicates();
         let len = rows.min(self.view().layer(0).len());
-        (0..len as u32)
+        metered::each(2, 0..len as u32)
             .filter(move |row| duplicates.is_first(*row) && duplicates.any(*row, |row| filter.contains(row)))
     }
 
@@ -226,6 +229,7 @@ fn search_filtered<M: QueryDistance>(
             break;
         }
         expanded += scratch.expanding.len() as u64;
+        meter::charge(500);
         if M::EXPAND_BATCH > 1 {
             scratch.expanding.iter().for_each(|vertex| probe.prefetch(layer, *vertex));
         }

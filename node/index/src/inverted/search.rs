@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use flotilla_meter as meter;
+
 use crate::pruning::{Collector, ListQuery, NO_ROW, ScoredList, skip_below};
 
 /// Number of postings that share their extremes. Blocks ignore the borders between indices.
@@ -70,6 +72,7 @@ impl<'a> SparseList<'a> {
     pub(super) fn new(all: &'a [[u32; 2]], blocks: &'a [Extremes], range: Range<usize>, weight: f32) -> Self {
         let offset = range.start;
         let postings = all.get(range).unwrap_or_default();
+        meter::charge(100 + postings.len() / BLOCK);
         let span =
             postings.first().zip(postings.last()).map_or(1, |([first, _], [last, _])| last - first + 1);
         let density = ((postings.len() as i64) << DENSITY_BITS) / i64::from(span);
@@ -126,6 +129,7 @@ impl<'a> SparseList<'a> {
     /// Like [`find`](Self::find), near the previous result.
     #[inline]
     fn seek(&mut self, row: u32) -> usize {
+        meter::charge(20);
         self.position = self.find(self.interpolate(self.interpolate(self.position, row), row), row);
         self.position
     }
@@ -156,7 +160,9 @@ impl ScoredList for SparseList<'_> {
     #[inline]
     fn for_each(&mut self, range: Range<u32>, mut visit: impl FnMut(u32, f64)) {
         let weight = f64::from(self.weight);
-        for [row, value] in &self.postings[self.seek(range.start)..self.seek(range.end)] {
+        let postings = &self.postings[self.seek(range.start)..self.seek(range.end)];
+        meter::read(size_of_val(postings));
+        for [row, value] in postings {
             visit(*row, weight * f64::from(f32::from_bits(*value)));
         }
     }
@@ -174,6 +180,7 @@ impl ScoredList for SparseList<'_> {
             });
         }
         for (number, batch) in rows.chunks(BATCH).enumerate() {
+            meter::charge(10 * batch.len());
             // Most time is spent waiting for memory. The reads of one round are independent, so they overlap.
             let mut estimates = [self.position; BATCH];
             for _ in 0..INTERPOLATIONS {

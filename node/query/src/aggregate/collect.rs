@@ -6,17 +6,19 @@
 
 use std::collections::hash_map::Entry;
 
+use flotilla_index::metered;
+use flotilla_meter as meter;
 use flotilla_model::aggregate::{
     Aggregation, AggregationKind, Datum, DistinctCounter, DistinctMode, GroupName, Moments, NamedAggregation,
     Quantiles,
 };
 use flotilla_model::limits::GROUPS_MAX;
-use flotilla_storage::{ColumnValue, Fault, cancellation};
+use flotilla_storage::{ColumnValue, Fault};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::field_reader::{FieldReader, FieldReaders, datum};
 use super::prefixes::Prefixes;
-use super::{AggregateError, check_bytes, too_many_groups};
+use super::{AggregateError, reserve, too_many_groups};
 
 /// Maximum number of values of one step, unless a single row has more. At least the rows of a block. With
 /// lists and nested groups, a block can have billions of values.
@@ -35,9 +37,9 @@ pub(super) struct Collector<'a> {
     is_top_level: bool,
     /// Buffer for the rows and groups that are passed to nested aggregations.
     inner: Vec<(u32, u32)>,
-    /// The memory of the accumulators at the last measurement.
+    /// The memory of the accumulators that is reserved.
     measured_bytes: usize,
-    /// Number of values since then.
+    /// Number of values since the last measurement.
     unmeasured_values: usize,
 }
 
@@ -124,29 +126,30 @@ impl<'a> Collector<'a> {
     }
 
     /// Adds rows of the current block, as pairs of (position in the block, parent group) in order of
-    /// position. `total_bytes` is the measured memory of all collectors.
+    /// position. `reserved_bytes` is the memory of all collectors.
     pub(super) fn collect(
         &mut self,
         mut rows: &[(u32, u32)],
         readers: &mut FieldReaders<'_>,
-        total_bytes: &mut usize,
+        reserved_bytes: &mut usize,
     ) -> Result<(), AggregateError> {
         loop {
             let (step, rest) = rows.split_at(self.begin_step(rows, readers));
-            self.collect_step(step, readers, total_bytes)?;
+            self.collect_step(step, readers, reserved_bytes)?;
             if self.unmeasured_values >= MEASUREMENT_VALUES {
-                let bytes = self.accumulators.bytes();
-                *total_bytes = *total_bytes - self.measured_bytes + bytes;
-                self.measured_bytes = bytes;
+                self.reserve(self.accumulators.bytes().saturating_sub(self.measured_bytes), reserved_bytes);
                 self.unmeasured_values = 0;
-                check_bytes(*total_bytes)?;
             }
             if rest.is_empty() {
                 return Ok(());
             }
-            cancellation::check()?;
             rows = rest;
         }
+    }
+
+    fn reserve(&mut self, bytes: usize, reserved_bytes: &mut usize) {
+        reserve(bytes, reserved_bytes);
+        self.measured_bytes += bytes;
     }
 
     /// Returns the number of rows of the next step, and counts their values.
@@ -155,6 +158,7 @@ impl<'a> Collector<'a> {
         let Some(reader) = reader.filter(|reader| reader.has_lists()) else {
             let count = rows.len().min(STEP_VALUES);
             self.unmeasured_values += count;
+            meter::charge(10 * count);
             return count;
         };
         let mut values = 0;
@@ -164,6 +168,7 @@ impl<'a> Collector<'a> {
             count += 1;
         }
         self.unmeasured_values += values;
+        meter::charge(10 * values);
         count
     }
 
@@ -171,7 +176,7 @@ impl<'a> Collector<'a> {
         &mut self,
         rows: &[(u32, u32)],
         readers: &mut FieldReaders<'_>,
-        total_bytes: &mut usize,
+        reserved_bytes: &mut usize,
     ) -> Result<(), AggregateError> {
         let reader = self.field.and_then(|field| readers.field(field));
         match (&mut self.accumulators, reader) {
@@ -217,8 +222,9 @@ impl<'a> Collector<'a> {
                 }
                 let group_count = groups.list.len();
                 for nested in &mut self.nested {
+                    nested.reserve(nested.accumulators.growth_bytes(group_count), reserved_bytes);
                     nested.accumulators.resize(group_count);
-                    nested.collect(&self.inner, readers, total_bytes)?;
+                    nested.collect(&self.inner, readers, reserved_bytes)?;
                 }
             }
         }
@@ -245,6 +251,17 @@ impl Accumulators {
                 groups.list.len() * 72 + groups.dense.len() * 4 + groups.missing.len() * 8
             }
         }
+    }
+
+    /// Returns the memory that [`Accumulators::resize`] adds.
+    fn growth_bytes(&self, groups: usize) -> usize {
+        let (len, bytes) = match self {
+            Accumulators::Moments(list) => (list.len(), size_of::<Moments>()),
+            Accumulators::Quantiles(list) => (list.len(), size_of::<Quantiles>()),
+            Accumulators::Distinct { counters, .. } => (counters.len(), size_of::<DistinctCounter>()),
+            Accumulators::Groups(table) => (table.missing.len(), size_of::<u64>()),
+        };
+        groups.saturating_sub(len) * bytes
     }
 
     /// Extends the store to `groups` parent groups.
@@ -319,14 +336,25 @@ impl GroupTable {
     ) -> Result<(), Fault> {
         self.found.clear();
         let cells = reader.cells(position);
+        let cell_work =
+            if let AggregationKind::Ranges(ranges) = &aggregation.kind { 20 * ranges.len() } else { 20 };
         for cell in cells {
+            meter::charge(cell_work);
             self.add(aggregation, reader, *cell, parent)?;
+            // Each value of a list can be in all ranges.
+            if self.found.len() > STEP_VALUES + 2 * self.list.len() {
+                self.remove_repeated_groups();
+            }
         }
         if self.found.len() > 1 {
-            self.found.sort_unstable();
-            self.found.dedup();
+            self.remove_repeated_groups();
         }
         Ok(())
+    }
+
+    fn remove_repeated_groups(&mut self) {
+        metered::sort(&mut self.found);
+        self.found.dedup();
     }
 
     /// Adds the groups of one cell to `found`.

@@ -1,5 +1,7 @@
 //! Reads the values (cells) of each field used in an aggregation, for one block of rows at a time.
 
+use flotilla_index::metered;
+use flotilla_meter as meter;
 use flotilla_model::aggregate::{Datum, Field, NamedAggregation};
 use flotilla_model::record::{Payload, visit_values};
 use flotilla_model::schema::uuid_text;
@@ -8,6 +10,8 @@ use rustc_hash::FxHashMap;
 
 /// If there is less than one cell for this many rows, iterate over the cells instead of the rows.
 const SPARSE: usize = 8;
+/// The fields of a block share the decoded payloads up to this stored size in bytes.
+const SHARED_PAYLOAD_BYTES_MAX: u64 = 4 << 10;
 
 /// The fields of one segment.
 pub(super) struct FieldReaders<'a> {
@@ -152,11 +156,8 @@ impl FieldReader<'_> {
         if payloads.len() <= position {
             payloads.resize_with(position + 1, || None);
         }
-        let Some(payload) = payloads.get_mut(position) else { return Ok(()) };
-        let payload = match payload {
-            Some(payload) => payload,
-            None => payload.insert(segment.payload(row)?),
-        };
+        let bytes_read = meter::usage().bytes_read;
+        let payload = payloads[position].take().map_or_else(|| segment.payload(row), Ok)?;
         let FieldReader { field, terms, texts, numbers, cells, .. } = self;
         let mut assign_number = |text: String| match numbers.get(&text) {
             Some(number) => *number,
@@ -167,7 +168,8 @@ impl FieldReader<'_> {
                 number
             }
         };
-        visit_values(payload, &field.path, &mut |value| {
+        visit_values(&payload, &field.path, &mut |value| {
+            meter::charge(30);
             cells.extend(Datum::of(value, field.kind.as_ref()).map(|datum| match datum {
                 Datum::Truth(truth) => ColumnValue::Bool(truth),
                 Datum::Whole(integer) => match i64::try_from(integer) {
@@ -183,6 +185,9 @@ impl FieldReader<'_> {
             }));
             false
         });
+        if meter::usage().bytes_read - bytes_read <= SHARED_PAYLOAD_BYTES_MAX {
+            payloads[position] = Some(payload);
+        }
         Ok(())
     }
 
@@ -204,7 +209,7 @@ impl FieldReader<'_> {
         }
         if self.cells.len().saturating_mul(SPARSE) >= rows.len() {
             for (position, group) in rows {
-                self.cells(*position).iter().for_each(|cell| callback(*group, *cell));
+                metered::each(10, self.cells(*position)).for_each(|cell| callback(*group, *cell));
             }
             return;
         }
@@ -256,7 +261,10 @@ impl FieldReader<'_> {
         if let Some(column) = &self.column {
             column.texts(&numbers[..split], &mut each)?;
         }
-        numbers[split..].iter().filter_map(|number| self.payload_text(*number)).for_each(each);
+        for text in numbers[split..].iter().filter_map(|number| self.payload_text(*number)) {
+            meter::charge(30 + text.len());
+            each(text);
+        }
         Ok(())
     }
 }

@@ -6,6 +6,7 @@
 //! L1 cache; a table with an entry for each term would not. For 400,000 terms with 40 prefixes, it takes 8 KB
 //! instead of 1.6 MB.
 
+use flotilla_index::metered;
 use flotilla_model::aggregate::truncate_chars;
 use flotilla_storage::Fault;
 use rustc_hash::FxHashMap;
@@ -27,8 +28,9 @@ pub(super) struct Prefixes {
 impl Prefixes {
     /// Creates the prefixes of `chars` characters for the terms of a column.
     pub(super) fn new(reader: &FieldReader<'_>, chars: usize) -> Result<Prefixes, Fault> {
-        let (texts, firsts): (Vec<String>, Vec<u64>) = reader.prefixes(chars)?.iter().cloned().unzip();
-        let numbers = texts.iter().cloned().zip(0..).collect();
+        let (texts, firsts): (Vec<String>, Vec<u64>) =
+            metered::each(50, reader.prefixes(chars)?.iter()).cloned().unzip();
+        let numbers = metered::each(100, &texts).cloned().zip(0..).collect();
         Ok(Prefixes { chars, texts, ranges: PrefixRanges::new(firsts, reader.terms()), numbers })
     }
 

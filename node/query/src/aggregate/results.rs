@@ -1,15 +1,17 @@
 //! Converts the intermediate results of collectors to results that can be merged with those of other
 //! segments.
 
+use flotilla_index::metered;
+use flotilla_meter as meter;
 use flotilla_model::aggregate::{
     Datum, DistinctCounter, DistinctMode, Group, GroupName, Groups, PartialAggregation,
 };
 use flotilla_model::limits::GROUP_BYTES_MAX;
 use flotilla_storage::Fault;
 
-use super::AggregateError;
 use super::collect::{Accumulators, Collector, GroupTable, GroupValue};
 use super::field_reader::{FieldReader, FieldReaders};
+use super::{AggregateError, reserve};
 
 impl Collector<'_> {
     /// Returns the results, one for each parent group.
@@ -17,31 +19,41 @@ impl Collector<'_> {
         self,
         readers: &FieldReaders<'_>,
         parent_count: usize,
+        reserved_bytes: &mut usize,
     ) -> Result<Vec<PartialAggregation>, AggregateError> {
         let reader = self.field.and_then(|field| readers.field(field));
         let mut partials: Vec<PartialAggregation> = match self.accumulators {
-            Accumulators::Moments(all) => all.into_iter().map(PartialAggregation::Moments).collect(),
-            Accumulators::Quantiles(all) => all.into_iter().map(PartialAggregation::Quantiles).collect(),
+            Accumulators::Moments(all) => metered::each(20, all).map(PartialAggregation::Moments).collect(),
+            Accumulators::Quantiles(all) => {
+                metered::each(20, all).map(PartialAggregation::Quantiles).collect()
+            }
             Accumulators::Distinct { mut counters, terms, mode } => {
                 if let Some(reader) = reader {
                     let mut terms: Vec<(u32, u64)> = terms.into_iter().collect();
-                    terms.sort_unstable();
+                    metered::sort(&mut terms);
                     for run in terms.chunk_by(|a, b| a.0 == b.0) {
                         hash(reader, run, &mut counters, mode)?;
                     }
                 }
-                counters.into_iter().map(|counter| PartialAggregation::of_distinct(counter, mode)).collect()
+                metered::each(20, counters)
+                    .map(|counter| PartialAggregation::of_distinct(counter, mode))
+                    .collect()
             }
             Accumulators::Groups(groups) => {
                 let group_count = groups.list.len();
+                let nested_count = self.nested.len();
+                reserve(
+                    group_count * (size_of::<Group>() + nested_count * size_of::<PartialAggregation>()),
+                    reserved_bytes,
+                );
                 let names = names(&groups, reader)?;
                 let mut nested_results: Vec<Vec<PartialAggregation>> =
-                    (0..group_count).map(|_| Vec::new()).collect();
+                    metered::each(30, 0..group_count).map(|_| Vec::with_capacity(nested_count)).collect();
                 for nested in self.nested {
-                    let partials = nested.into_partials(readers, group_count)?;
+                    let partials = nested.into_partials(readers, group_count, reserved_bytes)?;
                     nested_results
                         .iter_mut()
-                        .zip(partials)
+                        .zip(metered::each(20, partials))
                         .for_each(|(results, partial)| results.push(partial));
                 }
                 by_group(groups, names, nested_results, parent_count)?
@@ -76,6 +88,7 @@ fn names(groups: &GroupTable, reader: Option<&FieldReader<'_>>) -> Result<Vec<Op
     let mut names: Vec<Option<GroupName>> = Vec::with_capacity(groups.list.len());
     let mut terms: Vec<(u64, usize)> = Vec::new();
     for (index, (_, value, _)) in groups.list.iter().enumerate() {
+        meter::charge(10);
         names.push(match value {
             GroupValue::Truth(truth) => Some(GroupName::Truth(*truth)),
             GroupValue::Whole(integer) => Some(GroupName::Whole(i128::from(*integer))),
@@ -96,7 +109,7 @@ fn names(groups: &GroupTable, reader: Option<&FieldReader<'_>>) -> Result<Vec<Op
         }
         return Ok(names);
     }
-    terms.sort_unstable();
+    metered::sort(&mut terms);
     let mut numbers: Vec<u64> = terms.iter().map(|(term, _)| *term).collect();
     numbers.dedup();
     let texts = reader.map(|reader| reader.texts(&numbers)).transpose()?.unwrap_or_default();
@@ -111,6 +124,7 @@ fn names(groups: &GroupTable, reader: Option<&FieldReader<'_>>) -> Result<Vec<Op
 
 /// Returns `None` if the text is too long to name a group.
 fn text_name(text: String) -> Option<GroupName> {
+    meter::charge(30 + text.len());
     (text.len() <= GROUP_BYTES_MAX).then_some(GroupName::Text(text))
 }
 
@@ -123,6 +137,7 @@ fn by_group(
 ) -> Result<Vec<PartialAggregation>, AggregateError> {
     let mut lists: Vec<(Vec<(GroupValue, Group)>, u64)> = vec![(Vec::new(), 0); parent_count];
     for (((parent, value, count), name), nested) in groups.list.into_iter().zip(names).zip(nested_results) {
+        meter::charge(30);
         let Some((list, other_count)) = lists.get_mut(parent as usize) else { continue };
         match name {
             Some(name) => list.push((value, Group { name, count, nested })),
@@ -130,9 +145,9 @@ fn by_group(
         }
     }
     let missing = groups.missing.into_iter().chain(std::iter::repeat(0));
-    let partials = lists.into_iter().zip(missing).map(|((mut list, other_count), missing_count)| {
+    let partials = metered::each(50, lists).zip(missing).map(|((mut list, other_count), missing_count)| {
         // The order of term numbers is usually that of the texts, so this sorts most names in advance.
-        list.sort_unstable_by_key(|(value, _)| *value);
+        list.sort_unstable_by(|(a, _), (b, _)| metered::compare(a, b));
         let groups = Groups::of(list.into_iter().map(|(_, group)| group).collect())?;
         Ok(PartialAggregation::Groups(Groups { other_count, missing_count, ..groups }))
     });

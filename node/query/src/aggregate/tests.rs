@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use flotilla_index::{Bitset, Neighbor, Stats};
+use flotilla_meter as meter;
 use flotilla_model::aggregate::{NamedAggregation, Order};
 use flotilla_model::filter::Filter;
 use flotilla_model::ids::LogIndex;
@@ -305,7 +306,7 @@ fn count_all(
     filter: Option<&CompiledFilter>,
 ) -> PartialResult {
     let views: Vec<&dyn SegmentView> = segments.iter().map(|rows| rows as &dyn SegmentView).collect();
-    aggregate(&views, aggregations, filter, &|| false).unwrap()
+    aggregate(&views, aggregations, filter).unwrap()
 }
 
 proptest! {
@@ -500,7 +501,7 @@ fn order_by_metric_is_exact_over_partitions() {
 }
 
 #[test]
-fn limits_and_cancellation() {
+fn aggregation_reserves_memory_and_can_stop() {
     let payloads: Vec<Payload> =
         (0..2_000).map(|n| Payload::from([("whole".to_owned(), Value::Int(n))])).collect();
     let inner = wire("whole", Wire::Terms(Terms::default()));
@@ -509,10 +510,13 @@ fn limits_and_cancellation() {
     outer.aggregations.insert("more".to_owned(), inner);
     let aggregations = compiled(&[("t".to_owned(), outer)].into());
     let segment = TestSegment::new(payloads, vec![false; 2_000], false);
-    assert!(aggregate(&[&segment], &aggregations, None, &|| false).is_ok());
-    let cancelled = aggregate(&[&segment], &aggregations, None, &|| true);
-    assert!(matches!(cancelled, Err(AggregateError::Fault(Fault::Cancelled))));
-    assert!(check_bytes(PARTIAL_RESULT_BYTES_MAX + 1).unwrap_err().to_string().contains("narrow the filter"));
+    let run = || aggregate(&[&segment], &aggregations, None).unwrap();
+    let memory_bytes = meter::uninterrupted(|| {
+        run();
+        meter::usage().memory_bytes
+    });
+    assert!(memory_bytes >= 2_000 * 2 * size_of::<PartialAggregation>(), "{memory_bytes}");
+    assert!(meter::within(0, run).is_none());
 }
 
 proptest! {
@@ -559,7 +563,7 @@ proptest! {
         let mut after: Option<Vec<u8>> = None;
         loop {
             let (page, more) =
-                crate::scan_ordered(&views, &order, filter.as_ref(), after.as_deref(), limit, &|| false).unwrap();
+                crate::scan_ordered(&views, &order, filter.as_ref(), after.as_deref(), limit).unwrap();
             prop_assert!(page.len() <= limit && (!more || page.len() == limit));
             after = page.last().map(|row| row.sort_key.clone()).or(after);
             found.extend(page.into_iter().map(|row| (row.sort_key, row.segment, row.row)));

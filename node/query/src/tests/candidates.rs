@@ -29,7 +29,7 @@ fn segment_with_most_hits_is_searched_with_all_candidates() {
     let vector = "v".to_owned();
     let query = vec![1.0, 0.0];
     let request = PartitionSearch { vector, query, limit: 10, ef: 100, ..PartitionSearch::default() };
-    let result = search(&views(&segments), &spec(Distance::Dot), &request, &|| false).unwrap();
+    let result = search(&views(&segments), &spec(Distance::Dot), &request).unwrap();
     let keys: Vec<Key> = result.hits.into_iter().map(|hit| hit.key).collect();
     assert_eq!(keys, (18_000..18_010).map(Key::Number).collect::<Vec<_>>());
     // 90 % of the rows need 100 * 0.9 ^ 0.4 candidates. The other segment was searched with 40 candidates
@@ -38,7 +38,7 @@ fn segment_with_most_hits_is_searched_with_all_candidates() {
 
     // The second search of a segment must not count as another use of the filter.
     let filtered = PartitionSearch { filter: Some(CompiledFilter::All(Vec::new())), ..request };
-    let result = search(&views(&segments), &spec(Distance::Dot), &filtered, &|| false).unwrap();
+    let result = search(&views(&segments), &spec(Distance::Dot), &filtered).unwrap();
     let steps = [SegmentPlan::FilteredGraph { ef: 96 }, SegmentPlan::FilteredGraph { ef: 100 }];
     assert_eq!(result.plan.steps, steps);
     assert_eq!(segments.each_ref().map(|segment| segment.evaluations.load(Ordering::Relaxed)), [1, 1]);

@@ -74,7 +74,7 @@ proptest! {
         let only = (only && !last_two.is_empty()).then_some(last_two);
         let wanted = only.as_ref().map_or(wanted, BTreeSet::len);
         let request = in_groups(request, wanted, size, only.clone());
-        let result = search(&views(&segments), &spec(segments[0].distance), &request, &|| false).unwrap();
+        let result = search(&views(&segments), &spec(segments[0].distance), &request).unwrap();
         prop_assert!(!result.is_cut && result.hits.is_empty());
         let found: Vec<_> = result.groups.into_iter().map(|group| (group.key, group.hits)).collect();
         let expected: Vec<_> = naive
@@ -93,7 +93,7 @@ proptest! {
         (wanted, size) in (1_usize..8, 1_usize..20),
     ) {
         let request = in_groups(PartitionSearch { query, ..new_search(0, None) }, wanted, size, None);
-        let result = search(&views(&segments), &spec(segments[0].distance), &request, &|| false).unwrap();
+        let result = search(&views(&segments), &spec(segments[0].distance), &request).unwrap();
         let naive: BTreeMap<GroupKey, Vec<PartialHit>> = naive_groups(&segments, &request).into_iter().collect();
         prop_assert_eq!(result.groups.len(), naive.len().min(wanted));
         for group in result.groups {
@@ -109,7 +109,7 @@ fn excluded_records_are_replaced() {
     let excluded: Vec<Key> = [0_u64, 10, 1].map(Key::Number).to_vec();
     let plain = PartitionSearch { excluded, ..new_search(3, None) };
     let request = in_groups(plain.clone(), 2, 2, None);
-    let result = search(&views(&segments), &spec(Distance::Euclidean), &request, &|| false).unwrap();
+    let result = search(&views(&segments), &spec(Distance::Euclidean), &request).unwrap();
     let found: Vec<(GroupKey, Vec<Key>)> = result
         .groups
         .into_iter()
@@ -119,7 +119,7 @@ fn excluded_records_are_replaced() {
     let expected =
         [(GroupKey::Int(2), vec![number(2), number(12)]), (GroupKey::Int(3), vec![number(3), number(13)])];
     assert_eq!(found, expected);
-    let plain = search(&views(&segments), &spec(Distance::Euclidean), &plain, &|| false);
+    let plain = search(&views(&segments), &spec(Distance::Euclidean), &plain);
     let keys: Vec<Key> = plain.unwrap().hits.into_iter().map(|hit| hit.key).collect();
     assert_eq!(keys, [2, 3, 4].map(Key::Number));
 }
@@ -135,19 +135,13 @@ fn distant_groups_are_found_or_result_is_cut() {
     let segments = [&far as &dyn SegmentView];
     let spec = spec(Distance::Euclidean);
     let request = in_groups(new_search(0, None), 20, 2, None);
-    let result = search(&segments, &spec, &request, &|| false).unwrap();
+    let result = search(&segments, &spec, &request).unwrap();
     let keys: Vec<GroupKey> = result.groups.iter().map(|group| group.key.clone()).collect();
     assert_eq!(keys, (0..20).map(GroupKey::Int).collect::<Vec<_>>());
     assert!(result.groups.iter().all(|group| group.hits.len() == 2) && !result.is_cut);
     assert!(result.plan.rounds > 2 && result.plan.steps.len() as u64 == result.plan.rounds);
-    let short = group::search_groups_within(
-        2,
-        &segments,
-        &spec,
-        &request,
-        request.grouping.as_ref().unwrap(),
-        &|| false,
-    )
-    .unwrap();
+    let short =
+        group::search_groups_within(2, &segments, &spec, &request, request.grouping.as_ref().unwrap())
+            .unwrap();
     assert!(short.is_cut && !short.groups.is_empty() && short.groups.len() < 20);
 }

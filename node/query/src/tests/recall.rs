@@ -98,7 +98,7 @@ impl RecallFixture {
     fn search(&self, request: &PartitionSearch) -> SearchResult {
         let view: View = self.store.view();
         let segments: Vec<&dyn SegmentView> = view.segments().collect();
-        search(&segments, &self.spec, request, &|| false).unwrap()
+        search(&segments, &self.spec, request).unwrap()
     }
 
     /// Returns the fraction of the exact results that were found. Checks that the number of hits is the same.
@@ -300,8 +300,7 @@ fn batch_returns_the_results_of_single_searches() {
         // Repeated filters have other plans than new ones.
         searches.iter().for_each(|search| drop(fixture.search(search)));
         let results =
-            crate::search_batch(&segments, &fixture.spec, &batch, &flotilla_index::Processor, &|| false)
-                .unwrap();
+            crate::search_batch(&segments, &fixture.spec, &batch, &flotilla_index::Processor).unwrap();
         assert_eq!(results[1].plan.step_names(), "graph,exact");
         assert_eq!(results, searches.iter().map(|search| fixture.search(search)).collect::<Vec<_>>());
     }
@@ -324,7 +323,7 @@ fn target_recall_is_reached() {
             let request = PartitionSearch { ef: 1, target_recall, ..new_search(query, None) };
             let view = fixture.store.view();
             let segments: Vec<&dyn SegmentView> = view.segments().collect();
-            let result = search(&segments, &fixture.spec, &request, &|| false).unwrap();
+            let result = search(&segments, &fixture.spec, &request).unwrap();
             let exact = fixture.search_keys(query, None, true);
             found += result.hits.iter().filter(|hit| exact.contains(&hit.key)).count();
             ef = result.plan.ef();
@@ -372,10 +371,9 @@ fn multi_vector_search_has_high_recall() {
                 let request = new_search(&query, filter);
                 let view = fixture.store.view();
                 let segments: Vec<&dyn SegmentView> = view.segments().collect();
-                let result = search(&segments, &fixture.spec, &request, &|| false).unwrap();
+                let result = search(&segments, &fixture.spec, &request).unwrap();
                 let exact =
-                    search(&segments, &fixture.spec, &PartitionSearch { exact: true, ..request }, &|| false)
-                        .unwrap();
+                    search(&segments, &fixture.spec, &PartitionSearch { exact: true, ..request }).unwrap();
                 assert_eq!(
                     (result.plan.step_names(), exact.plan.step_names()),
                     (expected_plan.to_owned(), "exact".to_owned())
@@ -416,7 +414,7 @@ fn multivectors_with_unrelated_members_reach_the_target() {
         fixture.settle();
         let view = fixture.store.view();
         let segments: Vec<&dyn SegmentView> = view.segments().collect();
-        let run = |request: &PartitionSearch| search(&segments, &fixture.spec, request, &|| false).unwrap();
+        let run = |request: &PartitionSearch| search(&segments, &fixture.spec, request).unwrap();
         let mut found = [0; 3];
         for n in 0..QUERIES {
             let fixed = PartitionSearch { ef: 40, ..new_search(&members(10_000 + n).concat(), None) };

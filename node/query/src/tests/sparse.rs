@@ -99,7 +99,7 @@ fn pruned_sparse_search_equals_exhaustive_scoring() {
             let mut expected =
                 exhaustive(&passing(&records, &request.filter), &passing(&records, &counted), query);
             expected.truncate(request.limit);
-            let hits = search(&segments, &spec, &request, &|| false).unwrap().hits;
+            let hits = search(&segments, &spec, &request).unwrap().hits;
             assert_eq!(
                 hits.into_iter().map(|hit| (hit.distance, hit.key)).collect::<Vec<_>>(),
                 expected,

@@ -263,7 +263,7 @@ fn field_counts(partitions: &[Vec<&dyn SegmentView>], case: &Case, field: usize)
     }];
     let request = TextStatsRequest { fields, filter: case.counted.clone(), expansions_max: 100_000 };
     let mut counts = empty_counts(&case.query, field);
-    for stats in partitions.iter().flat_map(|segments| text_stats(segments, &request, &|| false).unwrap()) {
+    for stats in partitions.iter().flat_map(|segments| text_stats(segments, &request).unwrap()) {
         counts.totals.add(stats.totals);
         counts.containing.iter_mut().zip(stats.containing).for_each(|(sum, more)| *sum += more);
         for (sums, (words, is_truncated)) in counts.expansions.iter_mut().zip(stats.expansions) {
@@ -288,7 +288,7 @@ fn search_alone(segments: &[&dyn SegmentView], case: &Case) -> Result<SearchResu
         statistics: Statistics::Local(case.counted.clone()),
         ..PartitionSearch::default()
     };
-    search(segments, &spec(None), &request, &|| false)
+    search(segments, &spec(None), &request)
 }
 
 /// Returns the best hits of all partitions: keys and the bits of their scores. A partition is a list of
@@ -304,7 +304,7 @@ fn best_of_partitions(partitions: &[Vec<&dyn SegmentView>], case: &Case) -> Vec<
     };
     let mut hits: Vec<PartialHit> = Vec::new();
     for segments in partitions {
-        hits.extend(search(segments, &spec(None), &request, &|| false).unwrap().hits);
+        hits.extend(search(segments, &spec(None), &request).unwrap().hits);
     }
     if partitions.len() == 1 && !case.query.has_expansions() {
         assert_eq!(search_alone(&partitions[0], case).unwrap().hits, hits, "local statistics: {case:?}");

@@ -2,8 +2,10 @@
 
 use std::ops::Range;
 
+use flotilla_index::metered;
 use flotilla_index::postings::{Impact, PostingsCursor};
 use flotilla_index::pruning::{NO_ROW, ScoredList};
+use flotilla_meter as meter;
 use flotilla_model::fulltext::bm25::{LengthNorm, Saturation};
 use flotilla_model::fulltext::{Clause, TermQuery};
 use flotilla_storage::{Fault, PatternReader, TextLengths, WordIndex};
@@ -71,6 +73,7 @@ impl<'a> ClauseList<'a> {
         let bounds = self.variants.iter_mut().map(|variant| {
             let mut frequency = 0.0;
             for (reader, field) in &mut variant.patterns {
+                meter::charge(20 * reader.covering_lists().len());
                 let texts = reader.covering_lists().iter_mut().filter_map(&impact_of).map(Impact::best_text);
                 frequency += texts.map(|(count, length)| field.norm.frequency(count, length)).sum::<f64>();
             }
@@ -147,9 +150,7 @@ impl ScoredList for ClauseList<'_> {
         }
         let mut rows = Vec::new();
         self.readers().for_each(|reader| reader.add_candidates(range.clone(), &mut rows));
-        // The stable sort merges the sorted runs.
-        rows.sort();
-        rows.dedup();
+        metered::merge_runs(&mut rows);
         for (&row, score) in rows.iter().zip(self.scores(&rows)).filter(|(_, score)| *score != ABSENT) {
             visit(row, score);
         }

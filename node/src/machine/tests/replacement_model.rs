@@ -253,7 +253,7 @@ fn assert_equal(replica: &TestMachine, model: &Model, context: &str) {
     }
     assert_eq!(records, model.records, "{context}");
     assert_eq!(replica.machine.published_state().replaces.borrow().done[..], model.applied, "{context}");
-    assert_eq!(recount(&view, &|| false).unwrap(), view.digest(), "{context}");
+    assert_eq!(recount(&view).unwrap(), view.digest(), "{context}");
 }
 
 /// Runs one step of background work, which can fail because of the disk.

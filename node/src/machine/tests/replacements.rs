@@ -90,7 +90,7 @@ fn replacement_is_atomic_and_keeps_newer_records() {
         done,
         [AppliedReplacement { id: A, written: 3, inserted: 1, removed: 3, index: 8, unchanged: 0, kept: 2 }]
     );
-    assert_eq!(replica.digest(9, false), recount(&replica.store.view(), &|| false).unwrap());
+    assert_eq!(replica.digest(9, false), recount(&replica.store.view()).unwrap());
     // Repeated steps change nothing.
     assert_eq!(written(&mut replica, 10, settle(A, 1)), 1);
     assert_eq!(written(&mut replica, 11, begin(A, 7)), 1);

@@ -64,22 +64,21 @@ impl CacheStripe {
         Some(entry.result.clone())
     }
 
-    /// Returns a handle to a running computation of this request and state, if a caller still waits for it.
+    /// Returns a handle to a running computation of this request and state.
     pub fn pending(&mut self, key: &CacheKey, state: &CachedState) -> Option<PendingResult> {
         let entry = self.in_flight.get_mut(&key.hash)?;
         if !entry.key.matches(key) || !entry.state.is(state) {
             return None;
         }
-        let alive = entry.alive.upgrade()?;
         let (result_sender, result_receiver) = oneshot::channel();
         entry.waiting.push(result_sender);
-        Some(PendingResult { result_receiver, _alive: alive })
+        Some(PendingResult { result_receiver })
     }
 
     /// Adds a running computation. Returns false if another one with the same hash is active.
     pub fn start(&mut self, entry: InFlightEntry) -> bool {
         let hash = entry.key.hash;
-        if self.in_flight.get(&hash).is_some_and(|other| other.alive.strong_count() > 0) {
+        if self.in_flight.contains_key(&hash) {
             return false;
         }
         self.in_flight.insert(hash, entry);

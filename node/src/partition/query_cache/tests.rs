@@ -43,7 +43,7 @@ impl CacheClient {
             }
             CacheLookup::Pending(_) => panic!("no computation is running"),
             CacheLookup::Miss(computation) => {
-                computation.unwrap().start().complete(&result_of(n, serial));
+                computation.unwrap().complete(&result_of(n, serial));
                 true
             }
         }
@@ -135,35 +135,19 @@ async fn identical_searches_share_one_computation() {
         panic!("the computation is not shared")
     };
     assert!(matches!(client.cache.find(&client.key(1), &state(8)), CacheLookup::Miss(None)), "another state");
-    let alive = Arc::downgrade(&computation.waiter_handle());
-    let writer = computation.start();
-    assert_eq!(alive.strong_count(), 1, "only the waiting caller holds it");
-    writer.complete(&result_of(1, 7));
+    computation.complete(&result_of(1, 7));
     assert_eq!(pending.answer().await, Some(result_of(1, 7)));
-    assert_eq!(alive.strong_count(), 0);
     assert_eq!(client.cache.stats().shared, 1);
 }
 
 #[tokio::test]
 async fn waiters_retry_after_failed_computation() {
     let client = CacheClient::new(cache(1 << 20, TTL));
-    let writer = client.flight(1, 7).start();
-    assert!(
-        matches!(client.cache.find(&client.key(1), &state(7)), CacheLookup::Miss(Some(_))),
-        "no caller waits for the running computation"
-    );
-    drop(writer);
-    let computation = client.flight(1, 7);
-    let CacheLookup::Pending(pending) = client.cache.find(&client.key(1), &state(7)) else {
-        panic!("the computation is not shared")
-    };
-    drop(computation.start());
-    assert_eq!(pending.answer().await, None);
     let computation = client.flight(1, 7);
     let CacheLookup::Pending(pending) = client.cache.find(&client.key(1), &state(7)) else {
         panic!("the computation is not shared")
     };
     drop(computation);
-    assert_eq!(pending.answer().await, None, "the computation was not started");
+    assert_eq!(pending.answer().await, None, "the computation was stopped");
     drop(client.flight(1, 7));
 }

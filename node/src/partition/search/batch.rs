@@ -1,8 +1,10 @@
-//! Several searches in one view. The short ones run in one pass on the calling thread; the others run in
-//! parallel on CPU threads. If the GPU is faster, all searches by vector run in one pass on a CPU thread.
+//! Several searches in one view. The short ones run in one pass, on the calling thread if it is short too;
+//! the others run in parallel on CPU threads. If the GPU is faster, all searches by vector run in one pass on
+//! a CPU thread.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use flotilla_env::clock::{self, Instant};
 use flotilla_index::{Device, Processor};
@@ -10,9 +12,9 @@ use flotilla_proto::api_error::ApiError;
 use flotilla_query::{PartitionSearch, SearchResult};
 use futures::future::try_join_all;
 
-use super::super::query_cache::{CacheKey, CacheLookup, InFlight, InFlightWriter, PendingResult};
+use super::super::query_cache::{CacheKey, CacheLookup, InFlight, PendingResult};
 use super::super::{ReadTerms, Replica};
-use super::{COLD_SEARCH_MICROS, PartitionSearchResult, ViewSearch};
+use super::{COLD_SEARCH_MICROS, PartitionSearchResult, SHORT_SEARCH_MAX, ViewSearch, may_search_inline};
 
 /// The source of the result of one search.
 enum ResultSource {
@@ -38,19 +40,19 @@ impl Replica {
         let device = self.device_for(&read, &spec, searches.iter().map(|(search, _)| &**search));
         let mut pass = Vec::new();
         let mut sources = Vec::with_capacity(searches.len());
-        // Equal searches only wait for a computation as long as its caller holds a handle.
-        let mut waiter_handles = Vec::new();
+        let mut estimate = Duration::ZERO;
         for (search, cache_key) in searches {
             let view_search = Arc::new(ViewSearch { read: read.clone(), spec: spec.clone(), search });
             let mut add_to_pass = |in_flight: Option<InFlight>| {
-                waiter_handles.extend(in_flight.as_ref().map(InFlight::waiter_handle));
-                pass.push((view_search.clone(), in_flight.map(InFlight::start)));
+                pass.push((view_search.clone(), in_flight));
                 ResultSource::Pass(pass.len() - 1)
             };
             let joins_pass = if device.is_some() {
                 view_search.search.is_by_vector()
             } else {
-                view_search.is_short() && !self.is_cold.load(Ordering::Relaxed)
+                let time = view_search.short_time();
+                estimate += time.unwrap_or_default();
+                time.is_some() && !self.is_cold.load(Ordering::Relaxed)
             };
             let source = if !joins_pass {
                 ResultSource::Alone(cache_key)
@@ -66,7 +68,7 @@ impl Replica {
             sources.push((view_search, source));
         }
         // The pass must end before the batch waits for other searches, because they may wait for it.
-        let passed = &self.run_pass(pass, device, started).await?;
+        let passed = &self.run_pass(pass, estimate, device, started).await?;
         let results = sources.into_iter().map(|(view_search, source)| async move {
             let (answer, is_cached) = match source {
                 ResultSource::Pass(position) => (passed[position].clone(), false),
@@ -88,21 +90,23 @@ impl Replica {
     /// share of the time.
     async fn run_pass(
         &self,
-        pass: Vec<(Arc<ViewSearch>, Option<InFlightWriter>)>,
+        mut pass: Vec<(Arc<ViewSearch>, Option<InFlight>)>,
+        estimate: Duration,
         device: Option<Arc<dyn Device>>,
         started: Instant,
     ) -> Result<Vec<Arc<SearchResult>>, ApiError> {
         let Some(first) = pass.first().map(|(first, _)| first.clone()) else { return Ok(Vec::new()) };
         let is_short = device.is_none();
-        let computed = self.compute_shared(Arc::default(), is_short, move |cancelled| {
+        let runs_here = is_short && estimate <= 2 * SHORT_SEARCH_MAX && may_search_inline().await;
+        let computed = self.compute_unless_cheap(runs_here, move || {
             let device = device.as_deref().unwrap_or(&Processor);
             let compute_start = clock::now();
             let searches: Vec<&PartitionSearch> = pass.iter().map(|(running, _)| &*running.search).collect();
             let results = first.read.with_segments(|segments| {
-                flotilla_query::search_batch(segments, &first.spec, &searches, device, cancelled)
+                flotilla_query::search_batch(segments, &first.spec, &searches, device)
             })?;
             let time = compute_start.elapsed() / pass.len() as u32;
-            let results = results.into_iter().zip(pass).map(|(mut result, (_, computation))| {
+            let results = results.into_iter().zip(pass.drain(..)).map(|(mut result, (_, computation))| {
                 result.plan.set_times(compute_start.duration_since(started), time);
                 let result = Arc::new(result);
                 if let Some(computation) = computation {

@@ -4,7 +4,7 @@
 use flotilla_query::PartitionSearch;
 use flotilla_tests::wait::eventually;
 
-use super::super::query_cache::CacheKey;
+use super::super::query_cache::{CacheKey, CacheLookup, CachedState};
 use super::super::test_node::*;
 use super::super::*;
 
@@ -114,45 +114,33 @@ async fn identical_searches_are_computed_once() {
     upsert(&replica, 0..20).await.unwrap();
     for aborts in [false, true] {
         let before = node.query_cache.stats();
-        let reads = node.reads.clone().acquire_many_owned(READ_PERMITS).await.unwrap();
-        let spawn = || {
+        let expected = replica.search(search(9), None, linearizable_terms()).await.unwrap();
+        let state = CachedState { serial: expected.view.serial(), ownership_filter: None };
+        let CacheLookup::Miss(Some(first)) = node.query_cache.find(&cache_key(&replica, 9).unwrap(), &state)
+        else {
+            panic!("the state is new")
+        };
+        let others = [(); 7].map(|()| {
             let replica = replica.clone();
             tokio::spawn(async move { run_search(&replica, 9).await })
-        };
-        let first = spawn();
-        let wait_for = |misses, shared| {
-            let cache = node.query_cache.clone();
-            eventually("searches share one computation", TEST_TIMEOUT, async move || {
-                let now = cache.stats();
-                (now.misses - before.misses == misses && now.shared - before.shared >= shared).then_some(())
-            })
-        };
-        wait_for(1, 0).await.unwrap();
-        let others: Vec<_> = (0..7).map(|_| spawn()).collect();
-        wait_for(1, 7).await.unwrap();
+        });
+        let all_wait = async || (node.query_cache.stats().shared - before.shared == 7).then_some(());
+        eventually("searches share one computation", TEST_TIMEOUT, all_wait).await.unwrap();
+        // After a stop, one of the other searches computes the result for the rest.
         if aborts {
-            first.abort();
-            let _ = first.await;
-            // One of the other searches starts the computation again, and the rest wait for it.
-            wait_for(2, 13).await.unwrap();
+            drop(first);
         } else {
-            drop(reads);
-            assert_eq!(first.await.unwrap().cache_duration, None);
-            for other in others {
-                assert!(other.await.unwrap().cache_duration.is_some());
-            }
-            // Creates another state for the second round.
-            upsert(&replica, 0..1).await.unwrap();
-            continue;
+            first.complete(&expected.answer);
         }
-        drop(reads);
         let mut computed = 0;
         for other in others {
             let found = other.await.unwrap();
-            assert_eq!(found.answer.hits.len(), 5);
+            assert_eq!(found.answer.hits, expected.answer.hits);
             computed += u32::from(found.cache_duration.is_none());
         }
-        assert_eq!(computed, 1);
+        assert_eq!(computed, u32::from(aborts));
+        // Creates another state for the second round.
+        upsert(&replica, 0..1).await.unwrap();
     }
     drop(replica);
     node.close().await;

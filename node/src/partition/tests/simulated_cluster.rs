@@ -407,7 +407,7 @@ impl ReadResults {
             let query = vec![0.0, 1.0];
             let search =
                 PartitionSearch { vector, query, limit: 1_000, exact: true, ..PartitionSearch::default() };
-            let found = flotilla_query::search(segments, &spec, &search, &|| false)?.hits.into_iter();
+            let found = flotilla_query::search(segments, &spec, &search)?.hits.into_iter();
             self.searched.extend(found.map(|hit| hit.key));
             Ok(())
         };

@@ -210,7 +210,7 @@ impl StagedFolder {
         let versions =
             view.segments().flat_map(|segment| segment.live_rows().map(move |row| segment.version(row)));
         let index = versions.fold(view.at, u64::max).saturating_add(1).max(index_min);
-        if !store.freeze(index, machine(index, digest::recount(&view, &|| false)?)?) {
+        if !store.freeze(index, machine(index, digest::recount(&view)?)?) {
             return Err(Fault::damaged(store.manifest_path(), 0, "no log index is left"));
         }
         store.seal().map(drop)

@@ -10,6 +10,7 @@ use super::lazy_index::LazyIndexes;
 use crate::byte_strings::{ByteStrings, SharedByteStrings};
 use crate::column::VectorColumn;
 use crate::lazy_codes::{CODED_ROWS, LazyCodes};
+use crate::payload_reader::charge_payload;
 use crate::row::{StoredRow, split_expiry};
 use crate::shape::VectorShape;
 use crate::vectors;
@@ -144,6 +145,13 @@ impl Chunk {
     /// Returns the stored payload of a row of the chunk.
     pub fn payload(&self, row: u32) -> &[u8] {
         self.payloads.get(row)
+    }
+
+    /// Like [`Chunk::payload`], and charges for decoding it.
+    pub fn read_payload(&self, row: u32) -> &[u8] {
+        let payload = self.payload(row);
+        charge_payload(payload.len());
+        payload
     }
 
     /// Total size of the stored payloads, in bytes.

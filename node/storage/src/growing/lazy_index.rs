@@ -7,18 +7,19 @@
 //! The results must equal [`FieldCondition::matches`] for each row; a test compares them.
 
 use std::ops::Range;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
-use flotilla_index::Bitset;
+use flotilla_index::{Bitset, metered};
+use flotilla_meter as meter;
 use flotilla_model::filter::{CompiledFilter, CompiledSelector, FieldCondition, Predicate, Scalar};
-use flotilla_model::record::{is_on_path, visit_values};
+use flotilla_model::record::{Payload, is_on_path, visit_values};
 use flotilla_model::schema::FieldType;
-use parking_lot::Mutex;
 
 use super::Chunk;
+use super::index_set::{FieldIndex, IndexParts, IndexSet};
 use crate::evaluate::{FilterIndex, PartialMatch};
 use crate::payload_index::{TextField, WordIndex, WordIndexBuilder};
-use crate::{Fault, cancellation, payload_filter};
+use crate::{Fault, payload_filter};
 
 /// The field indexes of a chunk, by path and type.
 #[derive(Debug, Default)]
@@ -28,107 +29,9 @@ pub struct LazyIndexes {
     selections: IndexSet<CompiledSelector, SelectedRows>,
 }
 
-/// An index of one field over some rows.
-trait FieldIndex: Sized {
-    /// Maximum number of such indexes in a chunk. Other fields are read each time.
-    const FIELDS_MAX: usize;
-
-    /// Approximate memory size, in bytes.
-    fn bytes(&self) -> usize;
-    fn rows(&self) -> u32;
-}
-
-/// An index of a part of the chunk, and the first row of that part.
-type IndexPart<T> = (u32, Arc<T>);
-
-/// A set of indexes. The first caller builds an index; concurrent callers wait for it.
-#[derive(Debug)]
-struct IndexSet<K, T> {
-    built: Mutex<Vec<(K, IndexSlot<T>)>>,
-    /// Indexes of the chunks that this one was merged from, until an index of this chunk replaces them.
-    inherited: Mutex<Vec<(K, IndexPart<T>)>>,
-}
-
-type IndexSlot<T> = Arc<OnceLock<Option<Arc<T>>>>;
-
-impl<K, T> Default for IndexSet<K, T> {
-    fn default() -> IndexSet<K, T> {
-        IndexSet { built: Mutex::default(), inherited: Mutex::default() }
-    }
-}
-
-impl<K: Clone + PartialEq, T: FieldIndex> IndexSet<K, T> {
-    /// Merges the indexes of two neighbouring chunks; the right one starts at the row `shift`.
-    fn join(left: &IndexSet<K, T>, right: &IndexSet<K, T>, shift: u32) -> IndexSet<K, T> {
-        let mut inherited = left.parts(0);
-        inherited.extend(right.parts(shift));
-        IndexSet { built: Mutex::default(), inherited: Mutex::new(inherited) }
-    }
-
-    fn parts(&self, shift: u32) -> Vec<(K, IndexPart<T>)> {
-        let built = self.built.lock();
-        let complete = built.iter().filter_map(|(key, slot)| Some((key.clone(), (0, slot.get()?.clone()?))));
-        let mut parts: Vec<(K, IndexPart<T>)> = complete.collect();
-        parts.extend(self.inherited.lock().iter().cloned());
-        parts.iter_mut().for_each(|(_, (from, _))| *from += shift);
-        parts
-    }
-
-    fn has(&self, key: &K) -> bool {
-        self.built.lock().iter().any(|(other, slot)| other == key && slot.get().is_some())
-    }
-
-    /// Returns the index for `key`. If it is missing, `build` builds it from the indexes of parts of the
-    /// chunk, sorted by row. Returns `None` if there are too many indexes already, or if `build` finds an
-    /// invalid row.
-    fn get(&self, key: &K, build: impl FnOnce(Vec<IndexPart<T>>) -> Option<T>) -> Option<Arc<T>> {
-        let slot = {
-            let mut built = self.built.lock();
-            match built.iter().find(|(other, _)| other == key) {
-                Some((_, slot)) => Arc::clone(slot),
-                None if built.len() < T::FIELDS_MAX => {
-                    let slot = Arc::default();
-                    built.push((key.clone(), Arc::clone(&slot)));
-                    slot
-                }
-                None => return None,
-            }
-        };
-        // The list is unlocked, so only readers of the same field wait for the build.
-        let index = slot.get_or_init(|| {
-            let parts = self
-                .inherited
-                .lock()
-                .extract_if(.., |(other, _)| other == key)
-                .map(|(_, part)| part)
-                .collect();
-            build(parts).map(Arc::new)
-        });
-        index.clone()
-    }
-
-    fn bytes(&self) -> usize {
-        let built_bytes: usize =
-            self.built.lock().iter().filter_map(|(_, slot)| Some(slot.get()?.as_ref()?.bytes())).sum();
-        built_bytes + self.inherited.lock().iter().map(|(_, (_, part))| part.bytes()).sum::<usize>()
-    }
-}
-
-/// Calls `visit` in row order: once for each part, and once for each row outside the parts.
-fn visit_rows<T: FieldIndex>(
-    rows: u32,
-    parts: Vec<IndexPart<T>>,
-    mut visit: impl FnMut(u32, Option<&T>) -> Option<()>,
-) -> Option<()> {
-    let mut next = 0;
-    for (from, part) in parts {
-        assert!(next <= from, "inherited indexes ascend and do not overlap");
-        (next..from).try_for_each(|row| visit(row, None))?;
-        visit(from, Some(&part))?;
-        next = from + part.rows();
-    }
-    assert!(next <= rows, "inherited indexes lie within their chunk");
-    (next..rows).try_for_each(|row| visit(row, None))
+/// Decodes the fields of a row that contain the values at `path`.
+fn fields_on(path: &[String], chunk: &Chunk, row: u32) -> Option<Payload> {
+    payload_filter::decode_fields(chunk.read_payload(row), |name| is_on_path(name, path)).ok()
 }
 
 /// The rows in which a selector selects all values of its field. The Qdrant API uses selectors for all
@@ -138,6 +41,7 @@ struct SelectedRows(Bitset);
 
 impl FieldIndex for SelectedRows {
     const FIELDS_MAX: usize = 64;
+    const PAYLOAD_FACTOR_MAX: usize = 1;
 
     fn bytes(&self) -> usize {
         size_of_val(self.0.words())
@@ -146,6 +50,12 @@ impl FieldIndex for SelectedRows {
     fn rows(&self) -> u32 {
         self.0.len() as u32
     }
+
+    fn merge(parts: &IndexParts<Self>, rows: usize, _: &dyn Fn() -> bool) -> Option<Self> {
+        meter::charge(rows);
+        let selected = parts.iter().flat_map(|(from, part)| part.0.iter().map(move |row| from + row));
+        Some(SelectedRows(Bitset::with_rows(rows, selected)))
+    }
 }
 
 impl SelectedRows {
@@ -153,20 +63,15 @@ impl SelectedRows {
         chunk: &Chunk,
         selector: &CompiledSelector,
         path: &[String],
-        parts: Vec<IndexPart<SelectedRows>>,
+        rows: Range<u32>,
     ) -> Option<SelectedRows> {
-        let mut rows = Vec::new();
-        visit_rows(chunk.len(), parts, |row, part| {
-            if let Some(part) = part {
-                rows.extend(part.0.iter().map(|local| row + local));
-            } else {
-                let payload =
-                    payload_filter::decode_fields(chunk.payload(row), |name| is_on_path(name, path));
-                rows.extend(selector.selects_all(&payload.ok()?, path).then_some(row));
+        let mut selected = Bitset::new(rows.len());
+        for (local, row) in (0..).zip(rows) {
+            if selector.selects_all(&fields_on(path, chunk, row)?, path) {
+                selected.insert(local);
             }
-            Some(())
-        })?;
-        Some(SelectedRows(Bitset::with_rows(chunk.rows(), rows)))
+        }
+        Some(SelectedRows(selected))
     }
 }
 
@@ -186,6 +91,7 @@ fn is_ordered(scalar: &Scalar) -> bool {
 
 impl FieldIndex for FieldValues {
     const FIELDS_MAX: usize = 16;
+    const PAYLOAD_FACTOR_MAX: usize = 4;
 
     fn bytes(&self) -> usize {
         self.bytes
@@ -194,35 +100,43 @@ impl FieldIndex for FieldValues {
     fn rows(&self) -> u32 {
         self.present.len() as u32
     }
+
+    fn merge(parts: &IndexParts<Self>, rows: usize, _: &dyn Fn() -> bool) -> Option<Self> {
+        let mut values = Vec::new();
+        let mut present = Bitset::new(rows);
+        for (from, part) in parts {
+            values.extend(metered::each(20, &part.sorted).map(|(scalar, row)| (scalar.clone(), from + row)));
+            part.present.iter().for_each(|row| _ = present.insert(from + row));
+        }
+        Some(FieldValues::new(values, present))
+    }
 }
 
 impl FieldValues {
-    fn of(chunk: &Chunk, leaf: &FieldCondition, parts: Vec<IndexPart<FieldValues>>) -> Option<FieldValues> {
-        let mut sorted = Vec::new();
-        let mut present = Bitset::new(chunk.rows());
-        visit_rows(chunk.len(), parts, |row, part: Option<&FieldValues>| {
-            if let Some(part) = part {
-                sorted
-                    .extend(part.sorted.iter().map(|(scalar, local_row)| (scalar.clone(), row + local_row)));
-                part.present.iter().for_each(|local_row| _ = present.insert(row + local_row));
-                return Some(());
-            }
-            let fields =
-                payload_filter::decode_fields(chunk.payload(row), |name| is_on_path(name, &leaf.path))
-                    .ok()?;
-            visit_values(&fields, &leaf.path, &mut |value| {
-                present.insert(row);
+    fn of(chunk: &Chunk, leaf: &FieldCondition, rows: Range<u32>) -> Option<FieldValues> {
+        let mut values = Vec::new();
+        let mut present = Bitset::new(rows.len());
+        for (local, row) in (0..).zip(rows) {
+            visit_values(&fields_on(&leaf.path, chunk, row)?, &leaf.path, &mut |value| {
+                meter::charge(20);
+                present.insert(local);
                 let scalar = Scalar::of(value, leaf.kind.as_ref()).filter(is_ordered);
-                sorted.extend(scalar.map(|scalar| (scalar, row)));
+                values.extend(scalar.map(|scalar| (scalar, local)));
                 false
             });
-            Some(())
-        })?;
+        }
+        Some(FieldValues::new(values, present))
+    }
+
+    fn new(mut sorted: Vec<(Scalar, u32)>, present: Bitset) -> FieldValues {
         // The stable sort is faster here, because the parts are sorted already.
-        sorted.sort_by(|(a, _), (b, _)| Scalar::order(a, b));
+        sorted.sort_by(|(a, _), (b, _)| {
+            meter::charge(10 + text_bytes(a) / 32);
+            Scalar::order(a, b)
+        });
         let texts: usize = sorted.iter().map(|(scalar, _)| text_bytes(scalar)).sum();
         let bytes = texts + size_of_val(&*sorted);
-        Some(FieldValues { sorted, present, bytes })
+        FieldValues { sorted, present, bytes }
     }
 
     /// Returns the rows with a value that passes; `None` if the index cannot evaluate the test.
@@ -257,9 +171,7 @@ impl FieldValues {
             // The index does not contain the text of datetimes.
             Predicate::Prefix(_) | Predicate::Glob(_) if leaf.kind != Some(FieldType::Datetime) => {
                 for (value, row) in sorted {
-                    if cancellation::is_requested() {
-                        return None;
-                    }
+                    meter::charge(10);
                     if matches!(value, Scalar::Text(text) if leaf.test.matches_text(text, leaf.kind.as_ref()))
                     {
                         matching.insert(*row);
@@ -282,6 +194,7 @@ impl FieldValues {
     }
 
     fn insert_rows(&self, positions: Range<usize>, rows: &mut Bitset) {
+        meter::charge(100 + positions.len());
         self.sorted.get(positions).unwrap_or_default().iter().for_each(|(_, row)| _ = rows.insert(*row));
     }
 }
@@ -292,6 +205,7 @@ fn text_bytes(scalar: &Scalar) -> usize {
 
 impl FieldIndex for WordIndex {
     const FIELDS_MAX: usize = 64;
+    const PAYLOAD_FACTOR_MAX: usize = 32;
 
     fn bytes(&self) -> usize {
         self.memory_bytes()
@@ -300,31 +214,16 @@ impl FieldIndex for WordIndex {
     fn rows(&self) -> u32 {
         WordIndex::rows(self)
     }
-}
 
-/// Indexes the rows outside of `parts`, and merges all indexes.
-fn index_words(chunk: &Chunk, field: &TextField, parts: Vec<IndexPart<WordIndex>>) -> Option<WordIndex> {
-    if parts.is_empty() {
-        return index_rows(chunk, field, 0..chunk.len());
+    fn merge(parts: &IndexParts<Self>, _: usize, is_obsolete: &dyn Fn() -> bool) -> Option<Self> {
+        WordIndex::merge(&parts.values().cloned().collect::<Vec<_>>(), is_obsolete).ok()
     }
-    let mut indexes = Vec::new();
-    let mut next = 0;
-    for (from, part) in parts {
-        indexes.push(Arc::new(index_rows(chunk, field, next..from)?));
-        next = from + part.rows();
-        indexes.push(part);
-    }
-    indexes.push(Arc::new(index_rows(chunk, field, next..chunk.len())?));
-    WordIndex::merge(&indexes).ok()
 }
 
 fn index_rows(chunk: &Chunk, field: &TextField, rows: Range<u32>) -> Option<WordIndex> {
     let mut builder = WordIndexBuilder::new(field);
     for row in rows {
-        builder.add(
-            &payload_filter::decode_fields(chunk.payload(row), |name| is_on_path(name, builder.path()))
-                .ok()?,
-        );
+        builder.add(&fields_on(builder.path(), chunk, row)?);
     }
     builder.finish().ok()
 }
@@ -346,12 +245,13 @@ impl LazyIndexes {
 
     /// Returns the words of a field; `None` if a row is invalid.
     pub fn words(&self, chunk: &Chunk, field: &TextField) -> Option<Arc<WordIndex>> {
-        let stored = self.words.get(field, |parts| index_words(chunk, field, parts));
+        let stored = self.words.get(chunk, field, &|rows| index_rows(chunk, field, rows));
         stored.or_else(|| index_rows(chunk, field, 0..chunk.len()).map(Arc::new))
     }
 
     /// Whether the existing indexes can evaluate the filter without reading rows.
     pub fn is_indexed(&self, filter: &CompiledFilter) -> bool {
+        meter::charge(50);
         match filter {
             CompiledFilter::All(parts) | CompiledFilter::Any(parts) | CompiledFilter::AtLeast(_, parts) => {
                 parts.iter().all(|part| self.is_indexed(part))
@@ -397,7 +297,7 @@ impl FilterIndex for Chunk {
             _ => {
                 let field = (leaf.field.clone(), leaf.kind.clone());
                 let values =
-                    self.lazy_indexes().values.get(&field, |parts| FieldValues::of(self, leaf, parts));
+                    self.lazy_indexes().values.get(self, &field, &|rows| FieldValues::of(self, leaf, rows));
                 values.and_then(|values| values.matching_rows(leaf)).map(PartialMatch::decided)
             }
         };
@@ -406,7 +306,8 @@ impl FilterIndex for Chunk {
 
     fn fully_selected(&self, selector: &CompiledSelector, leaf: &FieldCondition) -> Option<Bitset> {
         let selections = &self.lazy_indexes().selections;
-        let rows = selections.get(selector, |parts| SelectedRows::of(self, selector, &leaf.path, parts))?;
+        let rows =
+            selections.get(self, selector, &|rows| SelectedRows::of(self, selector, &leaf.path, rows))?;
         Some(rows.0.clone())
     }
 

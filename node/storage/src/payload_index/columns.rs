@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use flotilla_index::Bitset;
+use flotilla_meter as meter;
 use flotilla_model::schema::FieldType;
 use parking_lot::Mutex;
 use tantivy::SegmentReader;
@@ -19,7 +20,7 @@ use tantivy::fastfield::{Column, FastFieldReaders};
 
 use super::super::Fault;
 use super::fields::IndexLayout;
-use super::numbers::Primitive;
+use super::numbers::{Primitive, STEP_VALUES_MAX, value_count};
 use super::{damaged, io_fault};
 
 /// A value of a declared field. Text is represented by the ordinal of its term.
@@ -149,18 +150,33 @@ impl FieldColumn {
     pub fn read(&self, rows: &[u32], buffers: &mut ColumnBuffers, mut each: impl FnMut(u32, ColumnValue)) {
         let ColumnBuffers { locations, integers, floats, bools, ordinals } = buffers;
         match &self.values {
-            TypedColumn::Integer(column) => read_values(column.as_ref(), rows, locations, integers)
-                .for_each(|(position, value)| each(position, ColumnValue::Integer(value))),
-            TypedColumn::Time(column) => read_values(column.as_ref(), rows, locations, integers)
-                .for_each(|(position, value)| each(position, ColumnValue::Time(value))),
-            TypedColumn::Float(column) => read_values(column.as_ref(), rows, locations, floats)
-                .for_each(|(position, value)| each(position, ColumnValue::Float(value))),
-            TypedColumn::Bool(column) => read_values(column.as_ref(), rows, locations, bools)
-                .for_each(|(position, value)| each(position, ColumnValue::Bool(value))),
-            TypedColumn::Terms(column) => {
-                read_values(column.as_ref().map(|column| column.ords()), rows, locations, ordinals)
-                    .for_each(|(position, value)| each(position, ColumnValue::Term(value)))
+            TypedColumn::Integer(column) => {
+                for_each_value(column.as_ref(), rows, locations, integers, |position, value| {
+                    each(position, ColumnValue::Integer(value))
+                })
             }
+            TypedColumn::Time(column) => {
+                for_each_value(column.as_ref(), rows, locations, integers, |position, value| {
+                    each(position, ColumnValue::Time(value))
+                })
+            }
+            TypedColumn::Float(column) => {
+                for_each_value(column.as_ref(), rows, locations, floats, |position, value| {
+                    each(position, ColumnValue::Float(value))
+                })
+            }
+            TypedColumn::Bool(column) => {
+                for_each_value(column.as_ref(), rows, locations, bools, |position, value| {
+                    each(position, ColumnValue::Bool(value))
+                })
+            }
+            TypedColumn::Terms(column) => for_each_value(
+                column.as_ref().map(|column| column.ords()),
+                rows,
+                locations,
+                ordinals,
+                |position, value| each(position, ColumnValue::Term(value)),
+            ),
         }
     }
 
@@ -240,10 +256,14 @@ impl FieldColumn {
     /// If a term cannot be read or is not valid UTF-8.
     pub fn texts(&self, ordinals: &[u64], mut each: impl FnMut(&str)) -> Result<(), Fault> {
         let Some(column) = self.dictionary().filter(|_| !ordinals.is_empty()) else { return Ok(()) };
+        meter::charge(5_000);
         let mut is_text = true;
         let read =
             column.dictionary().sorted_ords_to_term_cb(ordinals, |term| match std::str::from_utf8(term) {
-                Ok(text) => each(text),
+                Ok(text) => {
+                    meter::charge(500 + text.len());
+                    each(text);
+                }
                 Err(_) => is_text = false,
             });
         if !read.map_err(|error| io_fault(&self.dir, &error))? {
@@ -276,6 +296,7 @@ impl FieldColumn {
         let mut ordinal = 0;
         let mut text = String::new();
         while ordinal < self.terms() && column.ord_to_str(ordinal, &mut text).map_err(io)? {
+            meter::charge(10_000);
             let prefix = flotilla_model::aggregate::truncate_chars(&text, chars).to_owned();
             // The smallest byte string above all terms with this prefix: text never contains the byte 0xff. A
             // prefix shorter than `chars` is a whole term, and the next term follows directly.
@@ -298,15 +319,38 @@ impl FieldColumn {
 fn read_single_values<T: Primitive>(column: &Column<T>, rows: &[u32], values: &mut Vec<T>) -> bool {
     let is_full = column.get_cardinality() == Cardinality::Full;
     if is_full {
+        meter::read(rows.len() * size_of::<T>());
         values.resize(rows.len(), T::default());
         column.values.get_vals(rows, values);
     }
     is_full
 }
 
+/// Passes the values of these rows to `each`, with the position of their row.
+fn for_each_value<T: Primitive>(
+    column: Option<&Column<T>>,
+    rows: &[u32],
+    locations: &mut ValueLocations,
+    values: &mut Vec<T>,
+    mut each: impl FnMut(u32, T),
+) {
+    let (Some(column), Some(first), Some(last)) = (column, rows.first(), rows.last()) else { return };
+    // With long lists, the values of all rows can take gigabytes.
+    let has_long_lists = column.get_cardinality() == Cardinality::Multivalued
+        && value_count(column, *first..*last + 1) > STEP_VALUES_MAX;
+    let step = if has_long_lists { 1 } else { rows.len() };
+    for (number, rows) in rows.chunks(step).enumerate() {
+        let offset = (number * step) as u32;
+        read_values(column, rows, locations, values)
+            .for_each(|(position, value)| each(offset + position, value));
+        meter::read(size_of_val(&values[..]));
+        meter::charge(5 * (rows.len() + values.len()));
+    }
+}
+
 /// Reads the values of these rows, and the position of each value's row.
 fn read_values<T: Primitive>(
-    column: Option<&Column<T>>,
+    column: &Column<T>,
     rows: &[u32],
     locations: &mut ValueLocations,
     values: &mut Vec<T>,
@@ -317,11 +361,9 @@ fn read_values<T: Primitive>(
     positions.clear();
     value_ids.clear();
     values.clear();
-    if let Some(column) = column {
-        column.row_ids_for_docs(rows, value_rows, value_ids);
-        values.resize(value_ids.len(), T::default());
-        column.values.get_vals(value_ids, values);
-    }
+    column.row_ids_for_docs(rows, value_rows, value_ids);
+    values.resize(value_ids.len(), T::default());
+    column.values.get_vals(value_ids, values);
     let mut position = 0;
     for row in value_rows.iter() {
         while rows.get(position).is_some_and(|requested| requested < row) {

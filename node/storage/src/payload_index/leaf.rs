@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flotilla_index::Bitset;
+use flotilla_meter as meter;
 use flotilla_model::filter::{FieldCondition, Predicate};
 use flotilla_model::schema::FieldType;
 use tantivy::fastfield::Column;
@@ -12,7 +13,7 @@ use tantivy::schema::Field;
 use tantivy::{SegmentReader, Term};
 
 use super::fields::{DeclaredField, IndexLayout};
-use super::numbers::{AcceptedValues, Primitive, scan};
+use super::numbers::{AcceptedValues, Primitive, has_value, scan};
 use super::points::Points;
 use super::postings::{TERM_COST, add_term};
 use super::terms::KeywordTerms;
@@ -124,6 +125,7 @@ impl FieldIndexes {
         let mut counts = Vec::with_capacity(terms.terms().num_terms());
         let mut stream = terms.terms().stream()?;
         while let Some((term, info)) = stream.next() {
+            meter::charge(100 + term.len());
             let Ok(text) = std::str::from_utf8(term) else { return Ok(None) };
             counts.push((text.to_owned(), u64::from(info.doc_freq)));
         }
@@ -294,6 +296,6 @@ fn column_among<T: Primitive>(
 ) -> Option<Bitset> {
     let wanted = wanted?;
     let Some(column) = column else { return Some(Bitset::new(rows.len())) };
-    let passing = rows.iter().filter(|row| column.values_for_doc(*row).any(|value| wanted.accepts(value)));
+    let passing = rows.iter().filter(|row| has_value(column, *row, |value| wanted.accepts(value)));
     Some(Bitset::with_rows(rows.len(), passing))
 }

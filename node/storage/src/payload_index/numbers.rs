@@ -8,7 +8,8 @@ use std::cmp::Ordering;
 use std::fmt::Debug;
 use std::ops::RangeInclusive;
 
-use flotilla_index::Bitset;
+use flotilla_index::{Bitset, metered};
+use flotilla_meter as meter;
 use flotilla_model::filter::{Predicate, Scalar};
 use flotilla_model::group::GroupKey;
 use flotilla_model::record::Value;
@@ -19,6 +20,8 @@ use super::fields::exact_float;
 
 /// Number of rows per step of a scan; limits the size of its buffer.
 const STEP: u32 = 1 << 16;
+/// Maximum number of values between two charges, unless one row has more.
+pub(super) const STEP_VALUES_MAX: usize = 1 << 18;
 /// Up to this many values, one scan per value is used; for more, one pass over the rows.
 const SCANS_MAX: usize = 3;
 
@@ -45,6 +48,7 @@ impl AcceptedValues<i64> {
         let fits = if *kind == FieldType::Datetime { is_time } else { is_number };
         match test {
             Predicate::In(wanted) => {
+                meter::charge(20 * wanted.len());
                 let mut values: Vec<i64> = wanted.iter().filter(fits).filter_map(integer_equal).collect();
                 values.sort_unstable();
                 values.dedup();
@@ -73,6 +77,7 @@ impl AcceptedValues<f64> {
     pub(super) fn float(test: &Predicate) -> Option<AcceptedValues<f64>> {
         match test {
             Predicate::In(wanted) => {
+                meter::charge(20 * wanted.len());
                 let mut values: Vec<f64> = wanted.iter().filter(is_number).filter_map(float_equal).collect();
                 values.sort_unstable_by(f64::total_cmp);
                 values.dedup();
@@ -229,8 +234,7 @@ pub(super) fn scan<T: Primitive>(
             }
         }
         AcceptedValues::Values(_) | AcceptedValues::Except(_) => {
-            for row in (0..rows).filter(|row| column.values_for_doc(*row).any(|value| wanted.accepts(value)))
-            {
+            for row in (0..rows).filter(|row| has_value(column, *row, |value| wanted.accepts(value))) {
                 found.insert(row);
             }
         }
@@ -243,6 +247,17 @@ fn contains_sorted<T: PartialOrd + Copy>(values: &[T], value: T) -> bool {
     values.get(index).is_some_and(|other| *other == value)
 }
 
+/// Returns the number of values in these rows. A row with a list has several.
+pub(super) fn value_count<T: Primitive>(column: &Column<T>, rows: std::ops::Range<u32>) -> usize {
+    column.index.docid_range_to_rowids(rows).len()
+}
+
+/// Whether a value of the row passes.
+pub(super) fn has_value<T: Primitive>(column: &Column<T>, row: u32, passes: impl Fn(T) -> bool) -> bool {
+    meter::charge(5);
+    metered::each(10, column.values_for_doc(row)).any(passes)
+}
+
 fn scan_range<T: Primitive>(column: &Column<T>, range: &RangeInclusive<T>, rows: u32, found: &mut Bitset) {
     let min = column.min_value();
     let max = column.max_value();
@@ -252,9 +267,15 @@ fn scan_range<T: Primitive>(column: &Column<T>, range: &RangeInclusive<T>, rows:
         return;
     }
     let mut hits = Vec::new();
-    for start in (0..rows).step_by(STEP as usize) {
+    let mut start = 0;
+    while start < rows {
         hits.clear();
-        let step = start..rows.min(start.saturating_add(STEP));
+        let mut step = start..rows.min(start.saturating_add(STEP));
+        while step.len() > 1 && value_count(column, step.clone()) > STEP_VALUES_MAX {
+            step.end = start.midpoint(step.end);
+        }
+        start = step.end;
+        meter::read(value_count(column, step.clone()) * size_of::<u64>());
         column.get_docids_for_value_range(range.clone(), step, &mut hits);
         for row in &hits {
             found.insert(*row);

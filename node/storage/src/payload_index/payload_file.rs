@@ -223,8 +223,12 @@ impl PayloadFile {
         let decompressed = match packed.split_first() {
             Some((&FSST, codes)) => self.tables.decompress(row as usize, codes),
             Some((&kind @ (LZ4 | ZSTD), rest)) => decompress(kind, rest),
-            _ => return Ok(Cow::Borrowed(packed)),
+            _ => {
+                payload_reader::charge_payload(packed.len());
+                return Ok(Cow::Borrowed(packed));
+            }
         };
+        payload_reader::charge_payload(decompressed.as_ref().map_or(0, Vec::len));
         decompressed.map(Cow::Owned).ok_or_else(|| self.invalid_payload(row))
     }
 

@@ -5,6 +5,7 @@
 //! columns do not connect latitudes with longitudes, so its payload decides.
 
 use flotilla_index::Bitset;
+use flotilla_meter as meter;
 use flotilla_model::geo::{Point, Region};
 use tantivy::fastfield::Column;
 
@@ -31,6 +32,7 @@ impl Points {
         }
         candidates.and(&lon_matches);
         for row in candidates.iter() {
+            meter::charge(50);
             match (single_value(lat, row), single_value(lon, row)) {
                 (Some(lat), Some(lon)) if Point::new(lat, lon).is_ok_and(|point| region.contains(point)) => {
                     sure.insert(row);

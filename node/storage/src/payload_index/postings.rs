@@ -1,6 +1,7 @@
 //! Reads posting lists into sets of rows.
 
 use flotilla_index::Bitset;
+use flotilla_meter as meter;
 use tantivy::Term;
 use tantivy::index::InvertedIndexReader;
 use tantivy::postings::{BlockSegmentPostings, TermInfo};
@@ -46,6 +47,7 @@ impl<'a> Postings<'a> {
             }
         };
         while !blocks.docs().is_empty() {
+            meter::charge(50 + blocks.docs().len());
             blocks.docs().iter().copied().for_each(&mut visit);
             blocks.advance();
         }

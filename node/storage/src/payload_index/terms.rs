@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
-use flotilla_index::Bitset;
+use flotilla_index::{Bitset, metered};
+use flotilla_meter as meter;
 use flotilla_model::filter::{Predicate, Scalar};
 use flotilla_model::group::GroupKey;
 use flotilla_model::limits::GROUP_BYTES_MAX;
@@ -18,9 +19,8 @@ use tantivy::schema::Field;
 use tantivy::{SegmentReader, Term};
 
 use super::fields::DeclaredField;
-use super::numbers::{AcceptedValues, scan};
+use super::numbers::{AcceptedValues, has_value, scan};
 use super::postings::{Postings, TERM_COST, add_term};
-use crate::cancellation;
 
 /// Maximum number of terms in a range for which posting lists are used; for more, the column is scanned.
 const LISTS_MAX: u64 = 64;
@@ -80,8 +80,7 @@ impl KeywordTerms {
         }
         if wanted.len() > 1 {
             // A row may contain several of the terms.
-            rows.sort_unstable();
-            rows.dedup();
+            metered::merge_runs(&mut rows);
         }
         Ok(Some(rows))
     }
@@ -137,9 +136,7 @@ impl KeywordTerms {
                 while let Some((term, info)) = stream.next()
                     && term.starts_with(prefix.as_bytes())
                 {
-                    if cancellation::is_requested() {
-                        return Ok(false);
-                    }
+                    meter::charge(50 + term.len());
                     match std::str::from_utf8(term) {
                         Ok(text) if test.matches_text(text, None) => postings.add(info, found)?,
                         Ok(_) => {}
@@ -174,6 +171,7 @@ impl KeywordTerms {
                     })
                     .collect();
                 while let Some((term, info)) = stream.next() {
+                    meter::charge(100);
                     if term.len() <= GROUP_BYTES_MAX && !groups.contains(term) {
                         postings.add(info, found)?;
                     }
@@ -186,13 +184,15 @@ impl KeywordTerms {
 }
 
 fn texts(values: &[Scalar]) -> impl Iterator<Item = &str> {
-    values.iter().filter_map(|value| if let Scalar::Text(text) = value { Some(&**text) } else { None })
+    // The callers look up each text in a dictionary.
+    metered::each(1_000, values)
+        .filter_map(|value| if let Scalar::Text(text) = value { Some(&**text) } else { None })
 }
 
 /// Returns the rows among `rows` with a term whose ordinal passes.
 fn rows_with(column: &StrColumn, rows: &Bitset, passes: impl Fn(u64) -> bool) -> Bitset {
     let ordinals = column.ords();
-    Bitset::with_rows(rows.len(), rows.iter().filter(|row| ordinals.values_for_doc(*row).any(&passes)))
+    Bitset::with_rows(rows.len(), rows.iter().filter(|row| has_value(ordinals, *row, &passes)))
 }
 
 /// Returns the ordinals of the terms that pass a prefix or a range; `None` if a bound is not text.
@@ -239,6 +239,7 @@ fn ordinals(column: &StrColumn, lower: Bound<&[u8]>, upper: Bound<&[u8]>) -> tan
 
 /// Returns the ordinal of the first term that is not below `key`.
 fn first_from(column: &StrColumn, key: &[u8]) -> tantivy::Result<u64> {
+    meter::charge(5_000);
     if let Some(ordinal) = column.dictionary().term_ord(key)? {
         return Ok(ordinal);
     }

@@ -29,6 +29,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use flotilla_index::postings::{PostingList, take_varint};
+use flotilla_meter as meter;
 use flotilla_model::fulltext::{FieldTotals, TermExpansion, Word};
 use tantivy::HasLen as _;
 
@@ -146,6 +147,7 @@ impl WordIndex {
     }
 
     fn dictionary(&self, section: usize) -> Result<Dictionary<'_>, Fault> {
+        meter::charge(200);
         Ok(Dictionary::new(self.section(section + 1)?, self.section(section + 2)?))
     }
 

@@ -6,6 +6,7 @@
 
 use std::hash::Hash;
 
+use flotilla_index::metered;
 use flotilla_model::ids::LogIndex;
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
@@ -74,7 +75,7 @@ impl DeletionLog {
             cached.map_or_else(Vec::new, |(len, _)| deletions.rows[len.min(count)..len.max(count)].to_vec());
         // The writer must not wait for a read of postings.
         drop(deletions);
-        between.sort_unstable();
+        metered::sort(&mut between);
         let sum = match cached {
             Some((len, sum)) if len >= count => return sum.saturating_sub(sum_of(&between)),
             Some((_, sum)) => sum + sum_of(&between),

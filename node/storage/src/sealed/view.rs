@@ -6,8 +6,9 @@ use std::sync::{Arc, OnceLock};
 
 use flotilla_index::{
     AnyIndex, Bitset, BlockQuery, Calibration, Clusters, Device, Effort, IndexSearch, Neighbor, RowFilter,
-    RowLists, Rows, Stats, TopK, VectorBlock, VectorIndex as _, VectorQuery,
+    RowLists, Rows, Stats, TopK, VectorBlock, VectorIndex as _, VectorQuery, metered,
 };
+use flotilla_meter as meter;
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::projection::Projection;
@@ -16,12 +17,12 @@ use rustc_hash::FxHashMap;
 
 use super::super::payload_reader::FieldCallback;
 use super::{SealedSegment, header, keys};
-use crate::column::{RowVisibility, VectorColumn, stored_vectors, unless_cancelled};
+use crate::column::{RowVisibility, VectorColumn, stored_vectors};
 use crate::evaluate::RowLookup;
 use crate::shape::ordinal;
 use crate::{
     Fault, FieldColumn, FilterMatches, Method, NearestQuery, PrefetchPart, RowsByKey, SegmentView,
-    SparseIndex, SparseStats, StoredRow, SumKey, TermCounts, TextField, WordIndexPart, cancellation, vectors,
+    SparseIndex, SparseStats, StoredRow, SumKey, TermCounts, TextField, WordIndexPart, vectors,
 };
 
 /// Searches over records with several vectors re-rank this multiple of the limit, or of the candidate list
@@ -192,6 +193,7 @@ impl SealedView {
             let slots = (0..lists.len() as u32).filter(|slot| visibility.accepts(column.row_of(*slot)));
             let rows = slots.flat_map(|slot| {
                 let (start, end) = lists.bounds(slot);
+                meter::charge((end - start) as usize);
                 start..end
             });
             members = Bitset::with_rows(column.rows.len(), rows);
@@ -200,7 +202,7 @@ impl SealedView {
         // Minimum advantage of a record, summed over the query's vectors, over a record that no graph search
         // found; and the last vector of the query that was added.
         let mut gains: FxHashMap<u32, (f32, u32)> = FxHashMap::default();
-        for index in (0..query.len() as u32).take_while(|_| !cancellation::is_requested()) {
+        for index in 0..query.len() as u32 {
             let vector = query.row(index);
             let query = VectorQuery::new(column.rows, column.distance, vector).with_filter(row_filter);
             let neighbors = graph.search_distinct(&IndexSearch { query, k: ef, effort: ef.into() }, stats);
@@ -208,6 +210,7 @@ impl SealedView {
             for neighbor in neighbors {
                 let rows = graph.duplicates().rows(neighbor.row).filter(|row| row_filter.contains(*row));
                 for slot in rows.map(|row| lists.list_of(row)) {
+                    meter::charge(50);
                     let (gain, last) = gains.entry(slot).or_insert((0.0, u32::MAX));
                     // Neighbours are sorted by distance, so the first one of a record is its best.
                     if *last != index {
@@ -218,14 +221,18 @@ impl SealedView {
             }
         }
         let mut best: Vec<(u32, f32)> = gains.into_iter().map(|(slot, (gain, _))| (slot, gain)).collect();
-        best.sort_by(|a, b| b.1.total_cmp(&a.1).then(a.0.cmp(&b.0)));
+        best.sort_by(|a, b| {
+            meter::charge(5);
+            b.1.total_cmp(&a.1).then(a.0.cmp(&b.0))
+        });
         let rerank_count =
             ef.saturating_mul(RERANK_FACTOR_OF_EF).max(request.limit.saturating_mul(RERANK_FACTOR));
         let mut top = TopK::new(request.limit);
         // The distance of each re-ranked record, by its vectors. Copies of a record do not count again.
         let mut distances: FxHashMap<Vec<u32>, f32> = FxHashMap::default();
-        for (slot, _) in best.into_iter().take_while(|_| !cancellation::is_requested()) {
+        for (slot, _) in best {
             let (start, end) = lists.bounds(slot);
+            meter::charge(50 + 5 * (end - start) as usize);
             let vectors = (start..end).map(|row| graph.duplicates().first(row)).collect();
             let is_full = distances.len() >= rerank_count;
             let distance = match distances.entry(vectors) {
@@ -255,6 +262,7 @@ impl SegmentView for SealedView {
     }
 
     fn key(&self, row: u32) -> Result<Key, Fault> {
+        meter::charge(30);
         Key::from_bytes(self.sealed.key_bytes(row)?).ok_or_else(|| {
             Fault::damaged(self.sealed.dir().join(keys::KEYS), u64::from(row), "the key is invalid")
         })
@@ -273,6 +281,7 @@ impl SegmentView for SealedView {
     }
 
     fn find(&self, key: &Key) -> Result<Option<u32>, Fault> {
+        meter::charge(100);
         let row = self.sealed.files.keys.find(&key.to_bytes())?;
         Ok(row.filter(|row| self.is_live(*row)))
     }
@@ -347,6 +356,7 @@ impl SegmentView for SealedView {
             },
         };
         let matches = self.sealed.filters.get(filter, || payloads.matching_rows(filter, lookup))?;
+        meter::charge(self.rows() as usize / 64);
         Ok(FilterMatches::live(matches, self.dead()))
     }
 
@@ -384,7 +394,7 @@ impl SegmentView for SealedView {
             && let Some(found) = self.search_graph(graph, ordinal, &column, request, stats)
             && graph.verify_reads()
         {
-            return unless_cancelled(found);
+            return Ok(found);
         }
         let mut top = TopK::new(request.limit);
         let visibility = self.visibility(request.rows.map(|rows| &**rows));
@@ -393,7 +403,7 @@ impl SegmentView for SealedView {
         } else {
             column.scan(request, &visibility, &mut top, stats);
         }
-        unless_cancelled(top.into_sorted())
+        Ok(top.into_sorted())
     }
 
     fn nearest_batch(&self, requests: &[NearestQuery<'_>]) -> Result<Vec<(Vec<Neighbor>, Stats)>, Fault> {
@@ -423,6 +433,8 @@ impl SegmentView for SealedView {
             k: request.limit,
             accepted: slots.as_deref(),
         });
+        // The device has no checkpoints, because it holds its lock.
+        meter::read(block.rows.len() * block.rows.dims() * size_of::<f32>());
         let mut results = device.scan(block, &queries.collect::<Vec<_>>());
         for neighbor in results.iter_mut().flatten().flatten() {
             *neighbor = column.in_segment(*neighbor, 0);
@@ -515,7 +527,7 @@ impl SegmentView for SealedView {
             Err(fault) => return Box::new(std::iter::once(Err(fault))),
         };
         let rows = (start..self.rows() as usize).map_while(|position| keys.by_key(position));
-        let live = rows.filter(|row| self.is_live(*row));
+        let live = metered::each(10, rows).filter(|row| self.is_live(*row));
         Box::new(live.map(|row| self.key(row).map(|key| (key, row))))
     }
 }

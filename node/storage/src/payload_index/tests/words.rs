@@ -1,11 +1,11 @@
 //! Tests of word indexes: their dictionaries, interim indexes, and patterns that find parts of words.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 
+use flotilla_meter as meter;
 use flotilla_model::fulltext::{Analyzer, TermExpansion, Word};
 
 use super::*;
-use crate::cancellation;
 
 fn payloads(texts: &[&str]) -> Vec<Payload> {
     texts.iter().map(|text| Payload::from([("t".to_owned(), Value::from(*text))])).collect()
@@ -78,18 +78,19 @@ fn interim_index_reads_each_row_once() {
     for (folder, is_in_file) in [(dir.path().to_owned(), true), (dir.path().join("missing"), false)] {
         let interim = InterimWords::default();
         let reads = Cell::new(0);
-        let caller = RefCell::new(Arc::new(()));
+        let must_stop = Cell::new(true);
         let get = || {
             interim.get(&field, &folder, 45, |row| {
-                reads.set(reads.get() + 1);
-                if row == 9 {
-                    caller.take();
+                if row == 10 && must_stop.take() {
+                    let other = interim.try_get(&field, &folder, 45, &|_| Ok(payload.clone()));
+                    assert!(other.unwrap().is_none(), "a filter does not wait for the build");
+                    meter::stop(());
                 }
+                reads.set(reads.get() + 1);
                 Ok(payload.clone())
             })
         };
-        let callers = Arc::downgrade(&caller.borrow());
-        assert!(matches!(cancellation::while_awaited(callers, get), Err(Fault::Cancelled)));
+        assert!(meter::catch::<(), _>(get).is_err());
         assert_eq!(reads.get(), 10);
         for _ in 0..2 {
             assert_eq!(get().unwrap().postings(&Word::term("b")).unwrap().unwrap().count(), 45);

@@ -1,6 +1,8 @@
 //! Inverts texts in memory. Each word costs one lookup in a hash table, and each different word is stemmed
 //! once.
 
+use flotilla_index::metered;
+use flotilla_meter as meter;
 use flotilla_model::filter::FieldCondition;
 use flotilla_model::fulltext::{Analyzer, Tokenizer, hides_parts};
 use flotilla_model::record::{Payload, Value, visit_values};
@@ -119,8 +121,9 @@ impl WordIndexBuilder {
             (&**form, &inverted[starts[number as usize]..starts[number as usize + 1]])
         });
         let mut forms: Vec<(&str, &[[u32; 2]])> = forms.collect();
-        forms.sort_unstable_by_key(|(form, _)| *form);
+        forms.sort_unstable_by(|(a, _), (b, _)| metered::compare(a, b));
         for (form, occurrences) in &forms {
+            meter::charge(3 * occurrences.len());
             occurrences.iter().for_each(|[row, position]| sections.list.add_occurrence(*row, *position));
             sections.end_form(form.as_bytes())?;
         }
@@ -145,6 +148,7 @@ impl WordIndexBuilder {
         let mut inverted = vec![[0; 2]; self.occurrences.len()];
         let mut occurrences = self.occurrences.iter();
         for (row, length) in (0..).zip(&self.lengths) {
+            meter::charge(5 * *length as usize);
             for [number, position] in occurrences.by_ref().take(*length as usize) {
                 inverted[next[*number as usize]] = [row, *position];
                 next[*number as usize] += 1;
@@ -161,9 +165,9 @@ impl WordIndexBuilder {
         sections: &mut SectionWriter<'_, '_>,
     ) -> Result<(), Fault> {
         let mut terms: Vec<(String, u32)> =
-            forms.iter().map(|(form, _)| self.analyzer.term_of_form(form)).zip(0..).collect();
+            metered::each(200, forms).map(|(form, _)| self.analyzer.term_of_form(form)).zip(0..).collect();
         // Here and below, the stable sort is faster, because it merges sorted runs.
-        terms.sort();
+        terms.sort_by(metered::compare);
         for group in terms.chunk_by(|(a, _), (b, _)| a == b) {
             let ordinals: Vec<u32> = group.iter().map(|(_, ordinal)| *ordinal).collect();
             if ordinals.len() > 1 {

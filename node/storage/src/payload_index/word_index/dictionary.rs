@@ -3,9 +3,10 @@
 
 use std::ops::Range;
 
+use flotilla_meter as meter;
 use flotilla_model::fulltext::TermExpansion;
 
-use crate::{Fault, cancellation};
+use crate::Fault;
 
 /// Receives a word and the position of its value in the file.
 type WordCallback<'a> = dyn FnMut(&str, Range<usize>) -> Result<(), Fault> + 'a;
@@ -66,10 +67,12 @@ impl<'a> Dictionary<'a> {
 
     /// Iterates over the ordinals of the words that contain `part`.
     pub(super) fn containing(self, part: &str) -> impl Iterator<Item = usize> {
+        meter::read(self.texts.len());
         let finder = memchr::memmem::Finder::new(part);
         let mut from = 0;
         std::iter::from_fn(move || {
             loop {
+                meter::charge(100);
                 let start = from + finder.find(self.texts.get(from..)?)?;
                 let after =
                     self.offsets.partition_point(|[text, _]| u64::from_le_bytes(*text) <= start as u64);
@@ -89,7 +92,7 @@ impl<'a> Dictionary<'a> {
         let start = self.partition_point(0..self.len(), |word| word < prefix);
         let mut end = start;
         while end < self.len() && expansion.is_completed_by(self.text(end)) {
-            cancellation::check()?;
+            meter::charge(100);
             visit(self.text(end), self.value(end))?;
             end += 1;
         }
@@ -115,11 +118,12 @@ impl<'a> Dictionary<'a> {
         let mut distances = vec![expansion.first_row()];
         let mut previous = "";
         'words: while let Some(ordinal) = ordinals.next() {
-            cancellation::check()?;
+            meter::charge(100);
             let word = self.text(ordinal);
             distances.truncate(1 + word.chars().zip(previous.chars()).take_while(|(a, b)| a == b).count());
             previous = word;
             for (offset, char) in word.char_indices().skip(distances.len() - 1) {
+                meter::charge(20 + expansion.word().len());
                 let row = expansion.next_row(&distances[distances.len() - 1], char);
                 if !expansion.can_match(&row) {
                     ordinals.start =

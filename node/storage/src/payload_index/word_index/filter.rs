@@ -1,16 +1,17 @@
 //! Evaluates conditions on texts with a word index.
 
-use flotilla_index::Bitset;
 use flotilla_index::postings::PostingList;
 use flotilla_index::pruning::NO_ROW;
+use flotilla_index::{Bitset, metered};
+use flotilla_meter as meter;
 use flotilla_model::filter::Predicate;
 use flotilla_model::fulltext::{Analyzer, Word, fold_part};
 
 use super::WordIndex;
 use super::pattern::PatternReader;
 use super::sections::{FORMS, HIDDEN, SEVERAL};
+use crate::Fault;
 use crate::evaluate::PartialMatch;
-use crate::{Fault, cancellation};
 
 impl WordIndex {
     /// Returns the rows with a text that passes; `None` if the index cannot evaluate the test.
@@ -35,6 +36,7 @@ impl WordIndex {
     }
 
     fn no_rows(&self) -> Bitset {
+        meter::charge(self.rows() as usize / 64);
         Bitset::new(self.rows() as usize)
     }
 
@@ -70,11 +72,9 @@ impl WordIndex {
         let mut phrase = PatternReader::new(self, &slots)?;
         let mut rows = Vec::new();
         phrase.add_candidates(0..NO_ROW, &mut rows);
-        rows.sort();
-        rows.dedup();
+        metered::merge_runs(&mut rows);
         let mut counts = Vec::new();
         phrase.count_occurrences(&rows, &mut counts);
-        cancellation::check()?;
         let found = rows.into_iter().zip(counts).filter(|(_, count)| *count > 0);
         Ok(Bitset::with_rows(self.rows() as usize, found.map(|(row, _)| row)))
     }

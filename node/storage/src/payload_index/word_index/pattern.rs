@@ -3,11 +3,13 @@
 
 use std::ops::Range;
 
+use flotilla_index::metered;
 use flotilla_index::postings::{PostingList, PostingsCursor};
+use flotilla_meter as meter;
 use flotilla_model::fulltext::Word;
 
 use super::WordIndex;
-use crate::{Fault, cancellation};
+use crate::Fault;
 
 /// Number of rows of which a phrase compares the positions at a time.
 const PHRASE_ROWS: usize = 16;
@@ -36,6 +38,7 @@ impl SlotReader<'_> {
     fn count_occurrences(&mut self, rows: &[u32], counts: &mut Vec<u32>) {
         counts.clear();
         counts.resize(rows.len(), 0);
+        meter::charge(rows.len());
         for cursor in &mut self.cursors {
             cursor
                 .look_up(rows, |index, cursor| counts[index] = counts[index].saturating_add(cursor.count()));
@@ -54,7 +57,7 @@ impl SlotReader<'_> {
                 );
             });
         }
-        starts.sort_unstable();
+        metered::sort(starts);
         starts.dedup();
     }
 }
@@ -104,8 +107,7 @@ impl<'a> PatternReader<'a> {
         }
     }
 
-    /// Sets `counts` to the number of occurrences in each of `rows`, which ascend. After a cancellation, they
-    /// can be too low.
+    /// Sets `counts` to the number of occurrences in each of `rows`, which ascend.
     pub fn count_occurrences(&mut self, rows: &[u32], counts: &mut Vec<u32>) {
         if self.others.is_empty() {
             return self.rarest.count_occurrences(rows, counts);
@@ -121,11 +123,14 @@ impl<'a> PatternReader<'a> {
         counts.resize(rows.len(), 0);
         let mut starts = Vec::new();
         let mut slot_starts = Vec::new();
-        for chunk in candidates.chunks(PHRASE_ROWS).take_while(|_| !cancellation::is_requested()) {
+        for chunk in candidates.chunks(PHRASE_ROWS) {
             self.rarest.find_starts(chunk, &mut starts);
             for slot in &mut self.others {
                 slot.find_starts(chunk, &mut slot_starts);
-                starts.retain(|start| slot_starts.binary_search(start).is_ok());
+                starts.retain(|start| {
+                    meter::charge(10);
+                    slot_starts.binary_search(start).is_ok()
+                });
                 if starts.is_empty() {
                     break;
                 }

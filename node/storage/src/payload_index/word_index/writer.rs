@@ -81,9 +81,15 @@ impl WordIndexBuilder {
 }
 
 impl WordIndex {
-    /// Returns the index of the rows of all parts in this order, in memory.
-    pub(crate) fn merge(parts: &[Arc<WordIndex>]) -> Result<WordIndex, Fault> {
-        in_memory(|sink| merge(parts, sink))
+    /// Returns the index of the rows of all parts in this order, in memory. Fails soon after `is_obsolete`
+    /// returns true.
+    pub(crate) fn merge(
+        parts: &[Arc<WordIndex>],
+        is_obsolete: &dyn Fn() -> bool,
+    ) -> Result<WordIndex, Fault> {
+        in_memory(|sink| {
+            merge(parts, &mut |bytes| if is_obsolete() { Err(Fault::Cancelled) } else { sink(bytes) })
+        })
     }
 }
 

@@ -1,6 +1,8 @@
 //! Tests that compare digests with sums over the map of records, in stores that seal and merge at different
 //! times.
 
+use flotilla_meter as meter;
+
 use super::*;
 use crate::digest::{DeepDigestScan, Digest, deep_row_mark, recount, row_mark};
 
@@ -58,7 +60,7 @@ fn deep(view: &View, bytes: usize) -> Digest {
     let mut scan = DeepDigestScan::new(view.clone());
     loop {
         let before = scan.progress();
-        if let Some(digest) = scan.step(bytes, &|| false).unwrap() {
+        if let Some(digest) = scan.step(bytes).unwrap() {
             assert_eq!(scan.progress(), 1.0);
             return digest;
         }
@@ -98,7 +100,7 @@ fn digests_do_not_depend_on_layout() {
                 merged += usize::from(replica.run_random_step(&mut rng, &log));
                 let view = replica.store().view();
                 assert_eq!((view.at, view.digest()), (index, rolling), "seed {seed}");
-                assert_eq!(recount(&view, &|| false).unwrap(), rolling, "seed {seed}");
+                assert_eq!(recount(&view).unwrap(), rolling, "seed {seed}");
                 if index.is_multiple_of(5) {
                     assert_eq!(deep(&view, 1 + rng.below(4_000)), deep_sum, "seed {seed}");
                 }
@@ -126,7 +128,7 @@ fn old_view_keeps_its_digest() {
         }
     }
     for (view, (rolling, deep_sum)) in &views {
-        assert_eq!((view.digest(), recount(view, &|| false).unwrap()), (*rolling, *rolling));
+        assert_eq!((view.digest(), recount(view).unwrap()), (*rolling, *rolling));
         assert_eq!(deep(view, 1_000), *deep_sum);
     }
 }
@@ -171,13 +173,14 @@ fn digests_detect_divergence() {
 }
 
 #[test]
-fn digest_scan_can_be_cancelled() {
+fn digest_scan_charges_its_rows() {
     let replica = Replica::new();
     let mut rng = TestRandom::new(6);
     apply(replica.store(), 1, &upsert(&mut rng, 30));
     let mut scan = DeepDigestScan::new(replica.store().view());
-    assert!(scan.step(10, &|| false).unwrap().is_none());
-    assert!(matches!(scan.step(10, &|| true), Err(Fault::Cancelled)));
-    assert!(matches!(recount(&replica.store().view(), &|| true), Err(Fault::Cancelled)));
+    assert!(scan.step(10).unwrap().is_none());
+    let before = meter::usage().work;
+    assert!(scan.step(10).unwrap().is_none());
+    assert!(meter::usage().work > before);
     assert_eq!(deep(&open(tempfile::tempdir().unwrap().path()).0.view(), 1), Digest::default());
 }
