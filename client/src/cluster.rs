@@ -75,6 +75,18 @@ impl Client {
         Ok(self.call(message, rpc!(services::cluster, usage)).await?.tenants)
     }
 
+    /// Returns the running requests of all routers that the caller may see, oldest first.
+    pub async fn list_requests(&self) -> Result<v1::ListRequestsResponse> {
+        self.call(v1::ListRequestsRequest {}, rpc!(services::cluster, list_requests)).await
+    }
+
+    /// Stops a request of [`Client::list_requests`] within about a second. Returns whether it was still
+    /// running.
+    pub async fn cancel_request(&self, id: &str) -> Result<bool> {
+        let message = v1::CancelRequestRequest { id: id.to_owned() };
+        Ok(self.call_once(message, rpc!(services::cluster, cancel_request)).await?.was_running)
+    }
+
     /// Compares the replicas of each partition at the same log index, for one collection or, with `None`, for
     /// all. `deep` reads every record. The stream contains one response per collection and must end within
     /// [`crate::Options::timeout`].

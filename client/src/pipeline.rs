@@ -138,7 +138,7 @@ async fn run(channel: AuthenticatedChannel, reads: mpsc::Receiver<PendingRead>) 
     let requests = requests.take_until(ended);
     let responses = async {
         let mut responses = services::records(channel).pipeline(requests).await?.into_inner();
-        while let Some(v1::PipelineResponse { response }) = responses.message().await? {
+        while let Some(v1::PipelineResponse { response, .. }) = responses.message().await? {
             let Some(response_tx) = pop_front(&waiting) else {
                 return Err(Status::internal("unexpected response"));
             };

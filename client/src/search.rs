@@ -492,6 +492,8 @@ pub struct SearchResult {
     /// The time and the number of hits of each stage, if requested with `explain`. Each stage precedes its
     /// inputs.
     pub stages: Vec<v1::StagePlan>,
+    /// The resources that the search has used, if requested with `explain`.
+    pub cost: Option<v1::RequestCost>,
 }
 
 impl Client {
@@ -537,6 +539,7 @@ impl SearchResult {
             total: response.total,
             matches_truncated: response.matches_truncated,
             stages: response.stages,
+            cost: response.cost,
         })
     }
 }

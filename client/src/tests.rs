@@ -184,7 +184,7 @@ impl Records for FakeServer {
                     let message = status.message().to_owned();
                     StreamResponse::Failure(v1::Failure { code, message, details: status.details().to_vec() })
                 };
-                Ok(v1::PipelineResponse { response: Some(response.unwrap_or_else(failure)) })
+                Ok(v1::PipelineResponse { response: Some(response.unwrap_or_else(failure)), cost: None })
             }
         });
         Ok(Response::new(Box::pin(responses)))

@@ -323,7 +323,8 @@ impl Node {
         let max = MESSAGE_BYTES_MAX;
         let routes = Routes::new(raft.max_decoding_message_size(max).max_encoding_message_size(max))
             .add_service(peer.max_decoding_message_size(max).max_encoding_message_size(max));
-        let relayed = guarded(self.own_routes(), Rights::DATA, self.trust.node_authenticator());
+        let relayed =
+            guarded(relay::metered(self.own_routes()), Rights::DATA, self.trust.node_authenticator());
         relay::receiving(guarded(routes, Rights::PEER, self.trust.node_authenticator()), self.id(), relayed)
     }
 

@@ -13,7 +13,11 @@ const COUNT_MAX: u128 = 99_999_999;
 
 /// Returns the timeout of a call. Returns `None` without a valid one.
 pub fn of(metadata: &MetadataMap) -> Option<Duration> {
-    let headers: &HeaderMap = metadata.as_ref();
+    of_headers(metadata.as_ref())
+}
+
+/// Like [`of`], before the call is decoded.
+pub fn of_headers(headers: &HeaderMap) -> Option<Duration> {
     parse(headers.get(&HEADER)?.to_str().ok()?)
 }
 

@@ -198,6 +198,9 @@ pub struct SearchResponse {
     /// The execution of each stage.
     #[prost(message, repeated, tag = "10")]
     pub stages: Vec<v1::StagePlan>,
+    /// Only with `explain`.
+    #[prost(message, optional, tag = "11")]
+    pub cost: Option<v1::RequestCost>,
 }
 
 /// [`v1::SearchBatchResponse`].
@@ -214,6 +217,9 @@ pub struct PipelineResponse {
     /// The result of the read.
     #[prost(oneof = "Answer", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub answer: Option<Answer>,
+    /// The resources that the read has used.
+    #[prost(message, optional, tag = "8")]
+    pub cost: Option<v1::RequestCost>,
 }
 
 /// [`v1::pipeline_response::Response`].
@@ -291,6 +297,7 @@ mod tests {
         let value = || Some(v1::Value { kind: Some(v1::value::Kind::Integer(-4)) });
         let plans = vec![v1::PartitionPlan { partition: 7, ..Default::default() }];
         let stages = vec![v1::StagePlan { hits: 2, ..Default::default() }];
+        let cost = Some(v1::RequestCost { bytes_read: 5, ..Default::default() });
         let text_plan = Some(v1::TextPlan { records: 9, ..Default::default() });
         let results = BTreeMap::from([("sum".to_owned(), v1::AggregationResult::default())]);
         let expected = v1::SearchBatchResponse {
@@ -305,6 +312,7 @@ mod tests {
                 total: Some(0),
                 matches_truncated: true,
                 stages: stages.clone(),
+                cost,
             }],
         };
         let response = SearchBatchResponse {
@@ -319,6 +327,7 @@ mod tests {
                 total: Some(0),
                 matches_truncated: true,
                 stages,
+                cost,
             }],
         };
         assert_eq!(response.encode_to_vec(), expected.encode_to_vec());

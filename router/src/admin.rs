@@ -6,6 +6,7 @@ pub(crate) mod collections;
 pub(crate) mod compaction;
 pub(crate) mod identity;
 pub(crate) mod partitions;
+pub(crate) mod requests;
 pub(crate) mod status;
 pub(crate) mod summary;
 pub(crate) mod usage;

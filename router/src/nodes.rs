@@ -20,6 +20,7 @@ pub(crate) mod random;
 pub mod read_options;
 pub(crate) mod replication_health;
 pub(crate) mod reports;
+pub(crate) mod running_requests;
 pub(crate) mod summary_cache;
 pub(crate) mod task;
 pub(crate) mod traffic;

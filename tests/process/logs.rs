@@ -90,6 +90,7 @@ async fn slow_queries_are_logged_with_filter_and_plan() {
     assert!(fields["partitions"] == 1 && fields["answered"] == 1, "{fields}");
     assert!(fields["time_ms"].as_u64().unwrap() >= 1 && !fields["plan"].as_str().unwrap().is_empty());
     assert_eq!(fields["records"], 5, "{fields}");
+    assert!(fields["stage"] != "" && fields["memory_bytes"].as_u64().unwrap() > 0, "{fields}");
     assert!(fields["matches"].as_u64().unwrap() >= 5, "{fields}");
 
     let omitted = eventually("the number of omitted lines is logged", TIMEOUT, async || {

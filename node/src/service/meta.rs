@@ -313,8 +313,7 @@ impl meta_server::Meta for MetaService {
         &self,
         request: Request<shard::RecordTrafficRequest>,
     ) -> RpcResult<shard::RecordTrafficResponse> {
-        self.reporter.record_traffic(request.into_inner());
-        Ok(Response::new(shard::RecordTrafficResponse {}))
+        Ok(Response::new(self.reporter.record_traffic(request.into_inner())))
     }
 
     async fn compact(

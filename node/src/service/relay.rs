@@ -12,10 +12,9 @@ use axum::extract::Request;
 use axum::middleware::{Next, from_fn};
 use axum::response::Response;
 use flotilla_model::ids::NodeId;
-use flotilla_port::budget::Owner;
-use flotilla_port::decoded_size::FLOTILLA_LAYOUTS;
-use flotilla_port::messages::check_messages;
+use flotilla_port::node_call::{check_call, collect_cost, within_timeout};
 use flotilla_proto::api_error::ApiError;
+use flotilla_proto::call_timeout;
 use flotilla_raft::peers::Peers;
 use flotilla_security::RELAY_HEADER;
 use tonic::Status;
@@ -30,6 +29,16 @@ fn unavailable(reason: String) -> Response {
     Status::from(ApiError::Unavailable(reason)).into_http()
 }
 
+fn serve(request: Request, next: Next) -> impl Future<Output = Response> {
+    within_timeout(call_timeout::of_headers(request.headers()), next.run(request))
+}
+
+/// Assigns relayed calls to their owners, as a data port does. The check of the caller must precede it.
+pub fn metered(routes: Routes) -> Routes {
+    let layer = from_fn(|request: Request, next: Next| serve(check_call(request), next));
+    Routes::from(routes.into_axum_router().layer(layer))
+}
+
 /// Adds the first hop to the services of a data port: calls for other nodes go to their peer ports.
 pub fn sending(routes: Routes, peers: Arc<Peers>) -> Routes {
     let layer = from_fn(move |request: Request, next: Next| {
@@ -37,10 +46,13 @@ pub fn sending(routes: Routes, peers: Arc<Peers>) -> Routes {
             destination(&request).filter(|node| *node != peers.node()).map(|node| (node, peers.relay(node)));
         async move {
             match other {
-                None => next.run(request).await,
+                None => serve(request, next).await,
                 Some((node, Ok(channel))) => match channel.oneshot(request.map(tonic::body::Body::new)).await
                 {
-                    Ok(response) => response.map(axum::body::Body::new),
+                    Ok(mut response) => {
+                        collect_cost(response.headers_mut());
+                        response.map(axum::body::Body::new)
+                    }
                     Err(error) => unavailable(format!("cannot relay the call to node {node}: {error}")),
                 },
                 Some((_, Err(error))) => unavailable(error.to_string()),
@@ -60,8 +72,7 @@ pub fn receiving(routes: Routes, node: NodeId, relayed: Routes) -> Routes {
             match target {
                 None => next.run(request).await,
                 Some((destination, relayed)) if destination == node => {
-                    let Ok(response) =
-                        relayed.oneshot(check_messages(request, &FLOTILLA_LAYOUTS, Owner::Everyone)).await;
+                    let Ok(response) = relayed.oneshot(request).await;
                     response
                 }
                 Some((destination, _)) => unavailable(format!("this is node {node}, not node {destination}")),

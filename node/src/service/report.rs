@@ -4,6 +4,7 @@
 
 mod disk_usage;
 mod replicas;
+mod request_exchange;
 mod traffic_history;
 
 use std::path::Path;
@@ -15,6 +16,7 @@ use flotilla_proto::{shard, v1};
 use parking_lot::Mutex;
 
 use self::disk_usage::DiskMeter;
+use self::request_exchange::RequestExchange;
 use self::traffic_history::TrafficHistory;
 use crate::partition::registry::Registry;
 use crate::partition::usage::shared_memory;
@@ -33,6 +35,7 @@ pub struct NodeReporter {
     /// The latest estimate and its expiry time.
     memory: Mutex<Option<(MemoryUsage, clock::Instant)>>,
     traffic: Mutex<TrafficHistory>,
+    running: Mutex<RequestExchange>,
 }
 
 impl NodeReporter {
@@ -44,11 +47,19 @@ impl NodeReporter {
             disk: DiskMeter::new(data_dir),
             memory: Mutex::default(),
             traffic: Mutex::default(),
+            running: Mutex::default(),
         }
     }
 
-    pub(super) fn record_traffic(&self, request: shard::RecordTrafficRequest) {
+    pub(super) fn record_traffic(
+        &self,
+        request: shard::RecordTrafficRequest,
+    ) -> shard::RecordTrafficResponse {
+        if let Some(update) = request.running {
+            return self.running.lock().update(update, clock::now());
+        }
         self.traffic.lock().record(request, clock::unix_millis());
+        shard::RecordTrafficResponse::default()
     }
 
     pub(super) async fn report(&self, request: shard::ReportRequest) -> shard::ReportResponse {

@@ -1010,9 +1010,33 @@ pub struct RecordTrafficRequest {
     pub writes: ::core::option::Option<RequestCounts>,
     #[prost(message, repeated, tag = "4")]
     pub slow_queries: ::prost::alloc::vec::Vec<super::super::v1::SlowQuery>,
+    /// instead of all other fields
+    #[prost(message, optional, tag = "5")]
+    pub running: ::core::option::Option<RouterRequests>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RecordTrafficResponse {}
+/// Replaces the running requests of a router.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RouterRequests {
+    /// random for each start
+    #[prost(fixed64, tag = "1")]
+    pub router: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub requests: ::prost::alloc::vec::Vec<super::super::v1::RunningRequest>,
+    /// ids of requests of other routers
+    #[prost(string, repeated, tag = "3")]
+    pub cancel: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "4")]
+    pub with_others: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecordTrafficResponse {
+    /// ids of requests that this router must cancel
+    #[prost(string, repeated, tag = "1")]
+    pub cancelled: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// with with_others: the requests of the other routers
+    #[prost(message, repeated, tag = "2")]
+    pub others: ::prost::alloc::vec::Vec<super::super::v1::RunningRequest>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RequestCounts {
     /// element i: requests of 2^(i/4) to 2^((i+1)/4) microseconds

@@ -446,6 +446,22 @@ pub struct SortField {
     #[prost(bool, tag = "2")]
     pub descending: bool,
 }
+/// The resources that a request has used on its router, and on the nodes that have answered it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RequestCost {
+    /// CPU time of all threads, without the replication of a write
+    #[prost(uint64, tag = "1")]
+    pub cpu_micros: u64,
+    /// highest reservation in one process
+    #[prost(uint64, tag = "2")]
+    pub memory_bytes: u64,
+    /// stored data, from memory or from disk
+    #[prost(uint64, tag = "3")]
+    pub bytes_read: u64,
+    /// input of all calls to models
+    #[prost(uint64, tag = "4")]
+    pub model_tokens: u64,
+}
 /// The type of a value in a payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -2579,6 +2595,9 @@ pub struct SearchResponse {
     /// With explain: each stage, followed by its inputs. If the query embeds texts, a last entry of the kind embed counts them as hits.
     #[prost(message, repeated, tag = "10")]
     pub stages: ::prost::alloc::vec::Vec<StagePlan>,
+    /// with explain; in a batch, that of the whole call so far
+    #[prost(message, optional, tag = "11")]
+    pub cost: ::core::option::Option<RequestCost>,
 }
 /// How the router executed a stage of a query.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3771,6 +3790,9 @@ pub mod pipeline_request {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PipelineResponse {
+    /// of this read, also after a failure
+    #[prost(message, optional, tag = "8")]
+    pub cost: ::core::option::Option<RequestCost>,
     #[prost(oneof = "pipeline_response::Response", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub response: ::core::option::Option<pipeline_response::Response>,
 }
@@ -5058,6 +5080,62 @@ pub struct SlowQuery {
     /// the methods of a search, separated by commas
     #[prost(string, tag = "7")]
     pub plan: ::prost::alloc::string::String,
+    /// only for callers that could list the request
+    #[prost(string, tag = "8")]
+    pub caller: ::prost::alloc::string::String,
+    /// likewise
+    #[prost(string, tag = "9")]
+    pub tenant: ::prost::alloc::string::String,
+    /// the stage with the longest time
+    #[prost(string, tag = "10")]
+    pub stage: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "11")]
+    pub cost: ::core::option::Option<RequestCost>,
+}
+/// A request, until its response is sent.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RunningRequest {
+    /// unique in the cluster
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// name of the key or token; empty without authentication
+    #[prost(string, tag = "2")]
+    pub caller: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub tenant: ::prost::alloc::string::String,
+    /// for example search
+    #[prost(string, tag = "4")]
+    pub operation: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub collection: ::prost::alloc::string::String,
+    /// for example queue, nearest or model
+    #[prost(string, tag = "6")]
+    pub stage: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "7")]
+    pub age_ms: u64,
+    /// so far, without running calls to nodes in other processes
+    #[prost(message, optional, tag = "8")]
+    pub cost: ::core::option::Option<RequestCost>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListRequestsRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListRequestsResponse {
+    /// Oldest first. Each router reports at most 500, in equal parts for its tenants or keys.
+    #[prost(message, repeated, tag = "1")]
+    pub requests: ::prost::alloc::vec::Vec<RunningRequest>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CancelRequestRequest {
+    /// from ListRequests
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CancelRequestResponse {
+    /// false: the request has ended, or the caller may not see it
+    #[prost(bool, tag = "1")]
+    pub was_running: bool,
 }
 /// Set one of the fields.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5585,6 +5663,24 @@ pub mod cluster_client {
         ) -> CallResult<super::IdentifyResponse> {
             self.0.unary("/flotilla.v1.Cluster/Identify", request.into_request()).await
         }
+        ///Returns the running requests of all routers: those of the caller, and those on collections that it administers.
+        pub async fn list_requests(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListRequestsRequest>,
+        ) -> CallResult<super::ListRequestsResponse> {
+            self.0
+                .unary("/flotilla.v1.Cluster/ListRequests", request.into_request())
+                .await
+        }
+        ///Stops a request of ListRequests within about a second. It fails with CANCELLED.
+        pub async fn cancel_request(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CancelRequestRequest>,
+        ) -> CallResult<super::CancelRequestResponse> {
+            self.0
+                .unary("/flotilla.v1.Cluster/CancelRequest", request.into_request())
+                .await
+        }
     }
 }
 /// The server of `flotilla.v1.Cluster`.
@@ -5683,6 +5779,16 @@ pub mod cluster_server {
             &self,
             request: tonic::Request<super::IdentifyRequest>,
         ) -> CallResult<super::IdentifyResponse>;
+        ///Returns the running requests of all routers: those of the caller, and those on collections that it administers.
+        async fn list_requests(
+            &self,
+            request: tonic::Request<super::ListRequestsRequest>,
+        ) -> CallResult<super::ListRequestsResponse>;
+        ///Stops a request of ListRequests within about a second. It fails with CANCELLED.
+        async fn cancel_request(
+            &self,
+            request: tonic::Request<super::CancelRequestRequest>,
+        ) -> CallResult<super::CancelRequestResponse>;
     }
     #[derive(Debug)]
     pub struct ClusterServer<T> {
@@ -5765,6 +5871,18 @@ pub mod cluster_server {
                 }
                 "/flotilla.v1.Cluster/Identify" => {
                     call.unary(service, |service, request| service.identify(request))
+                }
+                "/flotilla.v1.Cluster/ListRequests" => {
+                    call.unary(
+                        service,
+                        |service, request| service.list_requests(request),
+                    )
+                }
+                "/flotilla.v1.Cluster/CancelRequest" => {
+                    call.unary(
+                        service,
+                        |service, request| service.cancel_request(request),
+                    )
                 }
                 _ => call.reject(),
             }

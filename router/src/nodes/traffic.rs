@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use flotilla_proto::shard::{RecordTrafficRequest, RequestCounts};
+use flotilla_proto::shard::{RecordTrafficRequest, RecordTrafficResponse, RequestCounts};
 use flotilla_proto::traffic::{BUCKETS, SLOW_QUERIES_MAX, STEP_MS, bucket_of};
 use flotilla_proto::v1;
 use futures::future::join_all;
@@ -75,24 +75,35 @@ impl Traffic {
             let started_ms = now_ms();
             let time_ms = (started_ms / STEP_MS + 1) * STEP_MS;
             tokio::time::sleep(Duration::from_millis(time_ms - started_ms)).await;
-            let Some((step, map)) = self.take(time_ms).zip(placement.map()) else { continue };
-            let voters = map.meta.iter().filter_map(|id| map.node(*id));
-            let calls = voters.filter(|node| !pool.is_foreign(&node.address)).map(|node| async {
-                let deadline = Deadline::after(Duration::from_millis(DELIVERY_MS));
-                deadline.enforce(pool.meta(&node.address)?.record_traffic(step.clone())).await
-            });
-            // A retry could count a step twice. The summary fills gaps from the other voters.
-            join_all(calls).await;
+            if let Some(step) = self.take(time_ms) {
+                // A retry could count a step twice. The summary fills gaps from the other voters.
+                send_to_voters(&pool, &placement, step).await;
+            }
         }
     }
 
-    fn take(&self, time_ms: u64) -> Option<RecordTrafficRequest> {
+    pub(crate) fn take(&self, time_ms: u64) -> Option<RecordTrafficRequest> {
         let reads = self.reads.take();
         let writes = self.writes.take();
-        if reads.is_none() && writes.is_none() {
+        let slow_queries = std::mem::take(&mut *self.slow_queries.lock());
+        if reads.is_none() && writes.is_none() && slow_queries.is_empty() {
             return None;
         }
-        let slow_queries = std::mem::take(&mut *self.slow_queries.lock());
-        Some(RecordTrafficRequest { time_ms, reads, writes, slow_queries })
+        Some(RecordTrafficRequest { time_ms, reads, writes, slow_queries, running: None })
     }
+}
+
+/// Returns the responses of the voters that answer within [`DELIVERY_MS`].
+pub(super) async fn send_to_voters(
+    pool: &Pool,
+    placement: &Placement,
+    message: RecordTrafficRequest,
+) -> Vec<RecordTrafficResponse> {
+    let Some(map) = placement.map() else { return Vec::new() };
+    let voters = map.meta.iter().filter_map(|id| map.node(*id));
+    let calls = voters.filter(|node| !pool.is_foreign(&node.address)).map(|node| async {
+        let deadline = Deadline::after(Duration::from_millis(DELIVERY_MS));
+        deadline.enforce(pool.meta(&node.address)?.record_traffic(message.clone())).await
+    });
+    join_all(calls).await.into_iter().flatten().map(tonic::Response::into_inner).collect()
 }

@@ -72,9 +72,11 @@ pub(super) async fn execute(attempt: Attempt<'_>) -> Result<passed::SearchRespon
     };
     // A single source computes its hits in one call, so a newer view is as good as the pinned one.
     let mut is_mixed = execution.views.take_changed() && !attempt.query.root.inputs.is_empty();
+    RequestAccount::set_stage("fetch");
     let mut fetched = records::fetch(&mut execution, hits).await?;
     execution.views.take_changed();
     if attempt.output.with_total || !attempt.output.aggregations.is_empty() {
+        RequestAccount::set_stage("aggregate");
         Box::pin(summary::add(&mut execution, &fetched)).await?;
         is_mixed |= execution.views.take_changed();
         // The aggregations lack the hits of partitions that no longer respond.
@@ -95,6 +97,7 @@ pub(super) async fn execute(attempt: Attempt<'_>) -> Result<passed::SearchRespon
         Page::Groups(_) => execution.response.groups = with_records(groups, fetched)?,
     }
     if execution.output.highlight.is_some() {
+        RequestAccount::set_stage("highlight");
         Box::pin(add_highlights(&mut execution)).await?;
     }
     execution.response.stages.extend(embed_plan.filter(|plan| attempt.output.explain && plan.hits > 0));

@@ -10,7 +10,7 @@ use flotilla_model::limits::{RERANKED_HIT_TOKENS_MIN, VECTORS_MAX};
 use flotilla_model::query::rerank::Reranker;
 use flotilla_model::schema::{CollectionSpec, check_max};
 use flotilla_models::{Error, ModelDescription, Outcome, Priority};
-use flotilla_port::budget::Reservation;
+use flotilla_port::budget::{RequestAccount, Reservation};
 use flotilla_port::schedule;
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::v1;
@@ -47,7 +47,10 @@ where
     F: Future<Output = Result<T, Error>>,
 {
     let _lent = router.admission.lend_permit()?;
-    call(Instant::now() + deadline.next_hop_timeout()).await.map_err(model_status)
+    RequestAccount::set_stage("model");
+    let result = call(Instant::now() + deadline.next_hop_timeout()).await;
+    RequestAccount::set_stage("execute");
+    result.map_err(model_status)
 }
 
 /// Reserves the tokens of the texts. A reranker has a query.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use flotilla_model::ids::CollectionId;
 use flotilla_models::Models;
-use flotilla_port::budget::Reservation;
+use flotilla_port::budget::{RequestAccount, Reservation};
 use flotilla_port::{PortLimits, Ports};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1::Coverage;
@@ -31,6 +31,7 @@ use crate::nodes::pool::Pool;
 use crate::nodes::random::RandomSource;
 use crate::nodes::read_options::ReadOptions;
 use crate::nodes::reports::ReportCollector;
+use crate::nodes::running_requests::RunningRequests;
 use crate::nodes::summary_cache::SummaryCache;
 use crate::nodes::task::AbortOnDrop;
 use crate::nodes::traffic::Traffic;
@@ -114,7 +115,7 @@ pub struct Options {
     pub trust: ClusterTrust,
     /// Tenant settings. Default: none, callers have no tenants.
     pub hub: Option<TenantSettings>,
-    /// Time after which a read, or a write with a filter, is logged with its filter. Default 0: disabled.
+    /// Time after which a request is logged as slow. Default 0: disabled.
     pub slow_query: Duration,
     /// The configuration that backups contain. Default: none.
     pub server_files: ServerFiles,
@@ -149,7 +150,8 @@ pub struct Router {
     pub(crate) reports: ReportCollector,
     pub(crate) summaries: SummaryCache,
     pub(crate) traffic: Arc<Traffic>,
-    _tasks: [AbortOnDrop<()>; 3],
+    pub(crate) running: Arc<RunningRequests>,
+    _tasks: [AbortOnDrop<()>; 4],
 }
 
 impl Router {
@@ -178,10 +180,12 @@ impl Router {
         let monitor = Arc::new(NodeMonitor::new(pool.clone(), cluster, placement.clone()));
         let Options { limits, deadline_default, deadline_max, .. } = options;
         let traffic = Arc::new(Traffic::default());
+        let running = Arc::new(RunningRequests::new(ports.budget().running.clone()));
         let tasks = [
             tokio::spawn(traffic.clone().publish(pool.clone(), placement.clone())),
             tokio::spawn(placement.clone().follow()),
             tokio::spawn(monitor.clone().run()),
+            tokio::spawn(running.clone().exchange(pool.clone(), placement.clone())),
         ];
         Ok(Arc::new(Router {
             _tasks: tasks.map(AbortOnDrop),
@@ -204,6 +208,7 @@ impl Router {
             logged_duplicates: parking_lot::Mutex::default(),
             slow_queries: SlowQueries::new(options.slow_query, traffic.clone()),
             traffic,
+            running,
             monitor,
             placement,
             admission: Admission::new(limits, deadline_default, deadline_max, metrics.queues.clone()),
@@ -441,16 +446,18 @@ impl Router {
                 (Class::Read | Class::Write, RequestTarget::Collection(name)) => Some(name.to_owned()),
                 _ => None,
             };
-            let _permits = self.admit(scope, class, deadline).await?;
-            let (mut request, _memory) = decode(message)
+            let mut query = self.slow_queries.observe(scope.label_request(name, &message), started);
+            let _permits = query.check(self.admit(scope, class, deadline).await)?;
+            RequestAccount::set_stage("decode");
+            let (mut request, _memory) = query
+                .check(decode(message))
                 .map_err(|status| self.rejection(collection.as_deref().filter(|_| is_write), status))?;
-            let query = self.slow_queries.observe(name, class == Class::Read, &mut request);
-            self.bind(scope, &mut request, deadline).await?;
+            query.set_request(&mut request);
+            RequestAccount::set_stage("execute");
+            query.check(self.bind(scope, &mut request, deadline).await)?;
             // Boxed: each future around it would otherwise copy it once or twice.
             let mut result = deadline.enforce(Box::pin(work(self, request, deadline))).await;
-            if let Some(query) = query {
-                self.slow_queries.finish(query, started.elapsed(), &mut result);
-            }
+            query.finish(&mut result);
             response =
                 Some(result.map_err(|status| if is_write { self.write_error(status) } else { status })?);
             collection.map_or(Ok(()), |collection| self.finish_on(collection, class, scope, started))
@@ -530,7 +537,20 @@ impl Router {
     where
         F: Future<Output = Result<T, Status>>,
     {
+        let query = self.slow_queries.observe_part();
+        let result = self.run_unobserved_part(deadline, work).await;
+        query.finish_with(result.as_ref().map(|_| None));
+        result
+    }
+
+    /// Like [`Router::run_part_until`], for a caller that logs a slow part itself.
+    pub(crate) async fn run_unobserved_part<T, F: Future<Output = Result<T, Status>>>(
+        &self,
+        deadline: Deadline,
+        work: impl FnOnce(Deadline) -> F,
+    ) -> Result<T, Status> {
         let _permit = self.admission.acquire(Class::Background, deadline).await?;
+        RequestAccount::set_stage("execute");
         deadline.enforce(work(deadline)).await
     }
 

@@ -15,6 +15,8 @@ use std::sync::Arc;
 use flotilla_model::Violation;
 use flotilla_model::filter::Filter;
 use flotilla_model::tenant::{SEPARATOR, qualified_name, split_qualified_name};
+use flotilla_port::budget::{RequestAccount, RequestLabel};
+use flotilla_port::schedule;
 use flotilla_proto::access::{AuthorizedCall, Right};
 use flotilla_proto::api_error::{self, ApiError, invalid};
 use flotilla_proto::{passed, v1};
@@ -22,6 +24,9 @@ use tonic::{Code, Extensions, Status};
 
 use crate::request::steps::RequestSteps;
 use crate::request::tenant::{TenantIdentity, TenantSettings};
+
+/// A label omits longer collection names, which are invalid.
+const LABEL_BYTES_MAX: usize = 500;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestTarget<'a> {
@@ -70,6 +75,9 @@ pub(crate) trait ScopedResponse: Send {
 
     /// Removes the execution plan.
     fn remove_plan(&mut self) {}
+
+    /// Adds the cost of the current request to the execution plan.
+    fn add_cost(&mut self) {}
 }
 
 /// The size and the origin of the result of a read or a write.
@@ -137,6 +145,10 @@ impl ScopedResponse for passed::SearchResponse {
         self.plans.clear();
         self.stages.clear();
         self.text_plan = None;
+    }
+
+    fn add_cost(&mut self) {
+        self.cost = Some(schedule::current_cost().into());
     }
 }
 
@@ -320,6 +332,36 @@ impl Scope {
             *name = qualified_name(tenant, name);
         }
         Ok(())
+    }
+
+    /// Adds the current request to the list of running ones. `message` must be authorized.
+    pub(crate) fn label_request(
+        &self,
+        operation: &'static str,
+        message: &dyn ScopedRequest,
+    ) -> Arc<RequestLabel> {
+        let collection = match message.target() {
+            RequestTarget::Collection(name) if name.len() <= LABEL_BYTES_MAX => name.to_owned(),
+            _ => String::new(),
+        };
+        let caller = self.call.as_ref().map(|call| call.caller.clone());
+        let label = Arc::new(RequestLabel { operation, collection, caller });
+        RequestAccount::set_label(label.clone());
+        label
+    }
+
+    /// Whether a request is the caller's own, or concerns a collection that it administers. A tenant never
+    /// sees the requests of another one, not even in a shared namespace.
+    pub(crate) fn can_see_request(&self, caller: &str, tenant: &str, collection: &str) -> bool {
+        let Some(call) = &self.call else { return true };
+        let is_same_tenant = call.caller.tenant.as_deref().unwrap_or_default() == tenant;
+        let is_admin = call.caller.has_right_on_all(Right::Admin)
+            || (!collection.is_empty() && self.has_right_on(Right::Admin, collection));
+        if is_same_tenant {
+            is_admin || call.caller.name == caller
+        } else {
+            is_admin && self.member.is_none()
+        }
     }
 
     /// Converts the collection names of a response to the caller's names.

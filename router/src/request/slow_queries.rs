@@ -1,4 +1,4 @@
-//! The slow-query log: one line for each read, and for each write with a filter, that exceeds a time limit.
+//! The slow-query log: one line for each request, or part of a stream, that exceeds a time limit.
 //!
 //! A line contains the filter, which can contain personal data. It contains no vectors, records or
 //! credentials. In each [`INTERVAL`], the first [`LINES_MAX`] slow requests are logged. A last line then
@@ -9,7 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use flotilla_meter as meter;
 use flotilla_model::filter::{Filter, text};
+use flotilla_port::budget::{RequestAccount, RequestLabel, TRANSFER_STAGE};
+use flotilla_port::schedule;
 use flotilla_proto::v1;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -17,7 +20,7 @@ use tonic::{Code, Status};
 
 use crate::nodes::deadline::now_ms;
 use crate::nodes::traffic::Traffic;
-use crate::request::scope::{Outcome, RequestTarget, ScopedRequest, ScopedResponse};
+use crate::request::scope::{Outcome, ScopedRequest, ScopedResponse};
 
 /// Maximum number of lines in an [`INTERVAL`].
 const LINES_MAX: u32 = 10;
@@ -34,15 +37,19 @@ pub(crate) struct SlowQueries {
     traffic: Arc<Traffic>,
 }
 
-/// A running request, with the parts that its log line contains.
+/// A running request, with the parts that its log line contains. Dropping it also writes the line, so that
+/// the log contains the requests that are stopped or abandoned.
 #[derive(Debug)]
-pub(crate) struct ObservedQuery {
-    operation: &'static str,
-    collection: String,
+pub(crate) struct ObservedQuery<'a> {
+    log: &'a SlowQueries,
+    label: Arc<RequestLabel>,
+    account: Option<RequestAccount>,
+    started: Instant,
     filter: Option<Arc<Filter>>,
+    /// Zero if the log is disabled, and after the end of the request.
     threshold: Duration,
-    /// Whether only the log needs the execution plan, and not the caller.
-    hides_plan: bool,
+    /// Whether the caller needs the execution plan, and not only the log.
+    is_explained: bool,
 }
 
 impl SlowQueries {
@@ -60,48 +67,29 @@ impl SlowQueries {
         self.threshold.store(millis(threshold), Ordering::Relaxed);
     }
 
-    /// Prepares the log line of a request. Requests the execution plan of a search. Returns `None` if the log
-    /// is disabled, and for writes without a filter.
-    pub(crate) fn observe(
-        &self,
-        operation: &'static str,
-        is_read: bool,
-        message: &mut dyn ScopedRequest,
-    ) -> Option<ObservedQuery> {
+    /// Starts to observe the current request, before it waits for its admission.
+    pub(crate) fn observe(&self, label: Arc<RequestLabel>, started: Instant) -> ObservedQuery<'_> {
+        RequestAccount::set_stage("queue");
         let threshold = Duration::from_millis(self.threshold_ms());
-        if threshold.is_zero() || !(is_read || message.filter().is_some()) {
-            return None;
-        }
-        let RequestTarget::Collection(collection) = message.target() else { return None };
-        let collection = collection.to_owned();
-        let filter = message.filter().cloned();
-        let hides_plan = message.explain_mut().is_some_and(|explain| !std::mem::replace(explain, true));
-        Some(ObservedQuery { operation, collection, filter, threshold, hides_plan })
+        let account = RequestAccount::current();
+        ObservedQuery { log: self, label, account, started, filter: None, threshold, is_explained: false }
     }
 
-    /// Logs the request if it was slow. Removes the execution plan from the response if the caller did not
-    /// request it.
-    pub(crate) fn finish<T: ScopedResponse>(
-        &self,
-        query: ObservedQuery,
-        time: Duration,
-        result: &mut Result<T, Status>,
-    ) {
-        if time > query.threshold && self.admit_line() {
-            self.traffic.record_slow_query(query.log(time, result.as_ref().map(T::outcome)));
-        }
-        if let (true, Ok(response)) = (query.hides_plan, result) {
-            response.remove_plan();
-        }
+    /// Like [`SlowQueries::observe`], for the next part of the current stream.
+    pub(crate) fn observe_part(&self) -> ObservedQuery<'_> {
+        let progress = RequestAccount::current().and_then(|account| account.progress());
+        self.observe(progress.map(|progress| progress.label).unwrap_or_default(), Instant::now())
     }
 
     /// Returns whether the log may contain another line now. Otherwise, the request is counted for the line
     /// at the end of the interval.
     fn admit_line(&self) -> bool {
         let admission = self.lines.lock().admit(Instant::now());
-        if let LineAdmission::FirstOmitted(interval_end) = admission {
+        if let LineAdmission::FirstOmitted(interval_end) = admission
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
             let lines = self.lines.clone();
-            tokio::spawn(async move {
+            runtime.spawn(async move {
                 tokio::time::sleep_until(interval_end).await;
                 let omitted = std::mem::take(&mut lines.lock().omitted);
                 tracing::warn!(omitted, "more slow queries were not logged");
@@ -111,19 +99,77 @@ impl SlowQueries {
     }
 }
 
-impl ObservedQuery {
-    /// Writes the line, and returns the entry for the summary.
-    fn log(&self, time: Duration, result: Result<Outcome<'_>, &Status>) -> v1::SlowQuery {
-        let filter = self.filter.as_deref().map(filter_text);
-        let code = result.err().map_or(Code::Ok, Status::code);
-        let outcome = result.unwrap_or_default();
+impl Drop for ObservedQuery<'_> {
+    fn drop(&mut self) {
+        self.end(Code::Cancelled, None);
+    }
+}
+
+impl ObservedQuery<'_> {
+    /// Keeps the filter of the decoded request. Requests the execution plan of a search.
+    pub(crate) fn set_request(&mut self, request: &mut dyn ScopedRequest) {
+        self.filter = request.filter().cloned();
+        if let Some(explain) = request.explain_mut() {
+            self.is_explained = *explain;
+            *explain |= !self.threshold.is_zero();
+        }
+    }
+
+    /// Ends the request if one of its first steps has failed.
+    pub(crate) fn check<T>(&mut self, result: Result<T, Status>) -> Result<T, Status> {
+        result.inspect_err(|status| self.end(status.code(), None))
+    }
+
+    /// Logs the request if it was slow. Completes the execution plan, or removes it if the caller did not
+    /// request it.
+    pub(crate) fn finish<T: ScopedResponse>(self, result: &mut Result<T, Status>) {
+        let is_explained = self.is_explained;
+        self.finish_with(result.as_ref().map(|response| Some(response.outcome())));
+        match result {
+            Ok(response) if is_explained => response.add_cost(),
+            Ok(response) => response.remove_plan(),
+            Err(_) => {}
+        }
+    }
+
+    /// Like [`ObservedQuery::finish`], without a response.
+    pub(crate) fn finish_with(mut self, result: Result<Option<Outcome<'_>>, &Status>) {
+        self.end(result.err().map_or(Code::Ok, Status::code), result.ok().flatten());
+        RequestAccount::set_stage(TRANSFER_STAGE);
+    }
+
+    fn end(&mut self, code: Code, outcome: Option<Outcome<'_>>) {
+        let threshold = std::mem::take(&mut self.threshold);
+        if !threshold.is_zero() && self.started.elapsed() > threshold && self.log.admit_line() {
+            self.log.traffic.record_slow_query(self.write_line(code, outcome.unwrap_or_default()));
+        }
+    }
+
+    /// Returns the entry for the summary.
+    fn write_line(&self, code: Code, outcome: Outcome<'_>) -> v1::SlowQuery {
+        let time = self.started.elapsed();
+        let label = &self.label;
+        // The port drops an abandoned request outside of its account.
+        let cost = self.account.clone().map(|account| account.enter(schedule::current_cost));
+        let cost = cost.unwrap_or_default();
+        let progress = self.account.as_ref().and_then(RequestAccount::progress);
+        let stage = progress.map_or("", |progress| progress.longest_stage());
+        // A checkpoint would stop a cancelled request again.
+        let filter = meter::uninterrupted(|| self.filter.as_deref().map(filter_text));
         let plan = PlanSummary::new(outcome.plans);
         tracing::warn!(
-            operation = self.operation,
-            collection = self.collection,
+            operation = label.operation,
+            collection = label.collection,
+            caller = Some(label.caller_name()).filter(|name| !name.is_empty()),
+            tenant = Some(label.tenant()).filter(|name| !name.is_empty()),
             filter,
             time_ms = millis(time),
             code = ?code,
+            stage,
+            cpu_ms = millis(cost.cpu_time),
+            memory_bytes = cost.memory_bytes,
+            bytes_read = cost.bytes_read,
+            model_tokens = cost.model_tokens,
             records = outcome.records,
             partitions = outcome.coverage.map(|coverage| coverage.partitions_total),
             answered = outcome.coverage.map(|coverage| coverage.partitions_answered),
@@ -137,9 +183,12 @@ impl ObservedQuery {
         );
         v1::SlowQuery {
             time_ms: now_ms(),
-            operation: self.operation.to_owned(),
-            // The name in a failed request can have any length.
-            collection: self.collection.chars().take(FILTER_CHARS_MAX).collect(),
+            operation: label.operation.to_owned(),
+            collection: label.collection.clone(),
+            caller: label.caller_name().to_owned(),
+            tenant: label.tenant().to_owned(),
+            stage: stage.to_owned(),
+            cost: Some(cost.into()),
             duration_ms: millis(time),
             code: format!("{code:?}"),
             filter: filter.unwrap_or_default(),
@@ -229,12 +278,11 @@ impl LineCounter {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_model::action::Change;
     use flotilla_proto::passed;
 
     use super::*;
+    use crate::RecordRequest;
     use crate::request::record_request::Action;
-    use crate::{RecordRequest, Write};
 
     struct Explain(bool);
 
@@ -248,19 +296,29 @@ mod tests {
         RecordRequest::new("docs", Some(Filter::Equal("owner".into(), "ann".into()).into()), Explain(false))
     }
 
-    #[test]
-    fn only_reads_and_writes_with_filter_are_observed() {
+    #[tokio::test(start_paused = true)]
+    async fn abandoned_request_is_logged_with_its_longest_stage() {
         let log = SlowQueries::new(Duration::ZERO, Arc::default());
-        assert!(log.observe("search", true, &mut search()).is_none());
-        log.set_threshold(Duration::from_millis(5));
-        let observed = log.observe("search", true, &mut search()).unwrap();
-        assert_eq!((observed.collection.as_str(), observed.operation), ("docs", "search"));
-        assert_eq!(observed.filter.as_deref().map(filter_text).unwrap(), "owner = \"ann\"");
-        assert!(log.observe("get", true, &mut v1::GetRequest::default()).is_some());
-        let mut delete = RecordRequest::new("docs", None, Write::new(Change::DeleteMatching));
-        assert!(log.observe("delete", false, &mut delete).is_none());
-        delete.filter = search().filter;
-        assert!(log.observe("delete", false, &mut delete).is_some());
+        for (threshold_ms, is_logged) in [(0, false), (500, false), (5, true)] {
+            log.set_threshold(Duration::from_millis(threshold_ms));
+            let request = RequestAccount::new(Arc::default(), INTERVAL).scope(async {
+                let label = RequestLabel { operation: "search", collection: "docs".into(), caller: None };
+                RequestAccount::set_label(label.into());
+                let mut query = log.observe_part();
+                query.set_request(&mut search());
+                for (stage, time_ms) in [("nearest", 10), ("model", 70), ("fetch", 1_000)] {
+                    RequestAccount::set_stage(stage);
+                    tokio::time::sleep(Duration::from_millis(time_ms)).await;
+                }
+            });
+            tokio::time::timeout(Duration::from_millis(100), request).await.unwrap_err();
+            let logged = log.traffic.take(0).unwrap_or_default().slow_queries;
+            assert_eq!(logged.len(), usize::from(is_logged));
+            for v1::SlowQuery { operation, collection, filter, code, stage, .. } in logged {
+                let expected = ["search", "docs", "owner = \"ann\"", "Cancelled", "model"];
+                assert_eq!([operation, collection, filter, code, stage], expected);
+            }
+        }
     }
 
     #[test]
@@ -268,11 +326,13 @@ mod tests {
         let log = SlowQueries::new(Duration::from_secs(1), Arc::default());
         for explain in [false, true] {
             let mut request = RecordRequest { action: Explain(explain), ..search() };
-            let query = log.observe("search", true, &mut request).unwrap();
+            let mut query = log.observe_part();
+            query.set_request(&mut request);
             assert!(request.action.0);
             let plans = vec![v1::PartitionPlan::default()];
             let mut result = Ok(passed::SearchResponse { plans, ..Default::default() });
-            log.finish(query, Duration::ZERO, &mut result);
+            query.finish(&mut result);
+            assert_eq!(result.as_ref().unwrap().cost.is_some(), explain);
             assert_eq!(result.unwrap().plans.len(), usize::from(explain));
         }
     }

@@ -11,7 +11,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::{PublicApi, Reply};
 use crate::Router;
-use crate::admin::cluster;
+use crate::admin::{cluster, requests};
 use crate::nodes::fanout::ResendPolicy;
 use crate::nodes::node_client::rpc;
 use crate::request::router::Operation;
@@ -33,6 +33,23 @@ impl Cluster for PublicApi {
         // Bypasses the admission, so that a user can sign in to an overloaded server.
         let caller = request.extensions().get::<AuthorizedCall>().map(|call| &*call.caller);
         Ok(Response::new(crate::admin::identity::identify(caller)))
+    }
+
+    async fn list_requests(
+        &self,
+        request: Request<v1::ListRequestsRequest>,
+    ) -> Reply<v1::ListRequestsResponse> {
+        let scope = self.0.scope(&request)?;
+        self.0.metrics.measure("list_requests", requests::list(&self.0, &scope)).await.map(Response::new)
+    }
+
+    async fn cancel_request(
+        &self,
+        request: Request<v1::CancelRequestRequest>,
+    ) -> Reply<v1::CancelRequestResponse> {
+        let scope = self.0.scope(&request)?;
+        let cancellation = requests::cancel(&self.0, &scope, request.into_inner().id);
+        self.0.metrics.measure("cancel_request", cancellation).await.map(Response::new)
     }
 
     async fn plan(&self, request: Request<v1::PlanRequest>) -> Reply<v1::PlanResponse> {
@@ -106,6 +123,7 @@ impl Cluster for PublicApi {
         let mut message = request.into_inner();
         let audited_collection = scope.audited_collection(&message);
         scope.authorize(&mut message)?;
+        scope.label_request("verify", &message);
         let tenant_permit = self
             .0
             .enter_tenant(&scope, deadline)

@@ -1,25 +1,26 @@
 //! Many reads on one stream: a read costs one message instead of one call.
 //!
-//! Each read runs like a call of its own, with the caller's rights, admission, metrics and its own deadline.
-//! The responses have the order of the requests. At most [`CONCURRENT_READS_MAX`] reads run at once. Each
-//! search has its own task, so that the searches of a stream use several threads.
+//! Each read runs like a call of its own, with the caller's rights, admission and metrics, and with its own
+//! deadline, account and task. The responses have the order of the requests. At most [`CONCURRENT_READS_MAX`]
+//! reads run at once.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_model::Violation;
 use flotilla_port::budget::RequestAccount;
+use flotilla_port::schedule;
 use flotilla_proto::api_error::invalid;
 use flotilla_proto::passed::{Answer, PipelineResponse};
 use flotilla_proto::v1;
 use flotilla_proto::v1::pipeline_request::Request;
-use futures::{FutureExt as _, Stream, StreamExt as _};
+use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
 use tonic::{Status, Streaming};
 
 use super::decode::{SearchMessage, accept};
 use super::search_batch::{search_batch, searches_of};
 use crate::Router;
-use crate::nodes::task::run_on_task;
+use crate::nodes::task::AbortOnDrop;
 use crate::query::{aggregate, search};
 use crate::records::read;
 use crate::records::read::scan;
@@ -49,17 +50,24 @@ pub(crate) fn responses(
         requests.take_until(Box::pin(stream_end)).map(move |request: Result<v1::PipelineRequest, Status>| {
             let router = router.clone();
             let scope = scope.clone();
-            let is_search = request.as_ref().is_ok_and(|r| matches!(r.request, Some(Request::Search(_))));
-            let memory = RequestAccount::take_request_memory();
-            let response = async move {
-                let _memory = memory;
-                let response = run_read(&router, &scope, request?).await;
-                let response = response.unwrap_or_else(|status| Answer::Failure(failure(&status)));
-                Ok::<_, Status>(PipelineResponse { answer: Some(response) })
-            };
-            Box::pin(async move { if is_search { run_on_task(response).await } else { response.await } })
+            let account = RequestAccount::for_message();
+            async move {
+                let request = request?;
+                let read =
+                    schedule::run(account.clone(), async move { run_read(&router, &scope, request).await });
+                let mut task = AbortOnDrop(tokio::spawn(read));
+                let result = (&mut task.0).await.map_err(|error| Status::internal(error.to_string()))?;
+                Ok::<_, Status>((result.unwrap_or_else(|stop| Err(stop.into())), account))
+            }
         });
-    responses.buffered(CONCURRENT_READS_MAX)
+    // The account keeps the memory of a response reserved while it waits for earlier ones.
+    responses.buffered(CONCURRENT_READS_MAX).and_then(|(result, account)| async move {
+        let cost = account.cost();
+        // The stream encodes the response next.
+        schedule::prepare(cost.memory_bytes as usize).await;
+        let answer = result.unwrap_or_else(|status| Answer::Failure(failure(&status)));
+        Ok(PipelineResponse { answer: Some(answer), cost: Some(cost.into()) })
+    })
 }
 
 async fn run_read(

@@ -78,7 +78,7 @@ impl Records for PublicApi {
             let _tenant_permit = self.0.acquire_tenant_permit(&scope, self.0.deadline(&metadata)).await?;
             write::upsert_stream(
                 &self.0,
-                scoped_messages(&self.0, &scope, messages, ScopeCheck::EveryMessage),
+                scoped_messages(&self.0, &scope, "upsert_stream", messages, ScopeCheck::EveryMessage),
             )
             .await
         };
@@ -111,8 +111,11 @@ impl Records for PublicApi {
         let (metadata, _, messages) = request.into_parts();
         let work = async {
             let _tenant_permit = self.0.acquire_tenant_permit(&scope, self.0.deadline(&metadata)).await?;
-            replace::replace(&self.0, scoped_messages(&self.0, &scope, messages, ScopeCheck::FirstMessage))
-                .await
+            replace::replace(
+                &self.0,
+                scoped_messages(&self.0, &scope, "replace", messages, ScopeCheck::FirstMessage),
+            )
+            .await
         };
         let started = Instant::now();
         let work = paid_by(scope.member().cloned().map(Payer::Stream), work);
@@ -133,6 +136,7 @@ impl Records for PublicApi {
         let mut message = request.into_inner();
         let work = async {
             scope.authorize(&mut message)?;
+            scope.label_request("scan_stream", &message);
             let tenant_permit = self.0.enter_tenant(&scope, deadline).await?;
             let (request, filter_memory) = accept(message)?;
             Ok((scan::scan_stream(self.0.clone(), request).await?, tenant_permit, filter_memory))
@@ -180,6 +184,7 @@ enum ScopeCheck {
 fn scoped_messages<'a, A: Action, M: Decode<A> + 'a>(
     router: &'a Router,
     scope: &'a Scope,
+    operation: &'static str,
     messages: Streaming<M>,
     check: ScopeCheck,
 ) -> BoxStream<'a, Result<RecordRequest<A>, Status>> {
@@ -189,6 +194,7 @@ fn scoped_messages<'a, A: Action, M: Decode<A> + 'a>(
         let Some(mut message) = messages.next().await.transpose()? else { return Ok(None) };
         if check == ScopeCheck::EveryMessage || arrival == Arrival::New {
             scope.authorize(&mut message)?;
+            scope.label_request(operation, &message);
         }
         router.count_message(scope, arrival).await?;
         let (mut message, filter_memory) = accept(message)?;

@@ -42,6 +42,7 @@ use tower::layer::layer_fn;
 use tower::util::MapRequest;
 
 use crate::Router;
+use crate::admin::requests::separate_owner;
 use crate::nodes::node_monitor::{ANY_READS, Outage};
 use crate::service::PublicApi;
 
@@ -248,6 +249,7 @@ fn routes(
     let has_authentication = authenticator.is_some();
     let check = move |request: axum::extract::Request| {
         let caller = request.extensions().get::<AuthorizedCall>().map(|call| call.caller.clone());
+        let caller = separate_owner(request.uri().path(), caller.as_deref()).map(Arc::new).or(caller);
         check_messages(request, &FLOTILLA_LAYOUTS, Owner::new(caller.as_deref(), has_authentication))
     };
     let gate =

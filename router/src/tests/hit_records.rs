@@ -37,7 +37,7 @@ async fn search(harness: &mut TestRouter, request: v1::SearchRequest) -> v1::Sea
         assert!(record.version > 0);
         record.version = 0;
     }
-    v1::SearchResponse { coverage: None, plans: Vec::new(), stages: Vec::new(), ..response }
+    v1::SearchResponse { coverage: None, plans: Vec::new(), stages: Vec::new(), cost: None, ..response }
 }
 
 #[tokio::test]

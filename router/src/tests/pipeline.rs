@@ -104,6 +104,27 @@ async fn pipelined_read_has_its_own_timeout() {
 }
 
 #[tokio::test]
+async fn pipelined_read_is_cancelled_alone_and_has_a_cost() {
+    let mut harness = TestRouter::with_records(10).await;
+    let mut pipeline = OpenPipeline::new(&mut harness).await;
+    harness.fake.fault("count", Fault::Hang);
+    pipeline.send(0, Request::Count(count_of("vms"))).await;
+    pipeline.send(0, Request::Scan(scan(5))).await;
+    let id = loop {
+        if let Some(count) = harness.router.running.all().await.iter().find(|read| read.operation == "count")
+        {
+            break count.id.clone();
+        }
+    };
+    harness.cluster.cancel_request(v1::CancelRequestRequest { id }).await.unwrap();
+    assert_eq!(pipeline.failure().await.0, Code::Cancelled);
+    let page = pipeline.responses.message().await.unwrap().unwrap();
+    assert!(matches!(page.response, Some(Response::Scan(_))) && page.cost.unwrap().memory_bytes > 0);
+    drop(pipeline.requests);
+    assert!(pipeline.responses.trailers().await.unwrap().unwrap().contains_key("flotilla-cost"));
+}
+
+#[tokio::test]
 async fn pipeline_ends_at_shutdown() {
     let mut harness = TestRouter::with_records(10).await;
     let mut pipeline = OpenPipeline::new(&mut harness).await;

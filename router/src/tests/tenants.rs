@@ -290,3 +290,45 @@ async fn usage_is_visible_to_tenant_and_admins() {
     let error = harness.cluster.usage(request).await.unwrap_err();
     assert!(error.message().starts_with("the usage is unknown, because partition "), "{error:?}");
 }
+
+#[tokio::test]
+async fn tenant_lists_and_cancels_only_its_own_requests() {
+    for isolation in [Isolation::Collection, Isolation::None] {
+        let mut harness = new_harness(isolation).await;
+        harness.create_collection("acme", "vms").await.unwrap();
+        harness.fake.fault("count", Fault::Hang);
+        // It holds the only permit of its tenant.
+        let count = v1::CountRequest { collection: "vms".into(), ..Default::default() };
+        let mut records = harness.records.clone();
+        let call = tokio::spawn(async move { records.count(request_as("acme", count)).await });
+        let list = async |user: &str| {
+            let request = request_as(user, v1::ListRequestsRequest {});
+            harness.cluster.clone().list_requests(request).await.unwrap().into_inner().requests
+        };
+        let running = loop {
+            assert!(!call.is_finished());
+            if let Some(running) = list("acme").await.pop().filter(|running| running.stage == "execute") {
+                break running;
+            }
+        };
+        assert_eq!(
+            [running.caller, running.tenant, running.operation, running.collection],
+            ["acme", "acme", "count", "vms"]
+        );
+        assert!(list("beta").await.is_empty());
+        assert_eq!(list("ops").await[0].id, running.id);
+
+        let cancel = v1::CancelRequestRequest { id: running.id };
+        let mut cluster = harness.cluster.clone();
+        for user in ["beta", "acme"] {
+            let response = cluster.cancel_request(request_as(user, cancel.clone())).await.unwrap();
+            assert_eq!(response.into_inner().was_running, user == "acme");
+        }
+        let error = call.await.unwrap().unwrap_err();
+        assert!(
+            error.code() == Code::Cancelled && error.metadata().contains_key("flotilla-cost"),
+            "{error:?}"
+        );
+        assert!(list("ops").await.is_empty());
+    }
+}

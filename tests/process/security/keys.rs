@@ -26,9 +26,11 @@ const ACCESS_TABLE: &[(&str, [bool; 3])] = &[
     ("flotilla.v1.Backups/Restore", ADMIN),
     ("flotilla.v1.Backups/Stage", ADMIN),
     ("flotilla.v1.Cluster/Apply", ADMIN),
+    ("flotilla.v1.Cluster/CancelRequest", ADMIN),
     ("flotilla.v1.Cluster/Control", ADMIN),
     ("flotilla.v1.Cluster/Describe", ALL),
     ("flotilla.v1.Cluster/Identify", ALL),
+    ("flotilla.v1.Cluster/ListRequests", ALL),
     ("flotilla.v1.Cluster/Moves", ALL),
     ("flotilla.v1.Cluster/Nodes", ALL),
     ("flotilla.v1.Cluster/Operate", ADMIN),
@@ -72,8 +74,10 @@ const ADMIN: [bool; 3] = [false, false, true];
 /// response contains only the data that they may access.
 const FILTERED_METHODS: &[&str] = &[
     "flotilla.v1.Collections/ListModels",
+    "flotilla.v1.Cluster/CancelRequest",
     "flotilla.v1.Cluster/Describe",
     "flotilla.v1.Cluster/Identify",
+    "flotilla.v1.Cluster/ListRequests",
     "flotilla.v1.Cluster/Moves",
     "flotilla.v1.Cluster/Nodes",
     "flotilla.v1.Cluster/Status",

@@ -23,8 +23,10 @@ async fn run_slow_query(server: &Process, key: &str, name: &str) {
     let mut attempt = 0;
     let listed = eventually("the slow query is listed", Duration::from_secs(60), async || {
         let (_, summary) = call(server, key, "cluster/summary", json!({}));
-        if let Some(query) =
-            summary["slow_queries"].as_array()?.iter().find(|query| query["collection"] == name)
+        if let Some(query) = summary["slow_queries"]
+            .as_array()?
+            .iter()
+            .find(|query| query["collection"] == name && query["operation"] == "count")
         {
             return Some(query["filter"].to_string());
         }
@@ -62,6 +64,7 @@ async fn limited_keys_and_tenants_see_only_their_collections() {
         let (_, summary) = call(&server, &reader, "cluster/summary", json!({}));
         assert_eq!(summary["totals"]["size"]["records"], 1_000);
         assert_eq!(summary["slow_queries"][0]["filter"], "", "only admins see filters");
+        assert_eq!(summary["slow_queries"][0]["caller"], "", "only admins see other callers");
 
         let (_, summary) = call(&server, &stranger, "cluster/summary", json!({}));
         assert!(summary["is_limited"] == true && !summary.to_string().contains("secret"), "{summary}");

@@ -15,9 +15,7 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
 use flotilla_node::server::{Node, guarded};
-use flotilla_port::budget::Owner;
-use flotilla_port::decoded_size::FLOTILLA_LAYOUTS;
-use flotilla_port::messages::check_messages;
+use flotilla_port::node_call::check_call;
 use flotilla_port::{PortServer, Ports};
 use flotilla_proto::access::{Authenticator, Rights};
 use flotilla_router::server::check_metrics_access;
@@ -35,14 +33,6 @@ use crate::telemetry::Telemetry;
 
 /// How long running calls may continue at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// Reserves the memory of a call. A router calls for all of its clients and enforces their shares, so it has
-/// no share itself.
-fn check_call(request: Request) -> Request {
-    let is_health_check = request.uri().path().starts_with("/grpc.health.");
-    let owner = if is_health_check { Owner::Anonymous } else { Owner::Everyone };
-    check_messages(request, &FLOTILLA_LAYOUTS, owner)
-}
 
 /// Whether a node accepts requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

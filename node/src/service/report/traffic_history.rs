@@ -57,7 +57,10 @@ mod tests {
             for time_ms in [now_ms, now_ms, u64::MAX - now_ms] {
                 let reads = Some(RequestCounts { by_latency: vec![3], errors: 0 });
                 let slow_queries = vec![v1::SlowQuery::default()];
-                history.record(RecordTrafficRequest { time_ms, reads, writes: None, slow_queries }, now_ms);
+                history.record(
+                    RecordTrafficRequest { time_ms, reads, slow_queries, ..Default::default() },
+                    now_ms,
+                );
             }
         }
         assert_eq!(history.samples().len(), 153);

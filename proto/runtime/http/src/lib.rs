@@ -28,6 +28,7 @@ use axum::http::{HeaderValue, Method, StatusCode};
 use axum::response::Response;
 use axum::routing::{any, get};
 use flotilla_model::similar_names::most_similar;
+use flotilla_port::budget::COST_HEADER;
 use flotilla_port::json_error::{self, API_PREFIX};
 use tonic::Status;
 use tower::ServiceExt as _;
@@ -76,7 +77,7 @@ fn cors(origins: &[String]) -> CorsLayer {
         .allow_origin(allowed)
         .allow_methods([Method::GET, Method::POST])
         .allow_headers(AllowHeaders::mirror_request())
-        .expose_headers([RETRY_AFTER])
+        .expose_headers([RETRY_AFTER, COST_HEADER.clone()])
         .max_age(PREFLIGHT_AGE)
 }
 

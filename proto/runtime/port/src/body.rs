@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use axum::http::HeaderMap;
 use axum::http::header::EXPECT;
+use axum::http::{HeaderMap, Response};
 use bytes::{Buf, Bytes};
 use flotilla_proto::api_error::{ApiError, limit_trailers};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
@@ -30,6 +30,9 @@ const REMAINDER_TIMEOUT: Duration = Duration::from_millis(250);
 /// Maximum time to read from another request. Its client usually reads the response after it has sent the
 /// whole body.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(10);
+/// The public methods that continue their work after the headers of the response.
+const STREAM_METHODS: [&str; 3] =
+    ["/flotilla.v1.Records/Pipeline", "/flotilla.v1.Records/ScanStream", "/flotilla.v1.Cluster/Verify"];
 
 /// The unread part of a request after its response is ready. If the response is sent before the request has
 /// ended, HTTP/2 resets the call, and HTTP/1 closes the connection. A client that is still sending then loses
@@ -153,6 +156,7 @@ pub(crate) struct ResponseBody {
     /// The memory of the largest part of a gRPC response. The encoder keeps its buffer until the stream ends.
     encoder_buffer: Option<Arc<Reservation>>,
     in_flight: Option<InFlight>,
+    has_cost_trailer: bool,
 }
 
 impl ResponseBody {
@@ -165,7 +169,17 @@ impl ResponseBody {
     ) -> ResponseBody {
         let body =
             Scheduled::new(account.clone(), body, |body, cx| Pin::new(body).poll_frame(cx)).into_root();
-        ResponseBody { body, connection, account, encoder_buffer: None, in_flight }
+        ResponseBody { body, connection, account, encoder_buffer: None, in_flight, has_cost_trailer: false }
+    }
+
+    /// Adds the cost of a request with an owner to the headers, and to the trailers of a stream.
+    pub(crate) fn add_cost(mut response: Response<ResponseBody>, path: &str) -> Response<ResponseBody> {
+        let body = response.body_mut();
+        if body.account.runtime_share().is_some() {
+            body.has_cost_trailer = STREAM_METHODS.contains(&path);
+            body.account.cost().write_to(response.headers_mut());
+        }
+        response
     }
 
     fn track(&mut self, bytes: Bytes) -> ResponseBytes {
@@ -193,6 +207,9 @@ impl Body for ResponseBody {
             .map(|frame| frame.unwrap_or_else(|stop| Some(Err(axum::Error::new(stop)))));
         frame.map_ok(|mut frame| {
             frame.trailers_mut().into_iter().for_each(limit_trailers);
+            if let Some(trailers) = frame.trailers_mut().filter(|_| this.has_cost_trailer) {
+                this.account.cost().write_to(trailers);
+            }
             frame.map_data(|bytes| this.track(bytes))
         })
     }

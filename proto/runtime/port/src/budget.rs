@@ -17,21 +17,26 @@ mod cost;
 mod runtime_share;
 #[cfg(test)]
 mod tests;
+mod usage_metrics;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use axum::http::HeaderValue;
 use flotilla_proto::access::Caller;
 use flotilla_proto::api_error::ApiError;
 use parking_lot::Mutex;
+use prometheus::core::Collector;
 
 pub(crate) use self::account::Ticket;
+pub use self::account::progress::{RequestLabel, RequestList, RequestProgress, TRANSFER_STAGE};
 pub use self::account::{QueuePlace, RequestAccount, Reservation};
-pub use self::cost::Cost;
+pub use self::cost::{COST_HEADER, Cost};
 use self::runtime_share::RuntimeShare;
 pub(crate) use self::runtime_share::{Expiry, cores};
+use self::usage_metrics::{UsageCounters, UsageMetrics};
 
 /// Maximum memory of a small request, in bytes.
 const SMALL_REQUEST_BYTES: usize = 256 << 10;
@@ -44,6 +49,8 @@ const FEW_REQUESTS: usize = 64;
 const CALLER_REQUESTS_MAX: usize = 4_096;
 /// Above this number of shares, the budget drops those without open requests.
 const SHARES_MAX: usize = 10_000;
+/// Maximum length of the name of an owner in a call to a node.
+const FORWARDED_CHARS_MAX: usize = 256;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// The party whose share a request uses.
@@ -56,6 +63,11 @@ pub enum Owner<'a> {
     Anonymous,
     /// The tenant of this caller, or the caller itself if it has no tenant.
     Caller(&'a Caller),
+    /// The owner as a router has named it: `tenant:NAME` or `caller:NAME`. The router limits the number of
+    /// its requests.
+    Forwarded(&'a str),
+    /// The cluster itself. Its calls have no share, and are never paused.
+    Cluster,
 }
 
 impl<'a> Owner<'a> {
@@ -78,6 +90,9 @@ pub struct MemoryBudget {
     anonymous: Arc<CallerShare>,
     tenants: Mutex<HashMap<String, Arc<CallerShare>>>,
     keys: Mutex<HashMap<String, Arc<CallerShare>>>,
+    usage: Option<UsageMetrics>,
+    /// The requests that operators can see and cancel.
+    pub running: Arc<RequestList>,
 }
 
 /// The resources that the requests of one owner use.
@@ -89,16 +104,25 @@ struct CallerShare {
     requests: AtomicUsize,
     queue_places: AtomicUsize,
     runtime: Arc<RuntimeShare>,
+    /// The value for [`Owner::Forwarded`], if the owner is a tenant or a key.
+    forwarded_name: Option<HeaderValue>,
+    usage: Option<UsageCounters>,
 }
 
 impl CallerShare {
-    fn new(name: Option<String>) -> Arc<CallerShare> {
+    fn new(
+        name: Option<String>,
+        forwarded_name: Option<HeaderValue>,
+        usage: Option<UsageCounters>,
+    ) -> Arc<CallerShare> {
         Arc::new(CallerShare {
             name,
             bytes: AtomicUsize::new(0),
             requests: AtomicUsize::new(0),
             queue_places: AtomicUsize::new(0),
             runtime: RuntimeShare::new(),
+            forwarded_name,
+            usage,
         })
     }
 }
@@ -106,13 +130,18 @@ impl CallerShare {
 impl Default for MemoryBudget {
     /// Creates a budget without a limit.
     fn default() -> MemoryBudget {
+        let usage = UsageMetrics::new().ok();
+        let [everyone, anonymous] = [None, Some("callers without credentials".to_owned())]
+            .map(|name| CallerShare::new(name, None, usage.as_ref().map(|usage| usage.counters(None))));
         MemoryBudget {
             limit: AtomicUsize::new(usize::MAX),
             used: AtomicUsize::new(0),
-            everyone: CallerShare::new(None),
-            anonymous: CallerShare::new(Some("callers without credentials".to_owned())),
+            everyone,
+            anonymous,
+            usage,
             tenants: Mutex::default(),
             keys: Mutex::default(),
+            running: Arc::default(),
         }
     }
 }
@@ -135,12 +164,20 @@ impl MemoryBudget {
         self.used.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn collectors(&self) -> impl Iterator<Item = Box<dyn Collector>> {
+        self.usage.iter().flat_map(UsageMetrics::collectors)
+    }
+
     fn share(&self, owner: Owner<'_>) -> Arc<CallerShare> {
         let (shares, kind, name) = match owner {
-            Owner::Everyone => return self.everyone.clone(),
+            Owner::Everyone | Owner::Cluster => return self.everyone.clone(),
             Owner::Anonymous => return self.anonymous.clone(),
-            Owner::Caller(Caller { tenant: Some(tenant), .. }) => (&self.tenants, "tenant", tenant),
-            Owner::Caller(caller) => (&self.keys, "caller", &caller.name),
+            Owner::Caller(Caller { tenant: Some(tenant), .. }) => (&self.tenants, "tenant", tenant.as_str()),
+            Owner::Caller(caller) => (&self.keys, "caller", caller.name.as_str()),
+            Owner::Forwarded(owner) => match owner.split_once(':').unwrap_or_default() {
+                ("tenant", tenant) => (&self.tenants, "tenant", tenant),
+                (_, caller) => (&self.keys, "caller", caller),
+            },
         };
         let mut shares = shares.lock();
         if let Some(share) = shares.get(name) {
@@ -149,8 +186,13 @@ impl MemoryBudget {
         if shares.len() >= SHARES_MAX {
             shares.retain(|_, share| Arc::strong_count(share) > 1);
         }
-        let share = CallerShare::new(Some(format!("{kind} `{name}`")));
-        shares.insert(name.clone(), share.clone());
+        let escaped: String = name.escape_default().take(FORWARDED_CHARS_MAX).collect();
+        let share = CallerShare::new(
+            Some(format!("{kind} `{name}`")),
+            HeaderValue::try_from(format!("{kind}:{escaped}")).ok(),
+            self.usage.as_ref().map(|usage| usage.counters((kind == "tenant").then_some(name))),
+        );
+        shares.insert(name.to_owned(), share.clone());
         share
     }
 

@@ -36,6 +36,7 @@ pub mod decoded_size;
 pub mod json_error;
 mod limits;
 pub mod messages;
+pub mod node_call;
 pub mod pages;
 mod penalty;
 pub mod receive;
@@ -166,14 +167,15 @@ impl Ports {
     }
 
     /// Returns the collectors for `/metrics`.
-    pub fn collectors(&self) -> [Box<dyn Collector>; 4] {
+    pub fn collectors(&self) -> Vec<Box<dyn Collector>> {
         let Shared { open, closed, waiting, in_flight, .. } = &*self.0;
-        [
+        let own: [Box<dyn Collector>; 4] = [
             Box::new(open.clone()),
             Box::new(closed.clone()),
             Box::new(waiting.clone()),
             Box::new(in_flight.clone()),
-        ]
+        ];
+        own.into_iter().chain(self.0.budget.collectors()).collect()
     }
 
     /// Creates a port with the limits of its kind.
@@ -506,9 +508,8 @@ async fn serve_connection<IO, F>(
             if has_single_response {
                 response_ready.notify_one();
             }
-            Ok::<Response<ResponseBody>, Infallible>(
-                response.map(|body| ResponseBody::new(body, state, account, in_flight)),
-            )
+            let response = response.map(|body| ResponseBody::new(body, state, account, in_flight));
+            Ok::<Response<ResponseBody>, Infallible>(ResponseBody::add_cost(response, uri.path()))
         })
     });
     let mut connection =

@@ -30,7 +30,7 @@ use futures::FutureExt as _;
 pub use self::computation::{Computation, compute};
 pub use self::fair_queue::{FairQueue, Turn};
 pub(crate) use self::scheduled::Scheduled;
-pub use self::supervisor::{CORES, cores_of_owner, is_contended, try_inline, with_deadline};
+pub use self::supervisor::{CORES, cores_of_owner, current_cost, is_contended, try_inline, with_deadline};
 use crate::budget::RequestAccount;
 
 /// The work to parse, convert or encode one byte.

@@ -41,7 +41,9 @@ pub(super) fn slow_queries(reports: &NodeReports, scope: &Scope) -> Vec<v1::Slow
     let distinct: BTreeMap<_, _> = reports
         .all()
         .flat_map(|report| &report.slow_queries)
-        .filter(|query| scope.can_see(&query.collection))
+        .filter(|query| {
+            if query.collection.is_empty() { scope.can_see_all() } else { scope.can_see(&query.collection) }
+        })
         .map(|query| ((query.time_ms, query.duration_ms, &query.collection, &query.filter), query))
         .collect();
     let mut queries: Vec<_> = distinct.into_values().rev().take(SLOW_QUERIES_MAX).cloned().collect();
@@ -49,6 +51,10 @@ pub(super) fn slow_queries(reports: &NodeReports, scope: &Scope) -> Vec<v1::Slow
         // The filters of other callers can contain personal data.
         if !scope.has_right_on(Right::Admin, &query.collection) {
             query.filter.clear();
+        }
+        if !scope.can_see_request(&query.caller, &query.tenant, &query.collection) {
+            query.caller.clear();
+            query.tenant.clear();
         }
         query.collection = scope.local_name(&query.collection).to_owned();
     }

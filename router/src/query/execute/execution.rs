@@ -8,6 +8,7 @@ use flotilla_model::Violation;
 use flotilla_model::fulltext::TermQuery;
 use flotilla_model::query::{Query, Text};
 use flotilla_model::record::{Key, Vector};
+use flotilla_port::budget::RequestAccount;
 use flotilla_proto::{passed, v1};
 use tokio::time::Instant;
 use tonic::Status;
@@ -119,7 +120,8 @@ impl<'a> Execution<'a> {
 
     /// Adds a stage to the plan. The stages that begin before its end are its inputs. Returns `None` without
     /// `explain`.
-    pub(super) fn begin_stage(&mut self, kind: &str) -> Option<StageTimer> {
+    pub(super) fn begin_stage(&mut self, kind: &'static str) -> Option<StageTimer> {
+        RequestAccount::set_stage(kind);
         if !self.output.explain {
             return None;
         }
@@ -140,7 +142,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Adds a stage without inputs that has run since `started`, together with others.
-    pub(super) fn add_stage(&mut self, kind: &str, started: Instant, hits: usize) {
+    pub(super) fn add_stage(&mut self, kind: &'static str, started: Instant, hits: usize) {
         let timer = self.begin_stage(kind);
         self.end_stage(timer.map(|timer| StageTimer { started, ..timer }), hits);
     }

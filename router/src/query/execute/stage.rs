@@ -10,6 +10,7 @@ use flotilla_model::limits::PARTITION_SEARCHES_MAX;
 use flotilla_model::query::examples::{Examples, Objective, average};
 use flotilla_model::query::fuse::RankedList;
 use flotilla_model::query::{Candidate, Operation, Source, Stage};
+use flotilla_port::budget::RequestAccount;
 use flotilla_proto::convert::key_to_wire;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -178,6 +179,7 @@ async fn run_inputs<'a>(
     let mut found: Vec<Vec<Candidate>> = Vec::with_capacity(limits.len());
     let mut searches = Vec::with_capacity(limits.len());
     while let Some(next) = stage.inputs.get(found.len()) {
+        RequestAccount::set_stage(next.kind());
         let started = Instant::now();
         let mut batch = Vec::new();
         for (input, limit) in stage.inputs.iter().zip(&limits).skip(found.len()) {
@@ -201,6 +203,7 @@ async fn run_inputs<'a>(
             found.push(hits);
         }
     }
+    RequestAccount::set_stage(stage.kind());
     let mut lists = Vec::with_capacity(found.len());
     for ((mut hits, input), limit) in found.into_iter().zip(&stage.inputs).zip(limits) {
         let is_cut = hits.len() >= limit;

@@ -104,11 +104,12 @@ impl PageStream {
         let router = &self.router;
         let scan = &mut self.scan;
         let started = Instant::now();
-        let query = router.slow_queries.observe("scan_stream", true, &mut scan.request);
-        let mut page = router.run_part(|deadline| scan.page(router, limit, deadline)).await;
-        if let Some(query) = query {
-            router.slow_queries.finish(query, started.elapsed(), &mut page);
-        }
+        let mut query = router.slow_queries.observe_part();
+        query.set_request(&mut scan.request);
+        let deadline = router.admission.within(None);
+        let mut page =
+            router.run_unobserved_part(deadline, |deadline| scan.page(router, limit, deadline)).await;
+        query.finish(&mut page);
         router.traffic.reads.record(started.elapsed(), &page);
         let page = page?;
         self.remaining -= (page.records.len() as u64).min(self.remaining);

@@ -5,16 +5,20 @@
 //! needs a clone of the account. Outside of a request there is no current account, and all reservations
 //! succeed.
 
+pub(super) mod progress;
+
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock, Weak};
 use std::task::Waker;
 use std::time::Duration;
 
+use axum::http::HeaderValue;
 use bytes::Bytes;
 use flotilla_proto::api_error::ApiError;
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 
+use self::progress::RequestProgress;
 use super::runtime_share::{RuntimeShare, next_id};
 use super::{CALLER_REQUESTS_MAX, CallerShare, Cost, MemoryBudget, Owner, exhausted};
 
@@ -46,6 +50,7 @@ struct Account {
     budget: Arc<MemoryBudget>,
     body_timeout: Duration,
     balance: Mutex<Balance>,
+    progress: Mutex<Option<RequestProgress>>,
     /// The request that has made this nested call.
     outer: Weak<Account>,
 }
@@ -119,6 +124,9 @@ impl Account {
 
 impl Drop for Account {
     fn drop(&mut self) {
+        if self.progress.get_mut().is_some() {
+            self.budget.running.0.lock().remove(&self.id);
+        }
         let granted = self.balance.get_mut().granted;
         self.budget.release(self.share(), granted);
         if let Some(share) = self.share.get() {
@@ -140,6 +148,23 @@ impl RequestAccount {
         RequestAccount::within(Arc::downgrade(&self.0), self.0.budget.clone(), self.0.body_timeout)
     }
 
+    /// Creates an account of the same owner, for a message of the current stream that is a request of its
+    /// own. The new account receives the memory of the message.
+    pub fn for_message() -> RequestAccount {
+        let stream = RequestAccount::current_or_background();
+        let account = stream.for_nested_call();
+        if let Some(share) = stream.0.share.get() {
+            account.0.share.get_or_init(|| share.clone()).requests.fetch_add(1, Ordering::Relaxed);
+        }
+        let bytes = RequestAccount::take_request_memory().bytes();
+        let mut balance = account.0.balance.lock();
+        balance.for_request = bytes;
+        balance.cost.memory_bytes = bytes as u64;
+        account.0.set_used(&mut balance, bytes);
+        drop(balance);
+        account
+    }
+
     fn within(outer: Weak<Account>, budget: Arc<MemoryBudget>, body_timeout: Duration) -> RequestAccount {
         RequestAccount(Arc::new(Account {
             id: next_id(),
@@ -150,6 +175,7 @@ impl RequestAccount {
             budget,
             body_timeout,
             balance: Mutex::default(),
+            progress: Mutex::default(),
             outer,
         }))
     }
@@ -181,9 +207,28 @@ impl RequestAccount {
         self.0.balance.lock().cost
     }
 
-    /// Adds the cost of work that the request has caused, such as a call to a node or to a model.
+    /// Adds the cost of work in this process, or of a call to a model. The metrics of the tenant count it.
     pub fn add_cost(&self, cost: Cost) {
-        self.0.balance.lock().cost += cost;
+        if let Some(usage) = self.0.share.get().and_then(|share| share.usage.as_ref()) {
+            usage.add(cost);
+        }
+        self.add_counted_cost(cost);
+    }
+
+    /// Adds a cost that metrics already contain, also to the outer request.
+    pub(crate) fn add_counted_cost(&self, cost: Cost) {
+        let mut balance = self.0.balance.lock();
+        balance.cost += cost;
+        let memory_bytes = balance.cost.memory_bytes;
+        drop(balance);
+        if let Some(outer) = self.0.outer.upgrade() {
+            RequestAccount(outer).add_counted_cost(Cost { memory_bytes, ..cost });
+        }
+    }
+
+    /// Returns the tenant or the key of the current request, as the value of [`Owner::Forwarded`].
+    pub fn forwarded_owner() -> Option<HeaderValue> {
+        CURRENT.try_with(|account| account.0.share().forwarded_name.clone()).ok()?
     }
 
     /// Stops the request, which then fails with `CANCELLED`.
@@ -198,7 +243,8 @@ impl RequestAccount {
 
     pub(crate) fn check_cancelled(&self) -> Result<(), ApiError> {
         if self.0.is_cancelled.load(Ordering::SeqCst) {
-            return Err(ApiError::Cancelled("an operator has cancelled the request".to_owned()));
+            let reason = "an operator has cancelled the request; this undoes no changes";
+            return Err(ApiError::Cancelled(reason.to_owned()));
         }
         Ok(())
     }
@@ -247,6 +293,9 @@ impl RequestAccount {
     /// [`ApiError::Exhausted`] if the owner has too many open requests, or if no memory is left for another
     /// one.
     pub fn open(owner: Owner<'_>) -> Result<(), ApiError> {
+        if matches!(owner, Owner::Cluster) {
+            return Ok(());
+        }
         with_current(|account, balance| {
             debug_assert!(
                 account.share.get().is_none() && balance.used == 0,
@@ -256,7 +305,9 @@ impl RequestAccount {
             account.budget.release(account.share(), std::mem::take(&mut balance.granted));
             let share = account.share.get_or_init(|| account.budget.share(owner));
             let others = share.requests.fetch_add(1, Ordering::Relaxed);
-            if let Some(name) = share.name.as_ref().filter(|_| others >= CALLER_REQUESTS_MAX) {
+            if let Some(name) = share.name.as_ref().filter(|_| others >= CALLER_REQUESTS_MAX)
+                && !matches!(owner, Owner::Forwarded(_))
+            {
                 let reason = format!("{name} has {others} open requests, the limit is {CALLER_REQUESTS_MAX}");
                 return Err(exhausted(reason));
             }

@@ -2,6 +2,12 @@
 
 use std::time::Duration;
 
+use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use flotilla_proto::v1;
+
+/// Contains the [`Cost`] in a response, for example `cpu_us=210,memory=16500,read=3072,tokens=0`.
+pub static COST_HEADER: HeaderName = HeaderName::from_static("flotilla-cost");
+
 /// The cost of a request so far, on this process and on the nodes that have answered it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cost {
@@ -13,6 +19,59 @@ pub struct Cost {
     pub bytes_read: u64,
     /// The input of all calls to models.
     pub model_tokens: u64,
+}
+
+impl Cost {
+    /// Sets the [`COST_HEADER`]. Each response needs it, so this avoids the slower `format!`.
+    pub(crate) fn write_to(self, headers: &mut HeaderMap) {
+        let v1::RequestCost { cpu_micros, memory_bytes, bytes_read, model_tokens } = self.into();
+        let parts = [
+            ("cpu_us=", cpu_micros),
+            (",memory=", memory_bytes),
+            (",read=", bytes_read),
+            (",tokens=", model_tokens),
+        ];
+        // Filled from its end. It has room for the names and for four numbers of 20 digits.
+        let mut text = [0; 112];
+        let mut start = text.len();
+        for (name, mut number) in parts.into_iter().rev() {
+            loop {
+                start -= 1;
+                text[start] = b'0' + (number % 10) as u8;
+                number /= 10;
+                if number == 0 {
+                    break;
+                }
+            }
+            start -= name.len();
+            text[start..][..name.len()].copy_from_slice(name.as_bytes());
+        }
+        if let Ok(mut value) = HeaderValue::from_bytes(&text[start..]) {
+            // Otherwise each value would evict a constant header from the compression table of HTTP/2.
+            value.set_sensitive(true);
+            headers.insert(&COST_HEADER, value);
+        }
+    }
+
+    /// Removes and parses the [`COST_HEADER`]. Ignores further parts, which a newer version can append.
+    pub(crate) fn take_from(headers: &mut HeaderMap) -> Option<Cost> {
+        let value = headers.remove(&COST_HEADER)?;
+        let mut numbers =
+            value.to_str().ok()?.split(',').map_while(|part| part.split_once('=')?.1.parse().ok());
+        Some(Cost {
+            cpu_time: Duration::from_micros(numbers.next()?),
+            memory_bytes: numbers.next()?,
+            bytes_read: numbers.next()?,
+            model_tokens: numbers.next()?,
+        })
+    }
+}
+
+impl From<Cost> for v1::RequestCost {
+    fn from(Cost { cpu_time, memory_bytes, bytes_read, model_tokens }: Cost) -> v1::RequestCost {
+        let cpu_micros = u64::try_from(cpu_time.as_micros()).unwrap_or(u64::MAX);
+        v1::RequestCost { cpu_micros, memory_bytes, bytes_read, model_tokens }
+    }
 }
 
 impl std::ops::AddAssign for Cost {

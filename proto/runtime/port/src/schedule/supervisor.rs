@@ -213,6 +213,19 @@ impl Drop for OuterSupervisor {
     }
 }
 
+/// Returns the cost of the current request so far, including the running poll.
+pub fn current_cost() -> Cost {
+    let mut cost = RequestAccount::current().map(|account| account.cost()).unwrap_or_default();
+    CURRENT.with_borrow(|current| {
+        let Some(poll) = current else { return };
+        cost.bytes_read += meter::usage().bytes_read.saturating_sub(poll.recorded.bytes_read);
+        if poll.place != Place::Unscheduled {
+            cost.cpu_time += poll.stopwatch.cpu_time();
+        }
+    });
+    cost
+}
+
 fn checkpoint(usage: Usage) {
     if let Some(Err(reason)) = CURRENT.with_borrow_mut(|current| Some(current.as_mut()?.check(usage))) {
         meter::stop(reason);
