@@ -15,7 +15,7 @@ use bytes::Bytes;
 use flotilla_model::ids::NodeId;
 use flotilla_model::placement::PlacementMap;
 use flotilla_port::budget::Reservation;
-use flotilla_port::schedule;
+use flotilla_port::{node_call, schedule};
 use flotilla_proto::shard::shard_server::Shard;
 use flotilla_security::AuthenticatedChannel;
 use flotilla_trace::Hop;
@@ -26,7 +26,9 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::service::Routes;
+use tower::ServiceExt as _;
 
+use crate::nodes::owner_connections::OwnerConnections;
 use crate::nodes::task::AbortOnDrop;
 use crate::nodes::write_queue::WriteQueue;
 
@@ -47,15 +49,24 @@ pub enum NodeChannel {
 impl NodeChannel {
     /// Creates a transport over this connection. Must be called within a tokio runtime.
     pub fn remote(channel: impl Into<AuthenticatedChannel>) -> NodeChannel {
-        let channel = channel.into();
+        let channel: AuthenticatedChannel = channel.into();
+        NodeChannel::with_connections(channel.clone(), OwnerConnections::new(move || channel.clone()))
+    }
+
+    /// Creates a transport that uses `channel` only for calls without a tenant or a key.
+    pub(crate) fn with_connections(channel: AuthenticatedChannel, owners: OwnerConnections) -> NodeChannel {
         let writes = Arc::new(WriteQueue::new(channel.clone()));
-        NodeChannel::Remote(RemoteNode { channel, writes })
+        NodeChannel::Remote(RemoteNode { channel, owners: Arc::new(owners), writes })
     }
 
     /// Returns a transport to `node` through the node at the other end of this connection.
     pub(crate) fn relayed_to(&self, node: NodeId) -> Option<NodeChannel> {
         match self {
-            NodeChannel::Remote(remote) => Some(NodeChannel::remote(remote.channel.relayed_to(node.0))),
+            NodeChannel::Remote(remote) => {
+                let direct = remote.owners.clone();
+                let owners = OwnerConnections::new(move || direct.connect().relayed_to(node.0));
+                Some(NodeChannel::with_connections(remote.channel.relayed_to(node.0), owners))
+            }
             NodeChannel::Local(_) => None,
         }
     }
@@ -71,6 +82,7 @@ impl NodeChannel {
 #[derive(Clone, Debug)]
 pub struct RemoteNode {
     channel: AuthenticatedChannel,
+    owners: Arc<OwnerConnections>,
     pub(crate) writes: Arc<WriteQueue>,
 }
 
@@ -93,21 +105,25 @@ impl tower::Service<Request<Body>> for NodeChannel {
     type Error = BoxError;
     type Future = BoxFuture<'static, Result<Response<Body>, BoxError>>;
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
-        match self {
-            NodeChannel::Remote(node) => node.channel.poll_ready(context).map_err(Into::into),
-            NodeChannel::Local(_) => Poll::Ready(Ok(())),
-        }
+    /// Each call waits for its own connection instead.
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         match self {
             NodeChannel::Remote(node) => {
                 let is_read = READ_METHODS.contains(&request.uri().path());
-                let response = node.channel.call(request);
+                let connection = node_call::add_owner(&mut request).map(|owner| node.owners.select(owner));
+                let response = connection.as_deref().unwrap_or(&node.channel).clone().oneshot(request);
                 Box::pin(async move {
-                    let response = response.await?;
-                    Ok(if is_read { response.map(ReservedFrames::body) } else { response })
+                    let mut response = response.await?;
+                    node_call::collect_cost(response.headers_mut());
+                    Ok(if is_read {
+                        response.map(|body| ReservedFrames::body(body, connection))
+                    } else {
+                        response
+                    })
                 })
             }
             NodeChannel::Local(services) => {
@@ -143,11 +159,12 @@ const READ_METHODS: [&str; 6] = [
 struct ReservedFrames {
     body: Body,
     memory: Reservation,
+    _connection: Option<Arc<AuthenticatedChannel>>,
 }
 
 impl ReservedFrames {
-    fn body(body: Body) -> Body {
-        Body::new(ReservedFrames { body, memory: Reservation::empty() })
+    fn body(body: Body, connection: Option<Arc<AuthenticatedChannel>>) -> Body {
+        Body::new(ReservedFrames { body, memory: Reservation::empty(), _connection: connection })
     }
 }
 

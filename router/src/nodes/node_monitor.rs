@@ -256,6 +256,11 @@ impl NodeMonitor {
         contacts.iter().filter(|(_, contact)| contact.is_down(now)).map(|(node, _)| *node).collect()
     }
 
+    /// Whether the node has missed its latest poll.
+    pub(crate) fn is_silent(&self, node: NodeId) -> bool {
+        self.nodes.lock().get(&node).is_some_and(|contact| contact.silent_since.is_some())
+    }
+
     /// Returns a digest for each node that has answered the latest poll.
     pub(crate) fn digests(&self) -> Vec<PollDigest> {
         let contacts = self.nodes.lock();

@@ -26,6 +26,7 @@ use tonic::transport::Endpoint;
 
 use crate::nodes::node_channel::{INPROC, NodeChannel};
 use crate::nodes::node_client::NodeClient;
+use crate::nodes::owner_connections::OwnerConnections;
 
 /// Maximum number of connections in the cache. A full cache is emptied, and connections are reopened when
 /// they are needed.
@@ -203,7 +204,9 @@ impl Pool {
             .keep_alive_while_idle(true)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW);
-        Ok(NodeChannel::remote(connect_lazy(&endpoint, &self.trust)))
+        let trust = self.trust.clone();
+        let owners = OwnerConnections::new(move || connect_lazy(&endpoint, &trust));
+        Ok(NodeChannel::with_connections(owners.connect(), owners))
     }
 }
 

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use flotilla_model::ids::NodeId;
+use flotilla_port::budget::RequestAccount;
 use flotilla_proto::v1;
 use tokio::time::Instant;
 use tonic::Status;
@@ -165,7 +166,10 @@ impl<'a> RetryState<'a> {
         for node in &self.queue.running {
             if !self.unresponsive.contains(node) {
                 self.unresponsive.push(*node);
-                self.fanout.health.record_failure(*node, now);
+                // The calls of one tenant or key can be slow on a node that answers all others at once.
+                if RequestAccount::forwarded_owner().is_none() || self.fanout.monitor.is_silent(*node) {
+                    self.fanout.health.record_failure(*node, now);
+                }
             }
         }
     }
