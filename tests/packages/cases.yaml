@@ -267,6 +267,8 @@ cases:
       - connect: {api_key: tenant}
       - *create
       - {call: cluster/identify, returns: {has_authentication: true, tenant: shop}}
+      - {call: cluster/list_requests, returns: {requests: []}}
+      - {call: cluster/cancel_request, with: {id: ended}, returns: {was_running: false}}
       - {call: cluster/usage, returns: {tenants: [{tenant: shop, collections: 1}]}}
       - call: collections/create
         with: {spec: {name: second, partitions: 1}}

@@ -34,6 +34,7 @@ mod split;
 mod storm;
 mod summary;
 mod sync;
+mod top;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -377,6 +377,7 @@ fn check_command_line(url: &str) {
         run_ok(&["--key", "1", "--group-by", "shelf", "--group-size", "2", "--limit", "3", "--explain"]);
     assert!(table.contains("shelf = \"s1\"") && table.contains("3 groups in"), "{table}");
     assert!(table.contains("visited") && table.contains("wait ms"), "{table}");
+    assert!(table.contains("ms of CPU"), "{table}");
     let groups = json(&["--key", "1", "--group-by", "free", "--limit", "10"]);
     assert!(
         groups.contains("\"groups_truncated\":false") && groups.matches("\"value\":").count() == 3,

@@ -4,7 +4,7 @@ use clap::Subcommand;
 
 use crate::{
     aggregate, aliases, analyze, collections, ctl, delete, export, grow, import, keys, models, patch, plan,
-    query, scan, search, status, target, tenants, verify,
+    query, scan, search, status, target, tenants, top, verify,
 };
 
 /// A user command.
@@ -12,6 +12,8 @@ use crate::{
 pub enum Command {
     /// Shows problems with their remedies, nodes, memory and disk by purpose, requests and slow queries
     Status(status::StatusArgs),
+    /// Lists the running requests with their cost, or cancels one
+    Top(top::TopArgs),
     /// Shows and changes a cluster: nodes, partitions and replica moves
     Ctl(ctl::CtlArgs),
     /// Imports records and vectors from files into a collection
@@ -58,6 +60,7 @@ impl Command {
     pub fn run(self) -> anyhow::Result<()> {
         match self {
             Command::Status(args) => target::run(0, args.run()),
+            Command::Top(args) => target::run(0, args.run()),
             Command::Ctl(args) => target::run(1, args.run()),
             Command::Import(args) => target::run(0, args.run()),
             Command::Export(args) => target::run(0, args.run()),

@@ -39,6 +39,7 @@ pub mod target;
 pub mod tenants;
 #[cfg(test)]
 mod tests;
+pub mod top;
 pub mod verify;
 
 pub use command::Command;

@@ -309,6 +309,7 @@ impl SearchArgs {
             if let Some(plan) = &result.text_plan {
                 text.push_str(&format!("\n{}", output::words_table(plan)));
             }
+            text.extend(result.cost.map(format_cost));
         }
         text
     }
@@ -346,6 +347,12 @@ impl SearchArgs {
             document["stages"] = stages
                 .map(|stage| json!({"kind": stage.kind, "depth": stage.depth, "hits": stage.hits, "micros": stage.micros}))
                 .collect();
+            if let Some(cost) = result.cost {
+                document["cost"] = json!({
+                    "cpu_micros": cost.cpu_micros, "memory_bytes": cost.memory_bytes,
+                    "bytes_read": cost.bytes_read, "model_tokens": cost.model_tokens,
+                });
+            }
             document["plans"] = result.plans.iter().map(output::plan_json).collect();
             if let Some(plan) = &result.text_plan {
                 document["words"] = output::words_json(plan);
@@ -365,6 +372,16 @@ impl SearchArgs {
         }
         json
     }
+}
+
+fn format_cost(cost: v1::RequestCost) -> String {
+    format!(
+        "\ncost: {:.2} ms of CPU, {} of memory, {} read, {}\n",
+        cost.cpu_micros as f64 / 1e3,
+        output::size_text(cost.memory_bytes),
+        output::size_text(cost.bytes_read),
+        output::counted(cost.model_tokens, "model token")
+    )
 }
 
 /// Shows the stages as a tree, each above its inputs.

@@ -181,11 +181,24 @@ fn traffic_cells(class: &str, steps: Vec<v1::RequestRate>) -> Vec<String> {
 
 fn slow_queries(queries: &[v1::SlowQuery]) -> String {
     let mut columns = vec![("slow query at", Left, 30), ("ms", Right, 10)];
-    columns.extend(["operation", "collection", "result", "filter"].map(|name| (name, Left, 50)));
+    columns.extend(
+        ["caller", "operation", "collection", "stage", "result", "filter"].map(|name| (name, Left, 50)),
+    );
     let mut table = Table::new(&columns);
     for query in queries.iter().take(SLOW_QUERIES_SHOWN).cloned() {
-        let v1::SlowQuery { time_ms, duration_ms, operation, collection, code, filter, .. } = query;
-        table.row([time_text(time_ms), thousands(duration_ms), operation, collection, code, filter]);
+        let v1::SlowQuery {
+            time_ms, duration_ms, caller, operation, collection, stage, code, filter, ..
+        } = query;
+        table.row([
+            time_text(time_ms),
+            thousands(duration_ms),
+            caller,
+            operation,
+            collection,
+            stage,
+            code,
+            filter,
+        ]);
     }
     table.render()
 }

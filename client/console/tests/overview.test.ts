@@ -64,6 +64,9 @@ consoleTest(
         code: "Ok",
         filter,
         plan: "graph",
+        caller: "shop",
+        tenant: "",
+        stage: "nearest",
       },
     ];
     summary.backup = {
@@ -82,11 +85,27 @@ consoleTest(
       partition,
     }));
     await page.route("**/v1/cluster/summary*", (route) => route.fulfill({ body: stringifyJson(summary) }));
+    const requests = [
+      {
+        id: "5f0c",
+        caller: "shop",
+        tenant: "acme",
+        operation: "count",
+        collection: "articles",
+        stage: "queue",
+        age_ms: 9000,
+      },
+    ];
+    await page.route("**/v1/cluster/list_requests*", (route) =>
+      route.fulfill({ body: stringifyJson({ requests }) }),
+    );
     await open("#/");
     await page.getByRole("row", { name: "1.52 s" }).getByText(filter).waitFor();
     await page.getByText("2 h ago").waitFor();
     await page.getByText("a recent attempt failed").waitFor();
     await checkPage(page, "overview-notices");
+    await page.getByRole("row", { name: "shop (acme)" }).getByRole("button", { name: "Cancel" }).click();
+    await page.getByText("The request has already ended.").waitFor();
     await page.getByRole("button", { name: "Show 2 more notices" }).click();
     assert.equal(
       await page.getByRole("link", { name: "Open partition 6" }).getAttribute("href"),

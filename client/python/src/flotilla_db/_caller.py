@@ -27,7 +27,7 @@ _REQUEST_STREAMS = _methods(records="upsert_stream replace pipeline")
 _RESPONSE_STREAMS = _methods(records="scan_stream pipeline", cluster="watch verify")
 _IDEMPOTENT = ((_READS | _WRITES) - _REQUEST_STREAMS - _RESPONSE_STREAMS) | _methods(
     backups="cut keep describe read stage commit list jobs",
-    cluster="describe plan moves status nodes summary partitions operate usage identify",
+    cluster="describe plan moves status nodes summary partitions operate usage identify list_requests",
     collections="get list list_models analyze",
 )
 TIMEOUT_S_MAX = 99_999

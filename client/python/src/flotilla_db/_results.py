@@ -236,6 +236,8 @@ class Hits(Records[Hit]):
         """The groups, the total or the aggregations may lack matches."""
         self.plan: dict[str, Any] = {name: response.get(name) for name in ("stages", "plans", "text_plan")}
         """With `explain`: these fields of the message `SearchResponse`."""
+        self.cost: dict[str, int] | None = response.get("cost")
+        """With `explain`: `cpu_micros`, `memory_bytes`, `bytes_read` and `model_tokens`."""
 
     def _score_columns(self, rows: list[Hit]) -> Columns:
         columns: Columns = {SCORE: attribute(rows, "score")}

@@ -453,6 +453,16 @@ export type CallerGrant = {
   role: string;
 };
 
+export type CancelRequestRequest = {
+  /** from ListRequests */
+  id?: string;
+};
+
+export type CancelRequestResponse = {
+  /** false: the request has ended, or the caller may not see it */
+  was_running: boolean;
+};
+
 export type ClusterTotals = {
   collections: Int64;
   moves_queued: Int64;
@@ -1727,6 +1737,13 @@ export type ListModelsResponse = {
   models: ModelInfo[];
 };
 
+export type ListRequestsRequest = { [key: string]: never };
+
+export type ListRequestsResponse = {
+  /** Oldest first. Each router reports at most 500, in equal parts for its tenants or keys. */
+  requests: RunningRequest[];
+};
+
 export type ListValue = Value[];
 
 export type ListValueInput = ValueInput[];
@@ -2343,6 +2360,8 @@ export type PipelineRequest = {
 export type PipelineResponse = {
   /** At most one of: failure, get, scan, count, aggregate, search, search_batch. */
   aggregate?: AggregateResponse;
+  /** of this read, also after a failure */
+  cost?: RequestCost;
   /** At most one of: failure, get, scan, count, aggregate, search, search_batch. */
   count?: CountResponse;
   /**
@@ -2810,6 +2829,26 @@ export type ReplicaRole = "unspecified" | "leader" | "follower" | "learner";
  * - `unavailable`: its node does not report it; has no figures */
 export type ReplicaState = "unspecified" | "active" | "idle" | "quarantined" | "unavailable";
 
+/** The resources that a request has used on its router, and on the nodes that have answered it. */
+export type RequestCost = {
+  /**
+   * stored data, from memory or from disk
+   */
+  bytes_read: Int64;
+  /**
+   * CPU time of all threads, without the replication of a write
+   */
+  cpu_micros: Int64;
+  /**
+   * highest reservation in one process
+   */
+  memory_bytes: Int64;
+  /**
+   * input of all calls to models
+   */
+  model_tokens: Int64;
+};
+
 /** Identifies a write, so that the server applies it once even if the client sends it several times. The server remembers the
  * last 256 writes of each client, and rejects another write with the id of one of them. */
 export type RequestId = {
@@ -2867,6 +2906,23 @@ export type RestoreBackupRequest = {
   dry_run?: boolean;
   /** a new name for a single collection, which then has no aliases */
   name?: string;
+};
+
+/** A request, until its response is sent. */
+export type RunningRequest = {
+  age_ms: Int64;
+  /** name of the key or token; empty without authentication */
+  caller: string;
+  collection: string;
+  /** so far, without running calls to nodes in other processes */
+  cost?: RequestCost;
+  /** unique in the cluster */
+  id: string;
+  /** for example search */
+  operation: string;
+  /** for example queue, nearest or model */
+  stage: string;
+  tenant: string;
 };
 
 /** A uniform random sample. The same seed selects the same records. The scores are the random numbers, 0 to 1. */
@@ -3054,6 +3110,8 @@ export type SearchRequest = {
 };
 
 export type SearchResponse = {
+  /** with explain; in a batch, that of the whole call so far */
+  cost?: RequestCost;
   coverage?: Coverage;
   /** with group_by: by the score of the best hit, then by its key, then by value */
   groups: Group[];
@@ -3208,9 +3266,12 @@ export type SlotMove = {
 };
 
 export type SlowQuery = {
+  /** only for callers that could list the request */
+  caller: string;
   /** gRPC status code, for example Ok or DeadlineExceeded */
   code: string;
   collection: string;
+  cost?: RequestCost;
   duration_ms: Int64;
   /** the first 500 characters; only for admins of the collection */
   filter: string;
@@ -3218,6 +3279,10 @@ export type SlowQuery = {
   operation: string;
   /** the methods of a search, separated by commas */
   plan: string;
+  /** the stage with the longest time */
+  stage: string;
+  /** likewise */
+  tenant: string;
   /**
    * end of the request, in milliseconds since 1970
    */

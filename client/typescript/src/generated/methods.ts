@@ -88,6 +88,13 @@ export interface Methods {
     response: v1.ApplyResponse;
     isResponseStream: false;
   };
+  /** Stops a request of ListRequests within about a second. It fails with CANCELLED. */
+  "cluster/cancel_request": {
+    request: v1.CancelRequestRequest;
+    isRequestStream: false;
+    response: v1.CancelRequestResponse;
+    isResponseStream: false;
+  };
   /** Pauses, resumes or aborts moves, or limits their copy rate. Returns NOT_FOUND if the move does not exist, and ABORTED if it
    * has already finished. */
   "cluster/control": {
@@ -108,6 +115,13 @@ export interface Methods {
     request: v1.IdentifyRequest;
     isRequestStream: false;
     response: v1.IdentifyResponse;
+    isResponseStream: false;
+  };
+  /** Returns the running requests of all routers: those of the caller, and those on collections that it administers. */
+  "cluster/list_requests": {
+    request: v1.ListRequestsRequest;
+    isRequestStream: false;
+    response: v1.ListRequestsResponse;
     isResponseStream: false;
   };
   /** Returns the queued, the running and the most recently finished moves. */

@@ -199,6 +199,10 @@ pub async fn cluster(client: &Client, method: &str, request: &Json) -> Result<Js
             let caller = client.identify().await?;
             json!({"has_authentication": caller.has_authentication, "tenant": caller.tenant})
         }
+        "list_requests" => {
+            json!({"requests": array(&client.list_requests().await?.requests, |r| json!(r.id))})
+        }
+        "cancel_request" => json!({"was_running": client.cancel_request(text(&request["id"])).await?}),
         "usage" => {
             let tenants = client.usage(request["tenant"].as_str()).await?;
             json!({"tenants": array(&tenants, |t| json!({"tenant": t.tenant, "collections": t.collections}))})

@@ -12,6 +12,7 @@ import { Button, EmptyCard, Loaded, Notice, PageHeader, Status } from "../../ui"
 import { MovesCard } from "../ring/moves";
 import { Attention } from "./attention";
 import { Nodes } from "./nodes";
+import { RunningRequests } from "./running-requests";
 import { Totals } from "./totals";
 import { SlowQueries, Traffic } from "./traffic";
 import { Usage } from "./usage";
@@ -30,6 +31,7 @@ export function OverviewPage() {
         actions={load.data && <span class="small muted">Version {load.data.version}</span>}
       />
       <Loaded load={load}>{(summary) => <Summary summary={summary} isLive={isLive} />}</Loaded>
+      <RunningRequests />
     </>
   );
 }

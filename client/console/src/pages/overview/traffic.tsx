@@ -78,6 +78,8 @@ const SLOW_QUERY_COLUMNS: Column<v1.SlowQuery>[] = [
     ),
   },
   { header: "Duration", numeric: true, cell: (query) => formatDuration(query.duration_ms) },
+  { header: "Caller", wide: true, cell: ({ caller }) => caller || "–" },
+  { header: "Stage", wide: true, cell: ({ stage }) => stage || "–" },
   { header: "Filter", cell: ({ filter }) => (filter ? <div class="overview-text mono">{filter}</div> : "–") },
   { header: "Plan", cell: ({ plan }) => plan || "–" },
   { header: "Time", numeric: true, cell: (query) => formatTime(query.time_ms) },

@@ -3,7 +3,7 @@
 import type { Payload, SearchResult, v1 } from "flotilla-db";
 import { ArrowDown } from "lucide-preact";
 
-import { Badge, formatCount, formatDuration, formatNumber, plural, Table } from "../../ui";
+import { Badge, formatBytes, formatCount, formatDuration, formatNumber, plural, Table } from "../../ui";
 import { stageTree, type StageTree } from "./response";
 
 const STAGE_NAMES: Record<string, string> = {
@@ -44,6 +44,8 @@ export function Explain({ result }: { result: SearchResult<Payload> }) {
           <figcaption class="small muted">
             The time of a stage includes that of its inputs.
             {embedding && ` Embedding the query took another ${formatMicros(embedding.micros)}.`}
+            {result.cost &&
+              ` The query used ${formatMicros(result.cost.cpu_micros)} of CPU and read ${formatBytes(result.cost.bytes_read)}.`}
           </figcaption>
         </figure>
       )}
