@@ -250,7 +250,14 @@ fn routes(
     let check = move |request: axum::extract::Request| {
         let caller = request.extensions().get::<AuthorizedCall>().map(|call| call.caller.clone());
         let caller = separate_owner(request.uri().path(), caller.as_deref()).map(Arc::new).or(caller);
-        check_messages(request, &FLOTILLA_LAYOUTS, Owner::new(caller.as_deref(), has_authentication))
+        // Without credentials, only the method separates probes and operators from the load.
+        let path = request.uri().path();
+        let is_monitoring = path.starts_with("/grpc.health.") || path.starts_with("/flotilla.v1.Cluster/");
+        check_messages(
+            request,
+            &FLOTILLA_LAYOUTS,
+            Owner::new(caller.as_deref(), has_authentication || is_monitoring),
+        )
     };
     let gate =
         layer_fn(move |inner| Gate::new(MapRequest::new(inner, check), Rights::DATA, authenticator.clone()));

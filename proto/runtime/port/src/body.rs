@@ -148,6 +148,14 @@ impl Drop for InFlight {
 
 type NextFrame = Option<Result<Frame<Bytes>, axum::Error>>;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ResponseKind {
+    /// Needs no further work. It can contain the reason of a stop, so nothing stops it.
+    Complete,
+    Grpc,
+    Http,
+}
+
 /// A response body that reports unread bytes and limits the size of errors.
 pub(crate) struct ResponseBody {
     body: Scheduled<axum::body::Body, NextFrame>,
@@ -157,6 +165,7 @@ pub(crate) struct ResponseBody {
     encoder_buffer: Option<Arc<Reservation>>,
     in_flight: Option<InFlight>,
     has_cost_trailer: bool,
+    kind: ResponseKind,
 }
 
 impl ResponseBody {
@@ -166,10 +175,24 @@ impl ResponseBody {
         connection: Arc<ConnectionState>,
         account: RequestAccount,
         in_flight: Option<InFlight>,
+        is_call: bool,
     ) -> ResponseBody {
+        let kind = match body.size_hint().exact() {
+            Some(_) => ResponseKind::Complete,
+            None if is_call => ResponseKind::Grpc,
+            None => ResponseKind::Http,
+        };
         let body =
             Scheduled::new(account.clone(), body, |body, cx| Pin::new(body).poll_frame(cx)).into_root();
-        ResponseBody { body, connection, account, encoder_buffer: None, in_flight, has_cost_trailer: false }
+        ResponseBody {
+            body,
+            connection,
+            account,
+            encoder_buffer: None,
+            in_flight,
+            has_cost_trailer: false,
+            kind,
+        }
     }
 
     /// Adds the cost of a request with an owner to the headers, and to the trailers of a stream.
@@ -180,6 +203,16 @@ impl ResponseBody {
             body.account.cost().write_to(response.headers_mut());
         }
         response
+    }
+
+    /// A gRPC client would retry after a reset, so it receives the reason of a stop.
+    fn last_frame(&self, stop: ApiError) -> NextFrame {
+        if self.kind != ResponseKind::Grpc {
+            return Some(Err(axum::Error::new(stop)));
+        }
+        let mut trailers = HeaderMap::new();
+        let added = tonic::Status::from(stop).add_header(&mut trailers);
+        Some(added.map(|()| Frame::trailers(trailers)).map_err(axum::Error::new))
     }
 
     fn track(&mut self, bytes: Bytes) -> ResponseBytes {
@@ -202,9 +235,12 @@ impl Body for ResponseBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<ResponseBytes>, axum::Error>>> {
         let this = &mut *self;
-        let frame = Pin::new(&mut this.body)
-            .poll(cx)
-            .map(|frame| frame.unwrap_or_else(|stop| Some(Err(axum::Error::new(stop)))));
+        let frame = match this.body.source_mut() {
+            Some(body) if this.kind == ResponseKind::Complete => Pin::new(body).poll_frame(cx),
+            _ => Pin::new(&mut this.body)
+                .poll(cx)
+                .map(|frame| frame.unwrap_or_else(|stop| this.last_frame(stop))),
+        };
         frame.map_ok(|mut frame| {
             frame.trailers_mut().into_iter().for_each(limit_trailers);
             if let Some(trailers) = frame.trailers_mut().filter(|_| this.has_cost_trailer) {

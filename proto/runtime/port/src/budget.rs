@@ -44,6 +44,8 @@ const SMALL_REQUEST_BYTES: usize = 256 << 10;
 const SMALL_RESERVE_DIVISOR: usize = 8;
 /// Small requests may exceed the share of a caller with at most this number of open requests.
 const FEW_REQUESTS: usize = 64;
+/// They may also exceed the budget by this fraction (1/n), so that health checks work while it is full.
+const OVERDRAFT_DIVISOR: usize = 4;
 /// Maximum number of open requests and streams of one caller. It is less than half of the default limit on
 /// connections.
 const CALLER_REQUESTS_MAX: usize = 4_096;
@@ -58,8 +60,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 pub enum Owner<'a> {
     /// The port does not distinguish its callers, so the request can use the whole budget.
     Everyone,
-    /// A caller without credentials on a port that requires them for most methods. All such callers have one
-    /// share.
+    /// A caller without credentials on a port that requires them for most methods, or a call that monitors a
+    /// server without credentials. All such callers have one share.
     Anonymous,
     /// The tenant of this caller, or the caller itself if it has no tenant.
     Caller(&'a Caller),
@@ -207,7 +209,14 @@ impl MemoryBudget {
     ) -> Result<(), ApiError> {
         let limit = self.limit();
         let is_small = request_bytes <= SMALL_REQUEST_BYTES;
-        let usable = if is_small { limit } else { limit - limit / SMALL_RESERVE_DIVISOR };
+        let is_exempt = is_small && share.requests.load(Ordering::Relaxed) <= FEW_REQUESTS;
+        let usable = if is_exempt && share.name.is_some() {
+            limit.saturating_add(limit / OVERDRAFT_DIVISOR)
+        } else if is_small {
+            limit
+        } else {
+            limit - limit / SMALL_RESERVE_DIVISOR
+        };
         let request_bytes = request_bytes.saturating_add(outer_bytes);
         if request_bytes > usable {
             let reason = format!(
@@ -219,14 +228,13 @@ impl MemoryBudget {
         // Adding before the check needs no lock. Concurrent requests then see each other's bytes.
         let (used, share_bytes) = self.add(share, bytes);
         let other_bytes = share_bytes.saturating_sub(request_bytes);
-        let is_exempt = is_small && share.requests.load(Ordering::Relaxed) <= FEW_REQUESTS;
         let reason = match &share.name {
             _ if used > usable => {
                 format!(
                     "requests and responses need {used} bytes of memory, but memory.max_heap_mb allows {usable}"
                 )
             }
-            Some(name) if other_bytes > limit - used && !is_exempt => format!(
+            Some(name) if !is_exempt && other_bytes > limit - used => format!(
                 "the other requests and responses of {name} use {other_bytes} bytes of memory, more than the {} bytes that \
                  memory.max_heap_mb leaves for other callers",
                 limit - used

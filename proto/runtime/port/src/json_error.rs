@@ -36,6 +36,11 @@ fn name_and_status(code: Code) -> (&'static str, u16) {
     entry.map_or(("unknown", 500), |(_, name, status)| (name, *status))
 }
 
+/// Returns the HTTP status of an error code, as in [`CODES`].
+pub fn http_status(code: Code) -> StatusCode {
+    StatusCode::from_u16(name_and_status(code).1).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
+}
+
 /// Returns the code, the message and the details of an error.
 pub fn fields(error: &Status) -> serde_json::Value {
     let details = error.get_error_details();
@@ -63,8 +68,7 @@ pub fn line(error: &Status) -> String {
 /// Returns an error as a whole response.
 pub fn response(error: &Status) -> Response<Body> {
     let mut response = Response::new(Body::from(line(error)));
-    let status = StatusCode::from_u16(name_and_status(error.code()).1);
-    *response.status_mut() = status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    *response.status_mut() = http_status(error.code());
     response.extensions_mut().insert(error.code());
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));

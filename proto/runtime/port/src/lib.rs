@@ -508,7 +508,7 @@ async fn serve_connection<IO, F>(
             if has_single_response {
                 response_ready.notify_one();
             }
-            let response = response.map(|body| ResponseBody::new(body, state, account, in_flight));
+            let response = response.map(|body| ResponseBody::new(body, state, account, in_flight, is_call));
             Ok::<Response<ResponseBody>, Infallible>(ResponseBody::add_cost(response, uri.path()))
         })
     });

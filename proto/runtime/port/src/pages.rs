@@ -7,7 +7,10 @@ use axum::body::Body;
 use axum::http::header::{CONTENT_TYPE, HeaderMap, RETRY_AFTER};
 use axum::http::{HeaderValue, Response, StatusCode, Uri};
 use axum::routing::get;
+use flotilla_proto::api_error::is_fixed_limit;
 use tonic::{Code, Status};
+
+use crate::json_error::http_status;
 
 /// The response to `GET /`, without the last brace.
 const INDEX: &str = concat!(
@@ -63,6 +66,11 @@ pub(crate) fn plain_error(error: &Status) -> Response<Body> {
         Code::InvalidArgument => (StatusCode::BAD_REQUEST, error.message()),
         Code::Unauthenticated => (StatusCode::UNAUTHORIZED, error.message()),
         Code::PermissionDenied => (StatusCode::FORBIDDEN, error.message()),
+        // Clients and proxies retry after the status 429.
+        Code::ResourceExhausted if is_fixed_limit(error) => (StatusCode::BAD_REQUEST, error.message()),
+        Code::Cancelled | Code::DeadlineExceeded | Code::Internal => {
+            (http_status(error.code()), error.message())
+        }
         Code::ResourceExhausted => (StatusCode::TOO_MANY_REQUESTS, error.message()),
         _ => (StatusCode::NOT_FOUND, NOT_FOUND),
     };

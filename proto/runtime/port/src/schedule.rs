@@ -30,11 +30,17 @@ use futures::FutureExt as _;
 pub use self::computation::{Computation, compute};
 pub use self::fair_queue::{FairQueue, Turn};
 pub(crate) use self::scheduled::Scheduled;
+use self::supervisor::Place;
 pub use self::supervisor::{CORES, cores_of_owner, current_cost, is_contended, try_inline, with_deadline};
 use crate::budget::RequestAccount;
 
 /// The work to parse, convert or encode one byte.
 const BYTE_WORK: usize = 5;
+
+/// Whether the runtime has several threads and a real clock.
+pub(crate) fn is_enabled() -> bool {
+    Place::Runtime.if_scheduled() == Place::Runtime
+}
 
 /// Continues on a thread that is suitable for this much work, until the request next waits. `usize::MAX`
 /// stands for work of unknown length. With 0, only the past work and the memory of the request count.

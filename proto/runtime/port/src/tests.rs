@@ -4,6 +4,7 @@ use axum::body::Body;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use bytes::Bytes;
+use flotilla_proto::access::{Caller, Rights};
 use h2::client::SendRequest;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -51,6 +52,9 @@ async fn start_server(limits: PortLimits) -> TestServer {
         .route("/livez", get(|| async { "alive" }))
         .route("/large", post(|| async { vec![7_u8; LARGE] }))
         .route("/read", post(read))
+        .route("/owned", post(open_as_named_caller))
+        .route("/cancel", post(cancel))
+        .route("/v1/cancel", post(cancel_before_response))
         .route("/slow", post(slow));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -61,6 +65,22 @@ async fn start_server(limits: PortLimits) -> TestServer {
     };
     let serving = tokio::spawn(async move { port.listen(listener, routes, shutdown).await });
     TestServer { address, ports, stop, slow_signal, serving }
+}
+
+async fn open_as_named_caller(name: String) -> Response<Body> {
+    let opened =
+        RequestAccount::open(budget::Owner::Caller(&Caller::with_all_collections(&name, Rights::DATA)));
+    opened.map_or_else(|error| tonic::Status::from(error).into_http(), |()| Response::default())
+}
+
+async fn cancel() -> Body {
+    RequestAccount::current().unwrap().cancel();
+    Body::from_stream(futures::stream::pending::<io::Result<Bytes>>())
+}
+
+async fn cancel_before_response() {
+    RequestAccount::current().unwrap().cancel();
+    std::future::pending().await
 }
 
 fn short_limits() -> PortLimits {
@@ -355,4 +375,16 @@ async fn shutdown_finishes_running_calls() {
     server.slow_signal.notify_one();
     assert_eq!(response.await.unwrap().status(), StatusCode::OK);
     tokio::time::timeout(TIMEOUT, server.serving).await.expect("the port ends").unwrap();
+}
+
+#[tokio::test]
+async fn clients_receive_the_reason_of_a_stop() {
+    let server = start_server(PortLimits::default()).await;
+    let (mut send, _) = server.h2().await;
+    let mut body = send.send_request(call("/cancel"), true).unwrap().0.await.unwrap().into_body();
+    assert_eq!(body.trailers().await.unwrap().unwrap()["grpc-status"], "1");
+    let mut json = server.dial().await;
+    json.write_all(b"POST /v1/cancel HTTP/1.0\r\n\r\n").await.unwrap();
+    let response = read_until_closed(json).await;
+    assert!(response.starts_with("HTTP/1.0 499") && response.contains("an operator"), "{response}");
 }

@@ -264,11 +264,13 @@ impl RequestAccount {
         self.0.share().requests.load(Ordering::Relaxed) <= 1
     }
 
+    pub(crate) fn is_large(&self) -> bool {
+        self.0.balance.lock().used > INLINE_BYTES_MAX
+    }
+
     /// Whether the next poll probably takes too long for a thread of the runtime.
     pub(crate) fn needs_own_thread(&self) -> bool {
-        self.runtime_share().is_some_and(|share| {
-            share.exclusion.is_pending() || self.0.balance.lock().used > INLINE_BYTES_MAX
-        })
+        self.runtime_share().is_some_and(|share| share.exclusion.is_pending() || self.is_large())
     }
 
     /// Changes the memory of one running poll or computation.
@@ -279,7 +281,8 @@ impl RequestAccount {
         let mut balance = self.0.balance.lock();
         let used = balance.used;
         let working = (balance.working - old_bytes).saturating_add(new_bytes);
-        if new_bytes > old_bytes {
+        // A full budget must not stop probes and Raft messages.
+        if new_bytes > old_bytes && self.0.share.get().is_some() {
             self.0.cover(&mut balance, needed_bytes(used, working))?;
         }
         balance.working = working;

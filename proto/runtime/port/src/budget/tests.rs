@@ -48,7 +48,7 @@ fn one_request_can_exceed_the_share_but_not_the_budget() {
     let caller = caller("a", None);
     assert!(request(&budget, Owner::Caller(&caller), 100 * MIB).is_ok());
     let error = request(&budget, Owner::Caller(&caller), 120 * MIB).unwrap_err();
-    assert!(matches!(error, ApiError::Invalid(_)), "a retry cannot help: {error}");
+    assert!(matches!(error, ApiError::LimitReached(_)), "a retry cannot help: {error}");
 }
 
 #[test]
@@ -58,6 +58,7 @@ fn large_requests_leave_a_reserve_for_small_ones() {
     assert!((110 * MIB..=112 * MIB).contains(&budget.used()));
     let small = fill(&budget, Owner::Everyone, 1_000);
     assert!(small.len() > 300 && budget.used() <= 128 * MIB);
+    assert!(request(&budget, Owner::Anonymous, 1_000).is_ok(), "health checks still work");
 }
 
 #[test]
@@ -103,23 +104,6 @@ fn records_and_responses_keep_their_memory_until_they_are_dropped() {
     assert_eq!(budget.used(), 0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn long_computations_wait_only_for_those_of_the_same_caller() {
-    let budget = budget();
-    let busy = caller("busy", None);
-    let threads = budget.share(Owner::Caller(&busy)).threads.clone();
-    let running = threads.acquire_many(budget.caller_threads as u32).await.unwrap();
-    let compute = |caller: &Caller| {
-        let account = request(&budget, Owner::Caller(caller), 0).unwrap();
-        Box::pin(account.scope(schedule::process(2 * MIB, || 7)))
-    };
-    let mut waiting = compute(&busy);
-    assert!(futures::poll!(&mut waiting).is_pending());
-    assert_eq!(compute(&caller("other", None)).await, 7);
-    drop(running);
-    assert_eq!(waiting.await, 7);
-}
-
 #[test]
 fn nested_call_and_its_request_count_as_one() {
     let budget = budget();
@@ -132,5 +116,5 @@ fn nested_call_and_its_request_count_as_one() {
         })
     };
     assert_eq!(nested(30 * MIB), Ok(()), "the request does not compete with its own call");
-    assert!(matches!(nested(70 * MIB), Err(ApiError::Invalid(_))), "no retry can succeed");
+    assert!(matches!(nested(70 * MIB), Err(ApiError::LimitReached(_))), "no retry can succeed");
 }

@@ -8,6 +8,7 @@ use std::task::{Context, Poll, Wake, Waker, ready};
 use flotilla_proto::api_error::ApiError;
 use futures::FutureExt as _;
 use futures::task::AtomicWaker;
+use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use super::computation::{Computation, unfinished};
@@ -15,7 +16,7 @@ use super::supervisor::{Place, Supervisor};
 use crate::budget::RequestAccount;
 
 /// Polls a source `S` for its next `T`. It can be polled again after a value, but not after an error.
-pub(crate) struct Scheduled<S, T> {
+pub(crate) struct Scheduled<S: Send + 'static, T: Send + 'static> {
     account: RequestAccount,
     /// `None` while another thread polls it, and after an error.
     source: Option<S>,
@@ -23,6 +24,7 @@ pub(crate) struct Scheduled<S, T> {
     state: PollState<S, T>,
     place: Place,
     is_root: bool,
+    is_pending: bool,
 }
 
 enum PollState<S, T> {
@@ -58,16 +60,22 @@ impl<S: Send + 'static, T: Send + 'static> Scheduled<S, T> {
             state: PollState::Idle,
             place: Place::Runtime.if_scheduled(),
             is_root: false,
+            is_pending: false,
         }
     }
 
     /// Marks the task that a cancellation wakes. Its end drops the other parts of the request.
-    pub(crate) fn into_root(self) -> Scheduled<S, T> {
-        Scheduled { is_root: true, ..self }
+    pub(crate) fn into_root(mut self) -> Scheduled<S, T> {
+        self.is_root = true;
+        self
     }
 
     pub(crate) fn source(&self) -> Option<&S> {
         self.source.as_ref()
+    }
+
+    pub(crate) fn source_mut(&mut self) -> Option<&mut S> {
+        self.source.as_mut()
     }
 
     fn poll_here(&mut self, context: &mut Context<'_>) -> Result<Poll<T>, ApiError> {
@@ -76,6 +84,7 @@ impl<S: Send + 'static, T: Send + 'static> Scheduled<S, T> {
         let supervisor = Supervisor::new(self.account.clone(), self.place, None);
         let has_long_work = supervisor.run(&mut || poll = (self.poll_source)(&mut source, context))?;
         self.source = Some(source);
+        self.is_pending = poll.is_pending();
         // The announcement has woken this task, so its next poll waits for the thread.
         if has_long_work && poll.is_pending() {
             self.move_to_thread()?;
@@ -93,6 +102,7 @@ impl<S: Send + 'static, T: Send + 'static> Scheduled<S, T> {
             (source, poll)
         });
         self.state = PollState::OnThread(computation, recorder);
+        self.is_pending = true;
         Ok(())
     }
 }
@@ -131,11 +141,27 @@ impl<S: Send + Unpin + 'static, T: Send + 'static> Future for Scheduled<S, T> {
                     this.state = PollState::Idle;
                     let (source, poll) = result?;
                     this.source = Some(source);
+                    this.is_pending = poll.is_pending();
                     if poll.is_ready() || !is_woken {
                         return poll.map(Ok);
                     }
                 }
             }
+        }
+    }
+}
+
+impl<S: Send + 'static, T: Send + 'static> Drop for Scheduled<S, T> {
+    /// Freeing millions of small values takes about as long as parsing them.
+    fn drop(&mut self) {
+        if self.is_pending
+            && self.place == Place::Runtime
+            && self.account.is_large()
+            && let Ok(runtime) = Handle::try_current()
+        {
+            let state = std::mem::replace(&mut self.state, PollState::Idle);
+            let remains = (state, self.source.take(), self.account.clone());
+            runtime.spawn_blocking(move || drop(remains));
         }
     }
 }

@@ -135,7 +135,8 @@ impl Supervisor {
                     "a task did {} units of work without yielding",
                     usage.work
                 );
-                if self.stopwatch.cpu_time() < blocking_poll() {
+                // A Raft message must not wait for a turn behind background work.
+                if self.stopwatch.cpu_time() < blocking_poll() || self.account.runtime_share().is_none() {
                     return Ok(());
                 }
                 self.record(usage);

@@ -161,3 +161,13 @@ async fn wake_during_a_poll_on_another_thread_is_kept() {
     run(account.clone(), work).await.unwrap();
     assert_eq!(account.cost().bytes_read, 1_000);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn full_budget_stops_no_call_between_nodes() {
+    let budget = Arc::new(MemoryBudget::default());
+    budget.set_process_limit(2);
+    assert_eq!(
+        run(RequestAccount::new(budget, Duration::MAX), async { meter::reserve(1 << 20) }).await,
+        Ok(())
+    );
+}
