@@ -84,6 +84,12 @@ pub struct Options {
     pub mcp_routes: Option<McpRoutes>,
 }
 
+impl Options {
+    fn port_kind(&self) -> PortKind {
+        PortKind { has_authentication: self.authenticator.is_some(), ..PortKind::CLIENTS }
+    }
+}
+
 /// Connections within this process: like those of clients, but their streams may stay idle.
 const IN_PROCESS: PortKind = PortKind { name: "inproc", allows_idle_streams: true, ..PortKind::CLIENTS };
 /// The services with a health status; the empty name represents the whole server.
@@ -108,7 +114,7 @@ pub fn listen(
     options: Options,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> BoxFuture<'static, Result<(), ServeError>> {
-    let port = router.ports.port(PortKind::CLIENTS).with_tls(options.tls.clone());
+    let port = router.ports.port(options.port_kind()).with_tls(options.tls.clone());
     let serving = move |routes, stop| async move { port.listen(listener, routes, stop).await }.boxed();
     serve_and_drain(router, options, Box::pin(shutdown), Box::new(serving))
 }
@@ -141,7 +147,7 @@ where
     I: Stream<Item = io::Result<IO>> + Send + 'static,
     IO: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
 {
-    let port = router.ports.port(PortKind::CLIENTS);
+    let port = router.ports.port(options.port_kind());
     let serving = move |routes, stop| async move { port.serve(incoming, routes, stop).await }.boxed();
     serve_and_drain(router, options, Box::pin(shutdown), Box::new(serving))
 }

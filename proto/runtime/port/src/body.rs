@@ -6,9 +6,9 @@
 //! reserved in the memory budget until then.
 
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
-use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use axum::http::header::EXPECT;
@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use prometheus::IntGauge;
 use tokio::time::{Instant, Sleep};
 
-use crate::budget::{RequestAccount, Reservation};
+use crate::budget::{Backlog, ConnectionAccount, RequestAccount, Reservation};
 use crate::connection_state::ConnectionState;
 use crate::schedule::Scheduled;
 
@@ -33,6 +33,8 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// The public methods that continue their work after the headers of the response.
 const STREAM_METHODS: [&str; 3] =
     ["/flotilla.v1.Records/Pipeline", "/flotilla.v1.Records/ScanStream", "/flotilla.v1.Cluster/Verify"];
+/// Size of the header of an HTTP/2 frame.
+const FRAME_HEADER_BYTES: usize = 9;
 
 /// The unread part of a request after its response is ready. If the response is sent before the request has
 /// ended, HTTP/2 resets the call, and HTTP/1 closes the connection. A client that is still sending then loses
@@ -45,27 +47,83 @@ struct SharedBody {
     /// Whether the client only sends the body if the server starts to read it (`Expect: 100-continue`), which
     /// has not happened yet.
     is_held_back: bool,
+    connection: Option<Arc<ConnectionAccount>>,
+    backlog: Option<Backlog>,
+    /// Replaces the backlog while the reader waits.
+    watch: Option<Arc<ArrivalWatch>>,
+}
+
+/// Counts a backlog when data arrives. The woken request might never read it.
+struct ArrivalWatch {
+    task: Waker,
+    connection: Arc<ConnectionAccount>,
+    backlog: OnceLock<Backlog>,
+}
+
+impl Wake for ArrivalWatch {
+    fn wake(self: Arc<Self>) {
+        self.backlog.get_or_init(|| Backlog::new(&self.connection));
+        self.task.wake_by_ref();
+    }
+}
+
+impl SharedBody {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        self.is_held_back = false;
+        let mut incoming = Pin::new(&mut self.incoming);
+        let Some(connection) = &self.connection else { return incoming.poll_frame(cx) };
+        self.backlog.get_or_insert_with(|| Backlog::new(connection));
+        self.watch = None;
+        let mut frame = incoming.as_mut().poll_frame(cx);
+        // Most bodies arrive with their head, and need no watch.
+        if frame.is_pending() {
+            let watch = ArrivalWatch {
+                task: cx.waker().clone(),
+                connection: connection.clone(),
+                backlog: OnceLock::new(),
+            };
+            let waker = Waker::from(self.watch.insert(Arc::new(watch)).clone());
+            frame = incoming.poll_frame(&mut Context::from_waker(&waker));
+        }
+        match &frame {
+            Poll::Ready(Some(Ok(frame))) if frame.is_data() => {
+                connection.remove_received(FRAME_HEADER_BYTES + frame.data_ref().map_or(0, Bytes::len))
+            }
+            _ => self.backlog = None,
+        }
+        frame
+    }
 }
 
 impl RequestRemainder {
     /// Shares a request body with its reader.
-    pub(crate) fn of(incoming: Incoming, headers: &HeaderMap) -> RequestRemainder {
+    pub(crate) fn of(
+        incoming: Incoming,
+        headers: &HeaderMap,
+        connection: Option<Arc<ConnectionAccount>>,
+    ) -> RequestRemainder {
+        let backlog = connection.as_ref().map(Backlog::new);
         let is_held_back = headers.contains_key(EXPECT);
-        RequestRemainder(Arc::new(Mutex::new(SharedBody { incoming, is_held_back })))
+        RequestRemainder(Arc::new(Mutex::new(SharedBody {
+            incoming,
+            is_held_back,
+            connection,
+            backlog,
+            watch: None,
+        })))
     }
 
     /// Reads the request to its end, within the limits, if its reader was dropped.
     pub(crate) async fn read_to_end(self, is_call: bool) {
-        let Some(body) = Arc::into_inner(self.0).map(Mutex::into_inner) else { return };
+        let Some(mut body) = Arc::into_inner(self.0).map(Mutex::into_inner) else { return };
         if body.is_held_back || body.incoming.is_end_stream() {
             return;
         }
         let (bytes_max, timeout) =
             if is_call { (REMAINDER_BYTES_MAX, REMAINDER_TIMEOUT) } else { (usize::MAX, UPLOAD_TIMEOUT) };
-        let mut body = pin!(body.incoming);
         let reading = async {
             let mut bytes_read = 0;
-            while let Some(Ok(frame)) = poll_fn(|cx| body.as_mut().poll_frame(cx)).await {
+            while let Some(Ok(frame)) = poll_fn(|cx| body.poll_frame(cx)).await {
                 bytes_read += frame.data_ref().map_or(0, Bytes::len);
                 if bytes_read > bytes_max {
                     return;
@@ -100,11 +158,7 @@ impl Body for RequestBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::BoxError>>> {
         let this = &mut *self;
-        let frame = {
-            let mut body = this.body.lock();
-            body.is_held_back = false;
-            Pin::new(&mut body.incoming).poll_frame(cx)
-        };
+        let frame = this.body.lock().poll_frame(cx);
         if let Poll::Ready(frame) = frame {
             this.timeout = None;
             return Poll::Ready(frame.map(|frame| frame.map_err(Into::into)));

@@ -13,6 +13,7 @@
 //! their caller. So a caller can search while its large responses wait.
 
 mod account;
+mod connection;
 mod cost;
 mod runtime_share;
 #[cfg(test)]
@@ -33,6 +34,8 @@ use prometheus::core::Collector;
 pub(crate) use self::account::Ticket;
 pub use self::account::progress::{RequestLabel, RequestList, RequestProgress, TRANSFER_STAGE};
 pub use self::account::{QueuePlace, RequestAccount, Reservation};
+use self::connection::ConnectionTotals;
+pub(crate) use self::connection::{Backlog, ConnectionAccount};
 pub use self::cost::{COST_HEADER, Cost};
 use self::runtime_share::RuntimeShare;
 pub(crate) use self::runtime_share::{Expiry, cores};
@@ -88,6 +91,8 @@ impl<'a> Owner<'a> {
 pub struct MemoryBudget {
     limit: AtomicUsize,
     used: AtomicUsize,
+    connection_count: AtomicUsize,
+    connections: ConnectionTotals,
     everyone: Arc<CallerShare>,
     anonymous: Arc<CallerShare>,
     tenants: Mutex<HashMap<String, Arc<CallerShare>>>,
@@ -105,6 +110,7 @@ struct CallerShare {
     bytes: AtomicUsize,
     requests: AtomicUsize,
     queue_places: AtomicUsize,
+    connections: ConnectionTotals,
     runtime: Arc<RuntimeShare>,
     /// The value for [`Owner::Forwarded`], if the owner is a tenant or a key.
     forwarded_name: Option<HeaderValue>,
@@ -122,6 +128,7 @@ impl CallerShare {
             bytes: AtomicUsize::new(0),
             requests: AtomicUsize::new(0),
             queue_places: AtomicUsize::new(0),
+            connections: ConnectionTotals::default(),
             runtime: RuntimeShare::new(),
             forwarded_name,
             usage,
@@ -138,6 +145,8 @@ impl Default for MemoryBudget {
         MemoryBudget {
             limit: AtomicUsize::new(usize::MAX),
             used: AtomicUsize::new(0),
+            connection_count: AtomicUsize::new(0),
+            connections: ConnectionTotals::default(),
             everyone,
             anonymous,
             usage,

@@ -8,16 +8,22 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use prometheus::IntGauge;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
+
+use crate::budget::{ConnectionAccount, MemoryBudget};
+use crate::schedule;
 
 /// Length of the HTTP/2 connection preface, in bytes.
 const PREFACE_BYTES: usize = 24;
+/// The time of a read, without one nanosecond for each byte.
+const READ_NANOS: u64 = 5_000;
 
 #[derive(Debug)]
 pub(crate) struct ConnectionState {
@@ -31,7 +37,9 @@ pub(crate) struct ConnectionState {
     unread_bytes: AtomicUsize,
     last_read_at: AtomicU64,
     total_unread_bytes: IntGauge,
-    close_signal: Notify,
+    close_signal: Arc<Notify>,
+    /// `None` for members of the cluster, which limit their calls themselves.
+    pub(crate) account: Option<Arc<ConnectionAccount>>,
 }
 
 impl ConnectionState {
@@ -46,8 +54,19 @@ impl ConnectionState {
             unread_bytes: AtomicUsize::new(0),
             last_read_at: AtomicU64::new(0),
             total_unread_bytes,
-            close_signal: Notify::new(),
+            close_signal: Arc::default(),
+            account: None,
         }
+    }
+
+    /// Counts the connection of a client in the budget.
+    pub(crate) fn open_account(&mut self, budget: Arc<MemoryBudget>, connections_max: usize) {
+        self.account = Some(ConnectionAccount::new(budget, connections_max, self.close_signal.clone()));
+    }
+
+    /// Whether the client has not sent a request with credentials yet.
+    pub(crate) fn lacks_owner(&self) -> bool {
+        self.account.as_ref().is_some_and(|account| !account.has_owner())
     }
 
     fn now(&self) -> u64 {
@@ -92,7 +111,8 @@ impl ConnectionState {
         let has_unread = self.unread_bytes() > 0;
         let is_read_stalled =
             has_unread && exceeds(now, self.last_read_at.load(Ordering::Relaxed), stall_timeout);
-        (is_write_stalled || is_read_stalled).then_some("stalled")
+        let lacks_memory = self.account.as_ref().is_some_and(|account| account.check_reader() > timeout);
+        (is_write_stalled || is_read_stalled || lacks_memory).then_some("stalled")
     }
 
     /// Requests the end of the connection.
@@ -126,10 +146,18 @@ fn signed(bytes: usize) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
-/// An I/O stream that updates the state of its connection.
+/// An I/O stream that updates the state of its connection. It reads only within the shares of its owner.
 pub(crate) struct TrackedIo<IO> {
-    pub(crate) io: IO,
-    pub(crate) connection: Arc<ConnectionState>,
+    io: IO,
+    connection: Arc<ConnectionState>,
+    /// Ends when the runtime has served other callers.
+    pause: Option<JoinHandle<()>>,
+}
+
+impl<IO> TrackedIo<IO> {
+    pub(crate) fn new(io: IO, connection: Arc<ConnectionState>) -> TrackedIo<IO> {
+        TrackedIo { io, connection, pause: None }
+    }
 }
 
 impl<IO: AsyncRead + Unpin> AsyncRead for TrackedIo<IO> {
@@ -138,11 +166,28 @@ impl<IO: AsyncRead + Unpin> AsyncRead for TrackedIo<IO> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        let TrackedIo { io, connection, pause } = &mut *self;
+        let share =
+            ready!(connection.account.as_ref().map_or(Poll::Ready(None), |account| account.poll_room(cx)));
+        if pause.is_none() {
+            *pause =
+                share.filter(|share| share.must_wait() && schedule::is_enabled()).map(|share| share.wait());
+        }
+        if let Some(task) = pause {
+            let _ = ready!(Pin::new(task).poll(cx));
+            *pause = None;
+        }
         let filled_before = buf.filled().len();
-        let outcome = Pin::new(&mut self.io).poll_read(cx, buf);
+        let outcome = Pin::new(io).poll_read(cx, buf);
         let bytes = buf.filled().len() - filled_before;
-        if self.connection.bytes_read.load(Ordering::Relaxed) < PREFACE_BYTES {
-            self.connection.bytes_read.fetch_add(bytes, Ordering::Relaxed);
+        if connection.bytes_read.load(Ordering::Relaxed) < PREFACE_BYTES {
+            connection.bytes_read.fetch_add(bytes, Ordering::Relaxed);
+        }
+        if let Some(account) = connection.account.as_ref().filter(|_| bytes > 0) {
+            account.add_received(bytes);
+            if let Some(share) = share {
+                share.record_poll(Duration::from_nanos(READ_NANOS + bytes as u64), false);
+            }
         }
         outcome
     }

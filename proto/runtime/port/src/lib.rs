@@ -13,8 +13,8 @@
 //! connections periodically. A request stream that sends nothing for [`PortLimits::stream_idle`] ends with
 //! `DEADLINE_EXCEEDED`.
 //!
-//! **Memory.** Requests and responses reserve their memory in one [`budget`], in which each caller has a
-//! share.
+//! **Memory.** Requests, responses and the connections of clients reserve their memory in one [`budget`], in
+//! which each caller has a share.
 //!
 //! **Errors.** The port limits the size of all errors ([`limit_trailers`]). It answers requests that are not
 //! gRPC calls with HTTP errors ([`pages`]). On a port with TLS, a client without TLS gets one response, which
@@ -44,7 +44,9 @@ pub mod schedule;
 #[cfg(test)]
 mod tests;
 
+use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io;
 use std::net::IpAddr;
 use std::pin::pin;
@@ -63,8 +65,8 @@ use futures::future::BoxFuture;
 use futures::{Stream, StreamExt as _};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use prometheus::core::Collector;
 use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Opts};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -85,7 +87,7 @@ pub use crate::limits::{PortKind, PortLimits};
 use crate::penalty::{AddressPenalties, is_protocol_violation};
 
 /// Label values of the metric of closed connections.
-const REASONS: [&str; 6] = ["full", "flood", "handshake", "idle", "stalled", "protocol"];
+const REASONS: [&str; 7] = ["full", "displaced", "flood", "handshake", "idle", "stalled", "protocol"];
 /// Number of connections above the limit that get a single response.
 const OVERFLOW_MAX: usize = 64;
 /// Timeout of such a connection.
@@ -95,19 +97,6 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Range of the interval between two checks of all connections.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
-/// HTTP/2 flow control windows in bytes: per call and per connection.
-const STREAM_WINDOW: u32 = 4 << 20;
-const CONNECTION_WINDOW: u32 = 16 << 20;
-/// Maximum size of a request head, in bytes.
-const HEAD_BYTES_MAX: u32 = 16 << 10;
-/// Maximum read buffer of an HTTP/1 connection in bytes, and maximum number of headers.
-const HTTP1_BYTES_MAX: usize = 64 << 10;
-const HTTP1_HEADERS_MAX: usize = 64;
-/// Number of stream errors caused by the client before the connection is closed.
-const ERRORS_MAX: usize = 1_024;
-/// Range of the timeout for the answer to a ping. Within this range, it equals the interval between pings.
-const PING_TIMEOUT_MIN: Duration = Duration::from_secs(2);
-const PING_TIMEOUT_MAX: Duration = Duration::from_secs(20);
 /// Maximum size of buffered responses per connection, in bytes. Beyond it, the port rejects further calls.
 const CONNECTION_UNREAD_BYTES_MAX: usize = 32 << 20;
 /// Maximum size of buffered responses of all connections, in bytes. Beyond it, or beyond half of the memory
@@ -123,6 +112,8 @@ pub struct Ports(Arc<Shared>);
 struct Shared {
     limits: ArcSwap<PortLimits>,
     budget: Arc<MemoryBudget>,
+    /// The connections that have not sent the required credentials yet, oldest first.
+    unidentified: Mutex<VecDeque<Weak<ConnectionState>>>,
     open: IntGaugeVec,
     closed: IntCounterVec,
     waiting: IntGauge,
@@ -148,6 +139,7 @@ impl Ports {
         Ok(Ports(Arc::new(Shared {
             limits: ArcSwap::from_pointee(limits),
             budget: Arc::default(),
+            unidentified: Mutex::default(),
             open: IntGaugeVec::new(open, &["port"])?,
             closed: IntCounterVec::new(closed, &["port", "reason"])?,
             waiting: IntGauge::new("flotilla_response_bytes_waiting", waiting)?,
@@ -249,7 +241,9 @@ impl PortState {
     /// must be closed.
     fn reserve(self: &Arc<PortState>, from: Option<IpAddr>) -> Option<ConnectionPermit> {
         let connections_max = self.shared.limits.load().connections_max;
-        if self.connection_count.fetch_add(1, Ordering::Relaxed) < connections_max {
+        let has_slot = self.connection_count.fetch_add(1, Ordering::Relaxed) < connections_max;
+        let has_memory = self.kind.allows_idle_streams || self.shared.budget.has_room_for_connection();
+        if (has_slot && has_memory) || self.displace_connection() {
             self.is_full.store(false, Ordering::Relaxed);
             return Some(self.permit(from, false));
         }
@@ -266,34 +260,36 @@ impl PortState {
         None
     }
 
+    /// Closes the oldest connection without credentials, if there is one.
+    fn displace_connection(&self) -> bool {
+        let mut unidentified = self.shared.unidentified.lock();
+        while self.kind.has_authentication
+            && let Some(oldest) = unidentified.pop_front()
+        {
+            if let Some(connection) = oldest.upgrade().filter(|connection| connection.lacks_owner()) {
+                self.count_closed("displaced");
+                connection.close();
+                return true;
+            }
+        }
+        false
+    }
+
+    fn new_connection(&self, permit: &ConnectionPermit) -> Arc<ConnectionState> {
+        let mut state = ConnectionState::new(self.shared.waiting.clone());
+        if !self.kind.allows_idle_streams {
+            state.open_account(self.shared.budget.clone(), self.limits().connections_max);
+        }
+        let state = Arc::new(state);
+        if self.kind.has_authentication && !permit.is_overflow {
+            self.shared.unidentified.lock().push_back(Arc::downgrade(&state));
+        }
+        state
+    }
+
     fn permit(self: &Arc<PortState>, from: Option<IpAddr>, is_overflow: bool) -> ConnectionPermit {
         self.open.inc();
         ConnectionPermit { port: self.clone(), from, is_overflow }
-    }
-
-    /// Returns the HTTP settings for a new connection.
-    fn http(&self, limits: &PortLimits) -> auto::Builder<TokioExecutor> {
-        let mut http = auto::Builder::new(TokioExecutor::new());
-        if !self.kind.has_pages {
-            http = http.http2_only();
-        }
-        let keep_alive = limits.keep_alive.min(self.kind.keep_alive_max);
-        http.http2()
-            .timer(TokioTimer::new())
-            .initial_stream_window_size(STREAM_WINDOW)
-            .initial_connection_window_size(CONNECTION_WINDOW)
-            .max_concurrent_streams(self.kind.streams_max)
-            .max_header_list_size(HEAD_BYTES_MAX)
-            .max_pending_accept_reset_streams(self.kind.resets_max)
-            .max_local_error_reset_streams(ERRORS_MAX)
-            .keep_alive_interval(keep_alive)
-            .keep_alive_timeout(keep_alive.clamp(PING_TIMEOUT_MIN, PING_TIMEOUT_MAX));
-        http.http1()
-            .timer(TokioTimer::new())
-            .header_read_timeout(limits.connection_timeout)
-            .max_buf_size(HTTP1_BYTES_MAX)
-            .max_headers(HTTP1_HEADERS_MAX);
-        http
     }
 }
 
@@ -365,7 +361,7 @@ impl PortServer {
                     next = incoming.next() => {
                         let Some((from, next)) = next else { break };
                         let Some(permit) = self.port.reserve(from) else { continue };
-                        let state = Arc::new(ConnectionState::new(self.port.shared.waiting.clone()));
+                        let state = self.port.new_connection(&permit);
                         connections.connections.push(Arc::downgrade(&state));
                         let io = open(next);
                         let task = serve_connection(permit, state, io, routes.clone(), closed.clone());
@@ -406,6 +402,10 @@ impl Connections {
         } else {
             limits.stream_idle
         };
+        port.shared
+            .unidentified
+            .lock()
+            .retain(|state| state.upgrade().is_some_and(|state| state.lacks_owner()));
         self.connections.retain(|connection| {
             let Some(connection) = connection.upgrade() else { return false };
             if let Some(reason) = connection.close_reason(limits.connection_timeout, stall_timeout) {
@@ -440,7 +440,12 @@ async fn serve_connection<IO, F>(
         }
     }
     let limits = port.limits();
-    let Accepted { io, lacks_tls } = match tokio::time::timeout(limits.connection_timeout, open).await {
+    let opened = tokio::select! {
+        biased;
+        () = state.closed() => return,
+        opened = tokio::time::timeout(limits.connection_timeout, open) => opened,
+    };
+    let Accepted { io, lacks_tls } = match opened {
         Ok(Ok(accepted)) => accepted,
         Ok(Err(error)) => {
             tracing::debug!(%error, "the handshake of a connection failed");
@@ -448,9 +453,9 @@ async fn serve_connection<IO, F>(
         }
         Err(_) => return port.count_closed("handshake"),
     };
-    let http = port.http(&limits);
+    let http = limits.http(port.kind);
     let connect_info = io.connect_info();
-    let connections_max = limits.connections_max;
+    let connections_max = limits.connections_max.min(port.shared.budget.connections_max());
     let idle = (!port.kind.allows_idle_streams).then_some(limits.stream_idle);
     let is_overflow = permit.is_overflow;
     let response_ready = Arc::new(Notify::new());
@@ -470,6 +475,10 @@ async fn serve_connection<IO, F>(
         let in_flight = (is_call || is_json_call).then(|| InFlight::new(&port.in_flight));
         let account = RequestAccount::new(port.shared.budget.clone(), limits.connection_timeout);
         let (head, body) = request.into_parts();
+        let remainder = RequestRemainder::of(body, &head.headers, state.account.clone());
+        if let Some(connection) = &state.account {
+            account.set_connection(connection.clone());
+        }
         // Only TCP connections have an address. Browsers cannot open the others.
         let denial = permit.from.and_then(|_| limits.browsers.check(&head).err());
         hop.instrument_response(async move {
@@ -478,7 +487,6 @@ async fn serve_connection<IO, F>(
             } else {
                 rejection(is_overflow.then_some(connections_max), &state).filter(|_| !is_probe)
             };
-            let remainder = RequestRemainder::of(body, &head.headers);
             let mut response = match error.or(denial) {
                 Some(error) => tonic::Status::from(error).into_http(),
                 None => {
@@ -505,7 +513,7 @@ async fn serve_connection<IO, F>(
             if is_error {
                 remainder.read_to_end(is_call).await;
             }
-            if has_single_response {
+            if has_single_response || state.account.as_ref().is_some_and(|account| account.is_refused()) {
                 response_ready.notify_one();
             }
             let response = response.map(|body| ResponseBody::new(body, state, account, in_flight, is_call));
@@ -513,7 +521,7 @@ async fn serve_connection<IO, F>(
         })
     });
     let mut connection =
-        pin!(http.serve_connection(TokioIo::new(TrackedIo { io, connection: state.clone() }), service));
+        pin!(http.serve_connection(TokioIo::new(TrackedIo::new(io, state.clone())), service));
     let mut deadline = pin!(sleep_if_some(has_single_response.then_some(OVERFLOW_TIMEOUT)));
     let mut must_close = pin!(async {
         tokio::select! {
@@ -525,8 +533,13 @@ async fn serve_connection<IO, F>(
     });
     let mut is_closing = false;
     loop {
+        let serving = poll_fn(|cx| {
+            let poll = connection.as_mut().poll(cx);
+            state.account.iter().for_each(|account| account.finish_receiving());
+            poll
+        });
         tokio::select! {
-            result = connection.as_mut() => {
+            result = serving => {
                 if let Err(error) = result {
                     tracing::debug!(error, "a connection ended with an error");
                     if is_protocol_violation(&*error) {
@@ -564,7 +577,9 @@ fn missing_tls(kind: PortKind) -> ApiError {
 fn rejection(exceeded_limit: Option<usize>, connection: &ConnectionState) -> Option<ApiError> {
     let unread_bytes = connection.unread_bytes();
     let what = match (exceeded_limit, unread_bytes > CONNECTION_UNREAD_BYTES_MAX) {
-        (Some(limit), _) => format!("server.max_connections: the limit of {limit} connections is reached"),
+        (Some(limit), _) => format!(
+            "server.max_connections and memory.max_heap_mb: the limit of {limit} connections is reached"
+        ),
         (None, true) => {
             format!(
                 "{unread_bytes} bytes of responses are buffered on this connection, the limit is {CONNECTION_UNREAD_BYTES_MAX}: \

@@ -3,9 +3,25 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use hyper_util::server::conn::auto;
 use smart_default::SmartDefault;
 
 use crate::BrowserPolicy;
+
+/// HTTP/2 flow control windows in bytes: per call and per connection.
+const STREAM_WINDOW: u32 = 4 << 20;
+const CONNECTION_WINDOW: u32 = 16 << 20;
+/// Maximum size of a request head, in bytes.
+const HEAD_BYTES_MAX: u32 = 16 << 10;
+/// Maximum read buffer of an HTTP/1 connection in bytes, and maximum number of headers.
+const HTTP1_BYTES_MAX: usize = 64 << 10;
+const HTTP1_HEADERS_MAX: usize = 64;
+/// Number of stream errors caused by the client before the connection is closed.
+const ERRORS_MAX: usize = 1_024;
+/// Range of the timeout for the answer to a ping. Within this range, it equals the interval between pings.
+const PING_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+const PING_TIMEOUT_MAX: Duration = Duration::from_secs(20);
 
 /// Limits that can change while ports serve.
 #[derive(Clone, Debug, PartialEq, Eq, SmartDefault)]
@@ -31,6 +47,31 @@ pub struct PortLimits {
 }
 
 impl PortLimits {
+    /// Returns the HTTP settings for a new connection.
+    pub(crate) fn http(&self, kind: PortKind) -> auto::Builder<TokioExecutor> {
+        let mut http = auto::Builder::new(TokioExecutor::new());
+        if !kind.has_pages {
+            http = http.http2_only();
+        }
+        let keep_alive = self.keep_alive.min(kind.keep_alive_max);
+        http.http2()
+            .timer(TokioTimer::new())
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .max_concurrent_streams(kind.streams_max)
+            .max_header_list_size(HEAD_BYTES_MAX)
+            .max_pending_accept_reset_streams(kind.resets_max)
+            .max_local_error_reset_streams(ERRORS_MAX)
+            .keep_alive_interval(keep_alive)
+            .keep_alive_timeout(keep_alive.clamp(PING_TIMEOUT_MIN, PING_TIMEOUT_MAX));
+        http.http1()
+            .timer(TokioTimer::new())
+            .header_read_timeout(self.connection_timeout)
+            .max_buf_size(HTTP1_BYTES_MAX)
+            .max_headers(HTTP1_HEADERS_MAX);
+        http
+    }
+
     /// Returns the maximum age of a new connection. It varies by 10 %, so that the clients of a router do not
     /// reconnect at once. The connections of members have no limit.
     pub(crate) fn connection_age(&self, kind: PortKind) -> Option<Duration> {
@@ -56,6 +97,8 @@ pub struct PortKind {
     pub keep_alive_max: Duration,
     /// Whether request streams may be idle without limit. True for streams of other nodes and routers.
     pub allows_idle_streams: bool,
+    /// Whether clients need credentials. A full port then closes connections that have not sent any.
+    pub has_authentication: bool,
     /// Whether to delay new connections from an address after a protocol violation. False for ports of the
     /// cluster, where many members can share one address.
     pub has_penalties: bool,
@@ -74,6 +117,7 @@ impl PortKind {
         resets_max: 128,
         keep_alive_max: Duration::MAX,
         allows_idle_streams: false,
+        has_authentication: false,
         has_penalties: true,
         starts_traces: true,
         tls_advice: "use https:// instead of http://",
@@ -87,6 +131,7 @@ impl PortKind {
         resets_max: 10_000,
         keep_alive_max: Duration::from_secs(10),
         allows_idle_streams: true,
+        has_authentication: false,
         has_penalties: false,
         starts_traces: false,
         tls_advice: "clients use the address of a router, and members need security.peer_tls",

@@ -26,6 +26,10 @@ struct TestServer {
 }
 
 async fn start_server(limits: PortLimits) -> TestServer {
+    start_port(limits, PortKind::CLIENTS).await
+}
+
+async fn start_port(limits: PortLimits, kind: PortKind) -> TestServer {
     let ports = Ports::new(limits).unwrap();
     let slow_signal = Arc::new(Notify::new());
     let signal = slow_signal.clone();
@@ -59,7 +63,7 @@ async fn start_server(limits: PortLimits) -> TestServer {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (stop, stopped) = oneshot::channel::<()>();
-    let port = ports.port(PortKind::CLIENTS);
+    let port = ports.port(kind);
     let shutdown = async move {
         let _ = stopped.await;
     };
@@ -387,4 +391,48 @@ async fn clients_receive_the_reason_of_a_stop() {
     json.write_all(b"POST /v1/cancel HTTP/1.0\r\n\r\n").await.unwrap();
     let response = read_until_closed(json).await;
     assert!(response.starts_with("HTTP/1.0 499") && response.contains("an operator"), "{response}");
+}
+
+#[tokio::test]
+async fn windows_fill_only_within_the_budget() {
+    let server = start_server(PortLimits::default()).await;
+    let budget = server.ports.budget();
+    budget.set_process_limit(16 << 20);
+    let data = Bytes::from(vec![0; 4 << 20]);
+    let upload = async |path| {
+        let (response, mut body) = server.h2().await.0.send_request(call(path), false).unwrap();
+        body.send_data(data.clone(), true).unwrap();
+        response
+    };
+    let unread = [upload("/slow").await, upload("/slow").await, upload("/slow").await];
+    eventually("the unread bodies count", || (budget.used() > 1 << 20).then_some(())).await;
+    let response = tokio::time::timeout(TIMEOUT, upload("/read").await).await.unwrap().unwrap();
+    assert_eq!(response.into_body().data().await.unwrap().unwrap(), data.len().to_string());
+    assert!(budget.used() < 2 << 20, "{} bytes", budget.used());
+    server.slow_signal.notify_waiters();
+    drop(unread);
+    eventually("the memory is free", || (budget.used() < 512 << 10).then_some(())).await;
+}
+
+#[tokio::test]
+async fn one_caller_cannot_take_all_connections() {
+    let kind = PortKind { has_authentication: true, ..PortKind::CLIENTS };
+    let server = start_port(PortLimits { connections_max: 8, ..PortLimits::default() }, kind).await;
+    let connect_as = async |name: &'static str| {
+        let (mut send, _) = server.h2().await;
+        let (response, mut body) = send.send_request(call("/owned"), false).unwrap();
+        body.send_data(name.into(), true).unwrap();
+        (!response.await.unwrap().headers().contains_key("grpc-status")).then_some(send)
+    };
+    let mut connections = Vec::new();
+    while let Some(connection) = connect_as("greedy").await {
+        connections.push(connection);
+    }
+    assert_eq!(connections.len(), 6);
+    for _ in 0..20 {
+        connections.push(server.h2().await.0);
+    }
+    assert!(connect_as("neighbour").await.is_some());
+    assert!(server.closed("displaced") > 0);
+    assert!(connections[0].send_request(call("/livez"), true).unwrap().0.await.is_ok());
 }

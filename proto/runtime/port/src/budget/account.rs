@@ -19,6 +19,7 @@ use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 
 use self::progress::RequestProgress;
+use super::connection::{ConnectionAccount, UnownedRequest};
 use super::runtime_share::{RuntimeShare, next_id};
 use super::{CALLER_REQUESTS_MAX, CallerShare, Cost, MemoryBudget, Owner, exhausted};
 
@@ -66,6 +67,8 @@ struct Balance {
     for_response: usize,
     /// The memory of the running polls and computations at their last checkpoints.
     working: usize,
+    /// Present until the request of a client is open.
+    unowned: Option<UnownedRequest>,
     cost: Cost,
 }
 
@@ -178,6 +181,11 @@ impl RequestAccount {
             progress: Mutex::default(),
             outer,
         }))
+    }
+
+    /// Counts the request in the memory of its connection until it has an owner.
+    pub(crate) fn set_connection(&self, connection: Arc<ConnectionAccount>) {
+        self.0.balance.lock().unowned = Some(UnownedRequest::new(connection));
     }
 
     /// Outside of a request, returns a new account without limits.
@@ -293,8 +301,8 @@ impl RequestAccount {
     /// Assigns the current request to its owner. Call this once, before any reservation.
     ///
     /// # Errors
-    /// [`ApiError::Exhausted`] if the owner has too many open requests, or if no memory is left for another
-    /// one.
+    /// [`ApiError::Exhausted`] if the owner has too many open requests or connections, or if no memory is
+    /// left for another one.
     pub fn open(owner: Owner<'_>) -> Result<(), ApiError> {
         if matches!(owner, Owner::Cluster) {
             return Ok(());
@@ -314,7 +322,10 @@ impl RequestAccount {
                 let reason = format!("{name} has {others} open requests, the limit is {CALLER_REQUESTS_MAX}");
                 return Err(exhausted(reason));
             }
-            account.reserve(balance, REQUEST_BYTES)
+            balance.unowned.iter().try_for_each(|request| request.connection.assign(share))?;
+            account.reserve(balance, REQUEST_BYTES)?;
+            balance.unowned.take().into_iter().for_each(UnownedRequest::hand_over);
+            Ok(())
         })
     }
 
@@ -356,6 +367,10 @@ impl RequestAccount {
     /// Reserves a finished part of the response. Never fails, because the part already exists.
     pub(crate) fn reserve_finished_part(&self, bytes: usize) -> Reservation {
         let mut balance = self.0.balance.lock();
+        if let Some(request) = &mut balance.unowned {
+            request.grow(bytes);
+            return Reservation { account: Some(self.clone()), bytes: 0 };
+        }
         let used = balance.used - std::mem::take(&mut balance.for_response) + bytes;
         self.0.set_used(&mut balance, used);
         Reservation { account: Some(self.clone()), bytes }
