@@ -4,7 +4,9 @@ use std::error::Error as _;
 use std::time::Duration;
 
 use flotilla_model::Violation;
-use flotilla_proto::api_error::{is_fixed_limit, is_not_sent, is_quorum_lost, status_text, tenant_limit};
+use flotilla_proto::api_error::{
+    is_fixed_limit, is_from_server, is_not_sent, is_quorum_lost, status_text, tenant_limit,
+};
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
@@ -79,6 +81,8 @@ impl From<Status> for Error {
             Code::Unauthenticated | Code::PermissionDenied => ErrorKind::Denied,
             Code::AlreadyExists => ErrorKind::AlreadyExists,
             Code::ResourceExhausted if is_fixed_limit(&status) => ErrorKind::FixRequest,
+            // A retry would undo the decision of an operator.
+            Code::Cancelled if is_from_server(&status) => ErrorKind::FixRequest,
             Code::ResourceExhausted => {
                 let delay = status.get_details_retry_info().and_then(|info| info.retry_delay);
                 ErrorKind::Wait(delay.unwrap_or(WAIT_DEFAULT))
@@ -133,6 +137,7 @@ mod tests {
         assert_eq!(kind(ApiError::Unavailable("x".into())), ErrorKind::Retry);
         assert_eq!(kind(ApiError::NotFound("collection", "x".into())), ErrorKind::NotFound);
         assert_eq!(kind(ApiError::AlreadyExists("collection", "x".into())), ErrorKind::AlreadyExists);
+        assert_eq!(kind(ApiError::Cancelled("x".into())), ErrorKind::FixRequest);
         assert_eq!(kind(ApiError::LimitReached("x".into())), ErrorKind::FixRequest);
         assert_eq!(kind(ApiError::FailedPrecondition("x".into())), ErrorKind::FixRequest);
         assert_eq!(kind(ApiError::DataLoss("x".into())), ErrorKind::Internal);

@@ -305,6 +305,9 @@ pub fn is_failed_precondition(status: &Status) -> bool {
     status.get_details_error_info().is_some_and(|info| info.reason == FAILED_PRECONDITION)
 }
 
+/// The end of the [`ApiError::LimitReached`] for a request that alone exceeds the memory budget.
+pub const OVER_BUDGET_ADVICE: &str = "send or request less at once";
+
 /// Whether the status is an [`ApiError::QuotaExceeded`] or an [`ApiError::LimitReached`].
 pub fn is_fixed_limit(status: &Status) -> bool {
     status.code() == Code::ResourceExhausted

@@ -336,7 +336,7 @@ fn errors_have_the_codes_and_texts_of_qdrant() {
             422,
             "query.mmr.candidates_limit: value 1001 invalid, must be at most 1000",
         ),
-        ("POST /collections/c/points/query", copies.as_str(), 422, "filter: too large"),
+        ("POST /collections/c/points/query", copies.as_str(), 400, "inherited filters"),
         (
             "POST /collections/c/points/query/groups",
             r#"{"query": {"order_by": "a"}, "group_by": "a", "group_size": 100, "limit": 101}"#,

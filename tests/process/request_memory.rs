@@ -1,4 +1,4 @@
-//! The memory of requests and responses in a real server: the limit on decoding, the budget, the shares of
+//! The memory of requests and responses in a real server: decoding, the budget, the shares of
 //! callers, and compression.
 
 mod compression;
@@ -14,15 +14,16 @@ use std::time::Duration;
 
 use axum::http::{Request, Response};
 use bytes::Bytes;
-use flotilla_model::limits::{DECODING_BYTES, DECODING_FACTOR};
 use flotilla_tests::api::{self, Api};
 use flotilla_tests::process::{Service, command};
 use tokio::net::TcpStream;
 use tonic::Status;
 
 const COLLECTION: &str = "c";
-/// Part of the error for a request that exceeds the limit on decoding.
-const TOO_DENSE: &str = "has too many elements";
+/// Settings for dense requests, and the growth that one of them may cause: the budget, and a quarter of it
+/// for the allocator.
+const SMALL_BUDGET: &str = "memory:\n  max_heap_mb: 96\n";
+const GROWTH_BYTES_MAX: usize = 60 << 20;
 
 /// A server whose resident memory follows its allocations.
 struct MeasuredServer {
@@ -67,11 +68,6 @@ impl MeasuredServer {
         let result = work.await;
         (result, self.status_bytes("VmHWM:").saturating_sub(self.status_bytes("RssFile:") + before))
     }
-}
-
-/// Returns the limit on the memory for decoding a request of this size.
-fn decoding_limit(request_bytes: usize) -> usize {
-    DECODING_FACTOR * request_bytes + DECODING_BYTES
 }
 
 /// Sends a request with a body of any content and size. Returns the whole response. Each line of `headers`

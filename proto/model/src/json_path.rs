@@ -295,7 +295,7 @@ impl<'de> Deserialize<'de> for JsonPath {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<JsonPath, D::Error> {
         let path = JsonPath::parse(&String::deserialize(deserializer)?).map_err(D::Error::custom)?;
         // Each step also contains a copy of its name.
-        take_memory::<D::Error>(path.steps.capacity() * (size_of::<PathStep>() + 8) + path.text.len())?;
+        take_memory(path.steps.capacity() * (size_of::<PathStep>() + 8) + path.text.len());
         Ok(path)
     }
 }

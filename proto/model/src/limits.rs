@@ -227,10 +227,6 @@ pub const TOKENS_MAX: usize = 1_024;
 pub const PARTITIONS_DEFAULT: u32 = 1;
 /// Maximum size of a gRPC message in either direction, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
-/// Decoding a request takes at most this multiple of its uncompressed size, plus [`DECODING_BYTES`].
-pub const DECODING_FACTOR: usize = 8;
-/// See [`DECODING_FACTOR`]. In bytes.
-pub const DECODING_BYTES: usize = 32 << 20;
 /// Number of slots of a collection with hashed keys.
 pub const SLOTS: usize = 1_024;
 
@@ -238,10 +234,3 @@ pub const SLOTS: usize = 1_024;
 pub const LSH_COARSE_MAX: u32 = 20;
 /// Maximum number of hash functions that rank the rows of an LSH bucket.
 pub const LSH_FINE_MAX: u32 = 64;
-
-/// Returns the maximum memory of the decoded form of a request with `request_bytes` uncompressed bytes. The
-/// rest of the limit on decoding is for two copies of the request itself, and for small allocations that
-/// nothing counts.
-pub fn decoded_bytes_max(request_bytes: usize) -> usize {
-    request_bytes.saturating_mul(DECODING_FACTOR - 2).saturating_add(DECODING_BYTES / 4 * 3)
-}

@@ -6,6 +6,7 @@ use axum::http::{Extensions, HeaderMap, HeaderValue, Request};
 use flotilla_port::budget::RequestAccount;
 use flotilla_port::json_error::{API_PREFIX, CODES};
 use flotilla_port::schedule;
+use flotilla_proto::api_error::OVER_BUDGET_ADVICE;
 use serde_json::Value;
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
@@ -79,8 +80,11 @@ fn status_from_json(error: &Value) -> Status {
         CODES.iter().find(|(_, name, _)| error["code"] == *name).map_or(Code::Unknown, |(code, ..)| *code);
     // Without a delay, the limit remains until the user acts.
     let is_fixed_limit = code == Code::ResourceExhausted && error["retry_after_ms"].is_null();
-    let code = if is_fixed_limit { Code::FailedPrecondition } else { code };
-    Status::new(code, error["message"].as_str().unwrap_or_default())
+    let message = error["message"].as_str().unwrap_or_default();
+    if message.contains(OVER_BUDGET_ADVICE) {
+        return Status::out_of_range(message);
+    }
+    Status::new(if is_fixed_limit { Code::FailedPrecondition } else { code }, message)
 }
 
 /// Estimates the memory of a JSON text together with its tree of values.

@@ -1,5 +1,6 @@
 //! Lists and runs the tools. `rmcp` implements the messages of all revisions of the protocol.
 
+use flotilla_proto::api_error::is_fixed_limit;
 use rmcp::model::{
     CacheScope, CallToolRequestParams, CallToolResponse, CallToolResult, ContentBlock, Implementation,
     ListToolsResult, PaginatedRequestParams, ServerCapabilities, ServerConfig,
@@ -81,8 +82,9 @@ fn explain(error: &Status) -> String {
         Code::NotFound => "list_collections returns the names of the collections.",
         Code::OutOfRange => "Request fewer records, or select fewer `fields`.",
         Code::Unauthenticated | Code::PermissionDenied => "Do not retry: only the user can grant access.",
+        Code::ResourceExhausted if is_fixed_limit(error) => "Send or request fewer records.",
         Code::ResourceExhausted => "Wait before you retry.",
-        Code::Unavailable | Code::DeadlineExceeded | Code::Aborted | Code::Cancelled => {
+        Code::Unavailable | Code::DeadlineExceeded | Code::Aborted => {
             "Retry the call. A write may already be applied."
         }
         _ => "Report this error to the user.",

@@ -50,7 +50,7 @@ impl Bm25Model {
     /// A description for the client.
     pub(crate) fn embed(self, text: &str, role: TextRole) -> Result<Vector, String> {
         let pairs = self.weights(text, role).map_err(|violation| violation.to_string())?;
-        take_memory::<serde_json::Error>(size_of_val(pairs.as_slice())).map_err(|error| error.to_string())?;
+        take_memory(size_of_val(pairs.as_slice()));
         Ok(Vector::Sparse(pairs))
     }
 

@@ -11,14 +11,14 @@ use std::io::{BufReader, Read};
 use axum::body::Body;
 use axum::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::{HeaderMap, StatusCode};
-use flotilla_port::budget::RequestAccount;
+use flotilla_meter as meter;
 use flotilla_port::receive::{BodyReceiver, Compression, DECOMPRESSION_WORK_FACTOR, ReservedBuffer};
 use flotilla_port::schedule;
 use serde::de::DeserializeSeed;
 use tonic::{Code, Status};
 
 use crate::failure::Failure;
-use crate::metered::{Metered, limit_memory};
+use crate::metered::Metered;
 
 /// Size of a block, in bytes. A body of at most one block is parsed at once.
 const BLOCK_BYTES: usize = 1 << 20;
@@ -131,33 +131,31 @@ impl JsonBody {
         BufReader::with_capacity(BUFFER_BYTES, BlockReader { blocks: self.blocks, position: 0 })
     }
 
-    /// Parses the body with `seed`, in at most `memory_max` bytes. Drops each block when it is parsed.
-    pub(crate) fn parse_blocks<S, T>(self, seed: S, memory_max: usize) -> Result<T, Failure>
+    /// Parses the body with `seed`. Drops each block when it is parsed.
+    pub(crate) fn parse_blocks<S, T>(self, seed: S) -> Result<T, Failure>
     where
         S: for<'de> DeserializeSeed<'de, Value = T>,
     {
         if self.blocks.len() == 1 {
-            return self.parse_joined(seed, memory_max);
+            return self.parse_joined(seed);
         }
         let mut parser = serde_json::Deserializer::from_reader(self.into_reader());
-        limit_memory(memory_max, || {
-            let value = seed.deserialize(Metered(&mut parser))?;
-            parser.end().map(|()| value)
-        })
+        let value = seed.deserialize(Metered(&mut parser))?;
+        parser.end()?;
+        Ok(value)
     }
 
     /// Like [`JsonBody::parse_blocks`], but keeps the whole body in memory. The code of the parsed types is
     /// then compiled for one kind of input instead of two.
-    pub(crate) fn parse_joined<S, T>(self, seed: S, memory_max: usize) -> Result<T, Failure>
+    pub(crate) fn parse_joined<S, T>(self, seed: S) -> Result<T, Failure>
     where
         S: for<'de> DeserializeSeed<'de, Value = T>,
     {
         let json = self.join()?;
         let mut parser = serde_json::Deserializer::from_slice(json.as_ref());
-        limit_memory(memory_max, || {
-            let value = seed.deserialize(Metered(&mut parser))?;
-            parser.end().map(|()| value)
-        })
+        let value = seed.deserialize(Metered(&mut parser))?;
+        parser.end()?;
+        Ok(value)
     }
 
     fn join(self) -> Result<ReservedBuffer, Status> {
@@ -186,6 +184,7 @@ impl Read for BlockReader {
             let count = rest.len().min(buffer.len());
             if count > 0 || buffer.is_empty() {
                 buffer[..count].copy_from_slice(&rest[..count]);
+                meter::charge(2 * count);
                 self.position += count;
                 return Ok(count);
             }
@@ -203,7 +202,7 @@ mod tests {
     use std::time::Duration;
 
     use bytes::Bytes;
-    use flotilla_port::budget::MemoryBudget;
+    use flotilla_port::budget::{MemoryBudget, RequestAccount};
 
     use super::*;
 
@@ -233,9 +232,9 @@ mod tests {
             for part_bytes in [700, 50_000, 3 << 20] {
                 let parse = async {
                     let seed = PhantomData::<Vec<u64>>;
-                    let joined = read(reader, &json, part_bytes).await?.parse_joined(seed, usize::MAX)?;
+                    let joined = read(reader, &json, part_bytes).await?.parse_joined(seed)?;
                     assert!(joined == expected);
-                    read(reader, &json, part_bytes).await?.parse_blocks(seed, usize::MAX)
+                    read(reader, &json, part_bytes).await?.parse_blocks(seed)
                 };
                 assert!(account(&budget).scope(parse).await.unwrap() == expected);
             }
@@ -248,7 +247,7 @@ mod tests {
         let reader = BodyReader { bytes_max: 4 << 20 };
         let text = async |json: &str| {
             let body = read(reader, json, 1 << 16).await?;
-            body.parse_blocks(PhantomData::<Vec<u64>>, usize::MAX).map(drop)
+            body.parse_blocks(PhantomData::<Vec<u64>>).map(drop)
         };
         let long = format!("[{}0]", "0,".repeat(1 << 20));
         for (json, expected) in [

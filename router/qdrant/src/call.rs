@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
-use flotilla_model::limits::{MESSAGE_BYTES_MAX, decoded_bytes_max};
+use flotilla_model::limits::MESSAGE_BYTES_MAX;
+use flotilla_model::parse_memory::with_reservations;
 use flotilla_port::decoded_size::CATALOGUE_CHANGE_COPIES;
 use flotilla_port::schedule;
 use flotilla_proto::access::Right;
@@ -19,7 +20,7 @@ use crate::body::JsonBody;
 use crate::body_value::BodyValue;
 use crate::failure::Failure;
 use crate::filter::FilterJson;
-use crate::metered::{Metered, limit_memory};
+use crate::metered::{Metered, reserve};
 use crate::selection::{Selection, ShownGroup};
 use crate::state::SharedState;
 use crate::strict_mode::check_limit;
@@ -57,16 +58,8 @@ pub(crate) struct HitsEncoder {
 pub(crate) enum CallBody {
     /// In JSON.
     Json(Body),
-    /// From a gRPC message.
-    Message(BodyValue, MessageSize),
-}
-
-/// The size of a gRPC message, in bytes.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct MessageSize {
-    pub(crate) encoded: usize,
-    /// The part of the limit on decoding that the decoded message leaves for its conversion.
-    pub(crate) remaining: usize,
+    /// From a gRPC message of this size in bytes.
+    Message(BodyValue, usize),
 }
 
 impl RestCall {
@@ -118,29 +111,32 @@ impl RestCall {
         &mut self,
         seed: S,
         bytes_max: usize,
-        parse_json: fn(JsonBody, S, usize) -> Result<T, Failure>,
+        parse_json: fn(JsonBody, S) -> Result<T, Failure>,
     ) -> Result<T, Failure>
     where
         S: for<'de> DeserializeSeed<'de, Value = T>,
     {
-        let copies = if self.right == Right::Admin { CATALOGUE_CHANGE_COPIES } else { 1 };
+        let reserve: fn(usize) = if self.right == Right::Admin {
+            |bytes| reserve(CATALOGUE_CHANGE_COPIES * bytes)
+        } else {
+            reserve
+        };
         // Other requests do not wait for a large body.
         match self.take_body() {
             CallBody::Json(body) => {
                 let body = self.state.reader.read(&self.headers, body, bytes_max).await?;
-                let memory_max = decoded_bytes_max(body.len) / copies;
-                schedule::process(body.len, || parse_json(body, seed, memory_max)).await
+                schedule::process(body.len, || with_reservations(reserve, || parse_json(body, seed))).await
             }
             CallBody::Message(value, size) => {
-                let parse = || limit_memory(size.remaining / copies, || seed.deserialize(Metered(value)));
-                schedule::process(size.encoded, parse).await
+                let parse = || with_reservations(reserve, || seed.deserialize(Metered(value)));
+                Ok(schedule::process(size, parse).await?)
             }
         }
     }
 
     pub(crate) fn take_body(&mut self) -> CallBody {
         let body = self.body.get_mut().unwrap_or_else(PoisonError::into_inner);
-        std::mem::replace(body, CallBody::Message(BodyValue::Null, MessageSize::default()))
+        std::mem::replace(body, CallBody::Message(BodyValue::Null, 0))
     }
 
     /// The result of a write.

@@ -3,6 +3,7 @@
 //! The server identifies the caller and checks its right before it reads the body. The services of Flotilla
 //! then check the caller's right on the collection.
 
+use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -12,9 +13,11 @@ use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use axum::routing::any;
 use flotilla_port::budget::{Owner, RequestAccount};
+use flotilla_port::schedule;
 use flotilla_proto::access::{AuditRecord, Authenticator, AuthorizedCall, Right};
 use flotilla_router::PublicApi;
-use flotilla_router::nodes::deadline::{deadline_exceeded, with_unknown_outcome};
+use flotilla_router::nodes::deadline::{Deadline, with_unknown_outcome};
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use percent_encoding::percent_decode_str;
 use tokio::time::Instant;
@@ -49,15 +52,16 @@ pub(crate) struct Endpoint {
 
 impl Endpoint {
     /// Answers a call. The timeout also applies between the calls of Flotilla's services: to the body, and to
-    /// computations.
+    /// computations. The reason of a stop becomes a failure.
     pub(crate) async fn call(&self, call: RestCall, timeout: Option<Duration>) -> Result<Answer, Failure> {
-        let answer = (self.answer)(call);
-        let Some(timeout) = timeout else { return answer.await };
-        tokio::time::timeout(timeout.min(TIMEOUT_MAX), answer).await.unwrap_or_else(|_| {
-            let status = deadline_exceeded("deadline exceeded");
-            Err(if matches!(self.right, Write | Admin) { with_unknown_outcome(status) } else { status }
-                .into())
-        })
+        let mut answer = (self.answer)(call).map(Ok::<_, Status>);
+        let result = match timeout {
+            Some(timeout) => Deadline::after(timeout.min(TIMEOUT_MAX)).enforce(answer).await,
+            None => poll_fn(|context| schedule::with_deadline(None, || answer.poll_unpin(context))?).await,
+        };
+        result.map_err(|status| {
+            if matches!(self.right, Write | Admin) { with_unknown_outcome(status) } else { status }
+        })?
     }
 }
 
@@ -205,6 +209,7 @@ impl RestServer {
     ) -> Result<Answer, Failure> {
         let identity = self.identify(endpoint.name, endpoint.right, &request)?;
         RequestAccount::open(self.owner(identity.as_ref())).map_err(Status::from)?;
+        schedule::prepare(0).await;
         let (head, body) = request.into_parts();
         let query = head.uri.query().unwrap_or_default().to_owned();
         let parameters = Parameters::parse(&query)?;

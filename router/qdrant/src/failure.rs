@@ -4,7 +4,8 @@ use std::fmt::{Debug, Display};
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use flotilla_proto::api_error::{is_fixed_limit, status_text};
+use flotilla_port::json_error::http_status;
+use flotilla_proto::api_error::{OVER_BUDGET_ADVICE, is_fixed_limit, is_from_server, status_text};
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
@@ -138,6 +139,7 @@ impl From<Status> for Failure {
             Code::Unauthenticated => Failure::new(StatusCode::UNAUTHORIZED, text),
             Code::PermissionDenied => Failure::new(StatusCode::FORBIDDEN, format!("Forbidden: {text}")),
             Code::Unimplemented => Failure::new(StatusCode::NOT_IMPLEMENTED, text),
+            Code::Cancelled if is_from_server(&status) => Failure::new(http_status(Code::Cancelled), text),
             Code::DeadlineExceeded | Code::Cancelled => {
                 Failure::new(StatusCode::REQUEST_TIMEOUT, format!("Timeout: {text}"))
             }
@@ -159,6 +161,7 @@ impl From<Status> for Failure {
 impl From<Failure> for Status {
     fn from(failure: Failure) -> Status {
         let code = match failure.code {
+            StatusCode::BAD_REQUEST if failure.text.contains(OVER_BUDGET_ADVICE) => Code::ResourceExhausted,
             StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY => Code::InvalidArgument,
             StatusCode::UNAUTHORIZED => Code::Unauthenticated,
             StatusCode::FORBIDDEN => Code::PermissionDenied,
@@ -168,6 +171,7 @@ impl From<Failure> for Status {
             StatusCode::TOO_MANY_REQUESTS => Code::ResourceExhausted,
             StatusCode::NOT_IMPLEMENTED => Code::Unimplemented,
             StatusCode::SERVICE_UNAVAILABLE => Code::Unavailable,
+            code if code == http_status(Code::Cancelled) => Code::Cancelled,
             _ => Code::Internal,
         };
         let mut status = Status::new(code, failure.text.replacen(" in JSON body", " in the request", 1));
@@ -207,6 +211,7 @@ mod tests {
             (ApiError::DeadlineExceeded("late".into()), 408, "Timeout: late"),
             (exhausted, 429, "queue"),
             (ApiError::LimitReached("10 collections".into()), 400, "10 collections"),
+            (ApiError::Cancelled("an operator".into()), 499, "an operator"),
             (ApiError::QuorumLost("no leader".into()), 503, "no leader"),
             (ApiError::Internal("defect".into()), 500, "defect"),
         ] {

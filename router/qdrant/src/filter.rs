@@ -37,8 +37,7 @@ use self::indexed_paths::declared_path;
 use crate::failure::{Failure, at_least, in_range};
 use crate::ids::PointId;
 use crate::json_path::JsonPath;
-use crate::list_memory::{ListMemory, converted_bytes, read_elements};
-use crate::metered::{MemberName, MeteredBox};
+use crate::metered::{MemberName, MeteredBox, converted_bytes, read_elements};
 use crate::names::stored_vector;
 
 /// A filter in JSON. All members hold.
@@ -122,7 +121,6 @@ impl ConditionScope<'_> {
 impl FilterJson {
     /// Converts the filter. Returns `None` if it is always true.
     pub(crate) fn convert(self, spec: &CollectionSpec) -> Result<Option<Arc<Filter>>, Failure> {
-        let _memory = ListMemory::limit();
         let parts = self.parts(ConditionScope { spec, list: None, is_negated: false })?;
         Ok(if parts.is_empty() { None } else { Some(all(parts).into()) })
     }
@@ -345,7 +343,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for OneOrMany<T> {
             }
 
             fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<OneOrMany<T>, A::Error> {
-                parse_memory::take_memory::<A::Error>(size_of::<T>() + converted_bytes::<T>())?;
+                parse_memory::take_memory(size_of::<T>() + converted_bytes::<T>());
                 Ok(OneOrMany(vec![T::deserialize(MapAccessDeserializer::new(map))?]))
             }
         }

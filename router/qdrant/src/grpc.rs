@@ -27,7 +27,8 @@ use axum::extract::Request;
 use axum::response::Response;
 use axum::routing::post;
 use bytes::Bytes;
-use flotilla_model::limits::{MESSAGE_BYTES_MAX, decoded_bytes_max};
+use flotilla_model::limits::MESSAGE_BYTES_MAX;
+use flotilla_model::parse_memory::with_reservations;
 use flotilla_port::budget::RequestAccount;
 use flotilla_port::decoded_size::ServiceLayouts;
 use flotilla_port::messages::check_messages;
@@ -46,10 +47,10 @@ use self::results::ResponseMessage;
 use self::writes::EncodedUpsert;
 use crate::answer::Answer;
 use crate::backend::{Identity, LastCoverage};
-use crate::call::{CallBody, MessageSize, RestCall};
+use crate::call::{CallBody, RestCall};
 use crate::endpoints::{Endpoint, RestServer, endpoint_named};
 use crate::failure::{Failure, at_least};
-use crate::metered::{Metered, limit_memory};
+use crate::metered::{Metered, reserve};
 
 /// The services of Qdrant.
 const SERVICES: [&str; 4] = ["qdrant.Collections", "qdrant.Points", "qdrant.Qdrant", "qdrant.Snapshots"];
@@ -77,7 +78,7 @@ fn read<Q: RequestMessage>(message: Bytes) -> Result<EndpointRequest, Failure> {
 fn write<A: ResponseMessage>(result: &[u8], time: f64) -> Result<Vec<u8>, Failure> {
     // The parsed result becomes the message, which is then encoded and copied once.
     RequestAccount::reserve_for_response(result.len()).map_err(Status::from)?;
-    let result = limit_memory(usize::MAX, || {
+    let result = with_reservations(reserve, || {
         A::Result::deserialize(Metered(&mut serde_json::Deserializer::from_slice(result)))
     })?;
     Ok(A::from_result(result, time).encode_to_vec())
@@ -217,9 +218,6 @@ impl MethodCall {
         let client_timeout = call_timeout::of(message.metadata());
         let (metadata, _, message) = message.into_parts();
         let encoded = message.len();
-        // The request has reserved the encoded and the decoded message.
-        let decoded = RequestAccount::request_bytes().saturating_sub(encoded);
-        let size = MessageSize { encoded, remaining: decoded_bytes_max(encoded).saturating_sub(decoded) };
         let EndpointRequest { path, parameters, body } =
             schedule::process(encoded, || (method.read)(message)).await?;
         at_least("timeout", parameters.timeout.unwrap_or(1), 1)?;
@@ -231,7 +229,7 @@ impl MethodCall {
             query: String::new(),
             state: server.state.clone(),
             headers: metadata.into_headers(),
-            body: Mutex::new(CallBody::Message(body, size)),
+            body: Mutex::new(CallBody::Message(body, encoded)),
             right: endpoint.right,
             hits_encoder: Some(hits::ENCODER),
         };

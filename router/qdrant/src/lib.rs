@@ -32,7 +32,7 @@
 //! bm25_model                              sparse vectors from texts
 //! text_options                            options of that model and of text indexes
 //! text_or_object, constraints             members with a short form, valid settings of collections
-//! metered, list_memory                    memory of parsed values, and of conditions and queries
+//! metered                                 memory and work of parsed values
 //! settings                                stored settings of collections, vectors and indexes
 //! failure, names                          errors, names of collections and vectors
 //! ```
@@ -64,7 +64,6 @@ mod filter;
 pub mod fuzz;
 mod grpc;
 mod ids;
-mod list_memory;
 mod metered;
 mod names;
 mod optimizations;

@@ -1,40 +1,52 @@
-//! A deserializer that counts the memory of the values that it creates ([`parse_memory`]).
+//! A deserializer that counts the memory of the values that it creates ([`flotilla_model::parse_memory`]).
 //!
 //! It wraps any other deserializer. Serde passes the type of each element to it, so it sees the sizes of the
 //! elements of all lists and maps, and a new type of request needs no limit of its own.
 
 use std::fmt;
 
-use flotilla_model::parse_memory;
-use flotilla_model::parse_memory::{MemoryRefusal, take_memory};
+use flotilla_meter as meter;
+use flotilla_model::parse_memory::take_memory;
 use flotilla_port::budget::RequestAccount;
 use flotilla_port::decoded_size::{list_capacity, map_entry_bytes, text_bytes};
-use flotilla_proto::api_error::invalid;
 use serde::de::{DeserializeSeed, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess, Visitor};
 use serde::{Deserialize, Deserializer};
-use tonic::Status;
-
-use crate::failure::Failure;
 
 /// The name of a member that a visitor reads and drops. Keys of this size or less do not count as entries of
 /// a map.
 pub(crate) type MemberName = Box<str>;
 
-/// Runs `parse`, whose [`Metered`] deserializer may take `limit` bytes. They remain reserved until the
-/// request ends.
-pub(crate) fn limit_memory<T>(
-    limit: usize,
-    parse: impl FnOnce() -> serde_json::Result<T>,
-) -> Result<T, Failure> {
-    Ok(parse_memory::limit_memory(limit, reserve, parse).map_err(refused)??)
+/// Approximate size of the message for a condition, in bytes. It is smaller than the parsed condition.
+const MESSAGE_BYTES: usize = 256;
+/// The work to parse a number, and the number of elements of a list that share one charge.
+const NUMBER_WORK: usize = 30;
+const ELEMENTS_PER_CHARGE: usize = 256;
+
+/// Reserves memory until the request ends, or stops the request.
+pub(crate) fn reserve(bytes: usize) {
+    RequestAccount::reserve_for_request(bytes).unwrap_or_else(meter::stop);
 }
 
-fn reserve(bytes: usize) -> Result<(), MemoryRefusal> {
-    Ok(RequestAccount::reserve_for_request(bytes).map_err(Status::from)?)
+/// Returns the memory of the later forms of a condition, value or query: a message for the router, and the
+/// router's copy of it.
+pub(crate) fn converted_bytes<T>() -> usize {
+    2 * size_of::<T>().min(MESSAGE_BYTES)
 }
 
-fn refused(refusal: MemoryRefusal) -> Failure {
-    refusal.downcast().map_or_else(Status::from_error, |violation| invalid(*violation)).into()
+/// Reads a list of conditions, values or queries.
+pub(crate) fn read_elements<'de, T: Deserialize<'de>, A: SeqAccess<'de>>(
+    mut list: A,
+) -> Result<Vec<T>, A::Error> {
+    // Only a list that serde has buffered, for a flattened or untagged type, has a known length. The parser
+    // has then counted the buffer, but not the elements.
+    let buffered = list.size_hint().unwrap_or(0);
+    take_memory(buffered.saturating_mul(size_of::<T>()));
+    let mut elements = Vec::with_capacity(buffered);
+    while let Some(element) = list.next_element()? {
+        take_memory(converted_bytes::<T>());
+        elements.push(element);
+    }
+    Ok(elements)
 }
 
 /// A large optional member, which takes memory only if it is present. The deserializer does not see the size
@@ -58,7 +70,7 @@ impl<T> std::ops::Deref for MeteredBox<T> {
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for MeteredBox<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<MeteredBox<T>, D::Error> {
-        take_memory::<D::Error>(size_of::<T>())?;
+        take_memory(size_of::<T>());
         Box::deserialize(deserializer).map(MeteredBox)
     }
 }
@@ -133,7 +145,7 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Metered<V> {
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<V::Value, E> {
-        take_memory::<E>(text_bytes(text.len()))?;
+        take_memory(text_bytes(text.len()));
         self.0.visit_str(text)
     }
 
@@ -201,9 +213,12 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for MeteredList<A> {
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
         let element = self.list.next_element_seed(Metered(seed))?;
         self.len += 1;
+        if self.len.is_multiple_of(ELEMENTS_PER_CHARGE) {
+            meter::charge(ELEMENTS_PER_CHARGE * NUMBER_WORK);
+        }
         if self.len > self.capacity && element.is_some() {
             let before = std::mem::replace(&mut self.capacity, list_capacity(self.len));
-            take_memory::<A::Error>((self.capacity - before) * size_of::<S::Value>())?;
+            take_memory((self.capacity - before) * size_of::<S::Value>());
         }
         Ok(element)
     }
@@ -220,6 +235,7 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for MeteredMap<A> {
     type Error = A::Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
+        meter::charge(NUMBER_WORK);
         self.key_bytes = size_of::<S::Value>();
         self.map.next_key_seed(Metered(seed))
     }
@@ -231,7 +247,7 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for MeteredMap<A> {
             // Larger keys belong to serde's buffer for an untagged or flattened type. The buffer and the
             // final map exist at once.
             let is_buffer = self.key_bytes > size_of::<String>();
-            take_memory::<A::Error>(if is_buffer { bytes + bytes / 2 } else { bytes })?;
+            take_memory(if is_buffer { bytes + bytes / 2 } else { bytes });
         }
         self.map.next_value_seed(Metered(seed))
     }

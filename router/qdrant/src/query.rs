@@ -34,7 +34,6 @@ use self::request::{
 use crate::answer::{Answer, ResultWriter};
 use crate::call::{HitsEncoder, RestCall};
 use crate::failure::Failure;
-use crate::list_memory::ListMemory;
 use crate::pages::{ListOptions, PointList, RecordPages};
 use crate::selection::Selection;
 use crate::target::TargetCollection;
@@ -216,8 +215,6 @@ impl<'a> Batch<'a> {
         queries: Vec<QueryRequest>,
         form: ResultForm,
     ) -> Result<Batch<'a>, Failure> {
-        // The queries share one limit.
-        let _memory = ListMemory::limit();
         let plans =
             queries.into_iter().map(|query| query.plan(reader.collection)).collect::<Result<_, Failure>>()?;
         Ok(Batch { reader, groups: split_queries(plans).into_iter(), form })

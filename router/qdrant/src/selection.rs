@@ -22,7 +22,7 @@ use crate::failure::Failure;
 use crate::filter::OneOrMany;
 use crate::ids::ShownId;
 use crate::json_path::{JsonPath, keep_only};
-use crate::list_memory::read_elements;
+use crate::metered::read_elements;
 use crate::names::{shown_vector, stored_vector};
 use crate::payload::ShownPayload;
 use crate::vectors::{NamedVectors, ShownVectors};

@@ -279,7 +279,7 @@ impl<'de> Deserialize<'de> for VectorInputs {
             }
         }
         // A change of vectors keeps such a map for each point.
-        take_memory::<D::Error>(map_entry_bytes(1, size_of::<(String, v1::Vector)>()))?;
+        take_memory(map_entry_bytes(1, size_of::<(String, v1::Vector)>()));
         deserializer.deserialize_any(VectorsVisitor)
     }
 }

@@ -100,7 +100,7 @@ pub struct Options {
     pub limits: Limits,
     /// Limits on connections, and their timeouts.
     pub bounds: PortLimits,
-    /// Memory limit of the process in bytes. Requests and responses may use half of it. Default 0: no limit.
+    /// Memory limit of the process in bytes. Requests and responses may use half of it. Default 0: 4 GiB.
     pub memory_bytes: u64,
     /// How long the router waits for one replica before it also calls the next one; at most a third of the
     /// remaining time. Default 1 s.

@@ -1,10 +1,11 @@
-//! The limit on decoding holds for the densest bodies of all routes of the REST API.
+//! The memory budget holds for the densest bodies of all routes of the REST API.
 
 use std::collections::BTreeSet;
 
+use flotilla_proto::api_error::OVER_BUDGET_ADVICE;
 use serde_json::Value;
 
-use super::{COLLECTION, MeasuredServer, TOO_DENSE, decoding_limit, send_json};
+use super::{COLLECTION, GROWTH_BYTES_MAX, MeasuredServer, SMALL_BUDGET, send_json};
 use crate::qdrant::Rest;
 
 const BODY_BYTES: usize = 1 << 20;
@@ -114,7 +115,7 @@ fn routes_with_body(description: &Value) -> BTreeSet<String> {
 #[ignore = "slow"]
 async fn densest_bodies_of_all_routes_stay_within_the_limit() {
     let dir = crate::folder();
-    let (server, _) = MeasuredServer::with_collection(dir.path(), "").await;
+    let (server, _) = MeasuredServer::with_collection(dir.path(), SMALL_BUDGET).await;
     let (_, description) = Rest(server.address).send("GET /openapi.json", "");
     assert_eq!(
         routes_with_body(&description),
@@ -129,7 +130,7 @@ async fn densest_bodies_of_all_routes_stay_within_the_limit() {
             // Halves the list until the server parses it.
             loop {
                 let body = template.replace('@', &vec![*element; count].join(","));
-                let limit = decoding_limit(body.len());
+                let limit = GROWTH_BYTES_MAX;
                 let send = async { send_json(server.address, &request, "", body.as_bytes()) };
                 let (response, growth) = server.peak_growth(send).await;
                 let summary =
@@ -139,7 +140,7 @@ async fn densest_bodies_of_all_routes_stay_within_the_limit() {
                 if growth > limit {
                     excesses.push(summary);
                 }
-                if !response.contains(TOO_DENSE) {
+                if !response.contains(OVER_BUDGET_ADVICE) {
                     break;
                 }
                 count /= 2;

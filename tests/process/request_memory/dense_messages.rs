@@ -1,4 +1,4 @@
-//! The limit on decoding holds for the densest messages of all gRPC methods. The test generates them from the
+//! The memory budget holds for the densest messages of all gRPC methods. The test generates them from the
 //! descriptors.
 
 use std::collections::{BTreeMap, HashMap};
@@ -6,13 +6,14 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use flotilla_port::decoded_size::{FLOTILLA_LAYOUTS, MethodLayout, ServiceLayouts};
+use flotilla_proto::api_error::OVER_BUDGET_ADVICE;
 use flotilla_tests::rpc;
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
-use super::{COLLECTION, MeasuredServer, TOO_DENSE, decoding_limit};
+use super::{COLLECTION, GROWTH_BYTES_MAX, MeasuredServer, SMALL_BUDGET};
 
 const MESSAGE_BYTES: usize = 1 << 20;
 /// Number of elements with which the test compares the density of lists.
@@ -152,7 +153,7 @@ async fn check_methods(descriptors: &[u8], package: &str, layouts: &'static Serv
         }
     }
     let dir = crate::folder();
-    let (server, client) = MeasuredServer::with_collection(dir.path(), "").await;
+    let (server, client) = MeasuredServer::with_collection(dir.path(), SMALL_BUDGET).await;
     let mut excesses = Vec::new();
     let mut highest = (0, String::new());
     for (name, DenseRequest { method, path, element, .. }) in &requests {
@@ -160,7 +161,7 @@ async fn check_methods(descriptors: &[u8], package: &str, layouts: &'static Serv
         let mut count = (MESSAGE_BYTES * SAMPLE_ELEMENTS / sample_bytes).next_power_of_two();
         loop {
             let message = schema.message(path, element, count);
-            let limit = decoding_limit(message.len());
+            let limit = GROWTH_BYTES_MAX;
             let channel = client.channel();
             let (result, growth) =
                 server.peak_growth(rpc::call(&channel, method, message, CALL_TIMEOUT)).await;
@@ -169,7 +170,7 @@ async fn check_methods(descriptors: &[u8], package: &str, layouts: &'static Serv
             if growth > limit {
                 excesses.push(summary);
             }
-            if !result.is_err_and(|status| status.message().contains(TOO_DENSE)) {
+            if !result.is_err_and(|status| status.message().contains(OVER_BUDGET_ADVICE)) {
                 break;
             }
             count /= 2;

@@ -1,4 +1,4 @@
-//! The limit on decoding does not reject large requests of real applications.
+//! The memory budget does not reject large requests of real applications.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use flotilla_tests::{api, rpc};
 use prost::Message as _;
 use serde_json::{Value, json};
 
-use super::{COLLECTION, MeasuredServer, decoding_limit, send_json};
+use super::{COLLECTION, MeasuredServer, send_json};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_with_many_small_maps_are_decoded_one_at_a_time() {
@@ -21,7 +21,7 @@ async fn records_with_many_small_maps_are_decoded_one_at_a_time() {
     let records = (0..1_000).map(record).collect();
     let request =
         v1::UpsertRequest { collection: COLLECTION.into(), records, ttl_ms: 3_600_000, ..Default::default() };
-    let limit = decoding_limit(request.encoded_len());
+    let limit = 8 * request.encoded_len() + (32 << 20);
     let (response, growth) = server.peak_growth(client.upsert(request)).await;
     assert_eq!(response.unwrap().upserted, 1_000);
     assert!(growth <= limit, "{growth} of {limit} bytes");
@@ -43,7 +43,6 @@ async fn many_points_large_payloads_and_long_lists_of_ids_are_accepted() {
         payload: [("a".to_owned(), value.clone())].into(),
         vectors: None,
     };
-    // All decoded points together would exceed the limit.
     let points = (0..50_000).map(point).collect();
     let upsert = UpsertPoints { collection_name: COLLECTION.into(), points, ..Default::default() };
     rpc::call(&client.channel(), "qdrant.Points/Upsert", upsert.encode_to_vec(), Duration::from_secs(120))
@@ -92,4 +91,19 @@ async fn pages_are_complete_if_a_node_returns_them_in_parts() {
             page.records.iter().map(|record| -api::int_of(record, "n").unwrap()).collect();
         assert_eq!((numbers, page.next.as_str()), (expected, ""));
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_record_can_have_very_many_maps() {
+    let dir = crate::folder();
+    let (server, client) = MeasuredServer::with_collection(dir.path(), "").await;
+    let payload = json!({"a": vec![json!({"b": true}); 45_000]});
+    let body = json!({"points": [{"id": 1, "vector": {}, "payload": payload}]}).to_string();
+    let response = send_json(server.address, "PUT /collections/c/points", "", body.as_bytes());
+    assert!(response.starts_with("HTTP/1.0 200"), "{response}");
+    let keys = vec![api::number_key(1)];
+    let get =
+        v1::GetRequest { collection: COLLECTION.into(), keys, with_payload: true, ..Default::default() };
+    let exported = client.get(get).await.unwrap().records.remove(0);
+    client.upsert_records(COLLECTION, vec![v1::Record { version: 0, ..exported }]).await.unwrap();
 }

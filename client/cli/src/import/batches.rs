@@ -19,6 +19,7 @@ use flotilla_formats::vector_file::VectorFileReader;
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::record::{Key, Payload, Record, Value, Vector};
 use flotilla_model::schema::CollectionSpec;
+use flotilla_proto::api_error::OVER_BUDGET_ADVICE;
 
 use super::derived_vectors;
 use super::key_field::KeyField;
@@ -68,7 +69,25 @@ pub struct Batch {
     pub byte_vectors: usize,
 }
 
+/// Whether the server has too little memory for a request of this size. The second text is that of older
+/// servers.
+pub fn is_too_large(error: &flotilla_client::Error) -> bool {
+    [OVER_BUDGET_ADVICE, "has too many elements"].iter().any(|text| error.to_string().contains(text))
+}
+
 impl Batch {
+    /// Removes the first half of the records, and returns it.
+    pub fn take_first_half(&mut self) -> Batch {
+        let half = self.records.len() / 2;
+        Batch {
+            rows: self.rows.clone(),
+            places: self.places.drain(..half).collect(),
+            records: self.records.drain(..half).collect(),
+            rejects: Vec::new(),
+            ..*self
+        }
+    }
+
     /// Adds a valid record.
     pub fn push(&mut self, place: RowPosition, record: Record) {
         self.places.push(place);

@@ -11,11 +11,8 @@ use flotilla_client::{Client, Conflict, Error, Patch, PayloadEdit};
 use flotilla_model::record::{Payload, Record, Value};
 use flotilla_model::schema::{CollectionSpec, FieldType};
 
-use super::batches::{Batch, reason};
+use super::batches::{Batch, is_too_large, reason};
 use crate::cells::for_each_leaf;
-
-/// A part of the error for a request that takes too much memory when it is decoded.
-const TOO_MANY_ELEMENTS: &str = "has too many elements";
 
 /// Patches the existing records of a batch. Moves rows that cannot be merged to the rejects of the batch, and
 /// leaves only records that do not exist yet, or that have no values. Returns the number of patched records.
@@ -52,7 +49,7 @@ pub async fn patch_existing(
         match client.patch_despite_overload(&spec.name, part, &waits).await {
             // Decoded patches with many small values can exceed the memory that the server allows for one
             // request.
-            Err(error) if part_len > 1 && error.to_string().contains(TOO_MANY_ELEMENTS) => part_len /= 2,
+            Err(error) if part_len > 1 && is_too_large(&error) => part_len /= 2,
             result => {
                 let result = result?;
                 warn(&result.warnings);

@@ -15,7 +15,7 @@ use serde_json::Value as Json;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::batches::{Batch, Batches, RejectedRow, reason};
+use super::batches::{Batch, Batches, RejectedRow, is_too_large, reason};
 use super::key_order::{KeysInFlight, ReservedKeys};
 use super::merge;
 use super::rejects::RejectsFile;
@@ -180,6 +180,9 @@ impl ImportSink {
                     self.counts.conflicts.fetch_add(conflicts, Ordering::Relaxed);
                     self.progress.advance(conflicts);
                     return Ok(());
+                }
+                Err(error) if batch.records.len() > 1 && is_too_large(&error) => {
+                    Box::pin(self.write_records(batch.take_first_half())).await?;
                 }
                 Err(error) => {
                     let rejected = rejection(&error, batch.records.len());

@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use axum::http::HeaderValue;
 use flotilla_proto::access::Caller;
-use flotilla_proto::api_error::ApiError;
+use flotilla_proto::api_error::{ApiError, OVER_BUDGET_ADVICE};
 use parking_lot::Mutex;
 use prometheus::core::Collector;
 
@@ -41,6 +41,8 @@ use self::runtime_share::RuntimeShare;
 pub(crate) use self::runtime_share::{Expiry, cores};
 use self::usage_metrics::{UsageCounters, UsageMetrics};
 
+/// The budget of a process without a known memory limit, in bytes.
+const LIMIT_DEFAULT: usize = 2 << 30;
 /// Maximum memory of a small request, in bytes.
 const SMALL_REQUEST_BYTES: usize = 256 << 10;
 /// Large requests leave this fraction (1/n) of the budget free.
@@ -158,11 +160,10 @@ impl Default for MemoryBudget {
 }
 
 impl MemoryBudget {
-    /// Sets the budget to half of the memory limit of the process. 0 means that this limit is unknown, which
-    /// disables the budget.
+    /// Sets the budget to half of the memory limit of the process. 0 means that this limit is unknown.
     pub fn set_process_limit(&self, bytes: u64) {
         let limit = usize::try_from(bytes / 2).ok().filter(|limit| *limit > 0);
-        self.limit.store(limit.unwrap_or(usize::MAX), Ordering::Relaxed);
+        self.limit.store(limit.unwrap_or(LIMIT_DEFAULT), Ordering::Relaxed);
     }
 
     /// Returns the size of the budget in bytes.
@@ -230,7 +231,7 @@ impl MemoryBudget {
         if request_bytes > usable {
             let reason = format!(
                 "the request needs at least {request_bytes} bytes of memory, but memory.max_heap_mb allows {usable} for one request and its \
-                 response: send or request less at once"
+                 response: {OVER_BUDGET_ADVICE}"
             );
             return Err(ApiError::LimitReached(reason));
         }

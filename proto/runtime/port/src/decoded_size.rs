@@ -12,7 +12,6 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use flotilla_model::Violation;
-use flotilla_model::limits::decoded_bytes_max;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
 use self::layout::{Content, FieldLayout, LIST_COUNTERS, MessageLayout, Storage};
@@ -65,26 +64,17 @@ impl MethodLayout {
     /// Returns the bytes that the server allocates when it decodes this request.
     ///
     /// # Errors
-    /// If the message is malformed, or if the result exceeds [`decoded_bytes_max`].
+    /// If the message is malformed.
     pub fn decoded_bytes(&self, message: &[u8]) -> Result<usize, Violation> {
-        let bytes_max = decoded_bytes_max(message.len());
-        let mut scan = MessageScan { messages: self.messages, bytes: 0, temporary_bytes: 0, bytes_max };
+        let mut scan = MessageScan { messages: self.messages, bytes: 0, temporary_bytes: 0 };
         let request = &self.messages[self.request];
         match scan.message(request, message, request.factor, 0) {
-            Ok(()) => Ok(scan.bytes + scan.temporary_bytes),
+            Ok(()) => Ok(scan.bytes.saturating_add(scan.temporary_bytes)),
             Err(ScanError::Malformed) => {
                 Err(Violation::new("message", format!("is not a valid {}", request.name)))
             }
             Err(ScanError::TooDeep) => {
                 Err(Violation::new("message", format!("has more than {DEPTH_MAX} levels")))
-            }
-            Err(ScanError::TooDense(field)) => {
-                let reason = format!(
-                    "has too many elements: a message of {} bytes may take {bytes_max} bytes of memory when it is decoded, and this \
-                     one takes more; send fewer elements in one request",
-                    message.len()
-                );
-                Err(Violation::new(field, reason))
             }
         }
     }
@@ -93,8 +83,6 @@ impl MethodLayout {
 enum ScanError {
     Malformed,
     TooDeep,
-    /// Contains the name of the field at which the message exceeded the limit.
-    TooDense(&'static str),
 }
 
 impl From<prost::DecodeError> for ScanError {
@@ -109,7 +97,6 @@ struct MessageScan {
     /// The memory of the largest part that exists only for a short time: a decoded record, or the copy of a
     /// message.
     temporary_bytes: usize,
-    bytes_max: usize,
 }
 
 impl MessageScan {
@@ -157,14 +144,13 @@ impl MessageScan {
                     map_entry_bytes(lengths[counter], field.element_bytes)
                 }
             };
-            self.add(field, bytes.saturating_mul(factor))?;
+            self.add(bytes.saturating_mul(factor));
             if let Some(content) = content {
                 self.content(field, content, factor, depth)?;
             }
             if layout.copies > 0 {
                 let copied_bytes = (self.bytes - bytes_before).saturating_mul(layout.copies);
                 self.temporary_bytes = self.temporary_bytes.max(copied_bytes);
-                self.add(field, 0)?;
             }
         }
         Ok(())
@@ -179,9 +165,9 @@ impl MessageScan {
     ) -> Result<(), ScanError> {
         let messages = self.messages;
         match field.content {
-            Content::Fixed(_) | Content::Varint => Ok(()),
-            Content::Text => self.add(field, text_bytes(content.len()).saturating_mul(factor)),
-            Content::Message(index) => self.message(&messages[index], content, factor, depth + 1),
+            Content::Fixed(_) | Content::Varint => {}
+            Content::Text => self.add(text_bytes(content.len()).saturating_mul(factor)),
+            Content::Message(index) => self.message(&messages[index], content, factor, depth + 1)?,
             Content::Record(index) => {
                 if content.len() > SMALL_RECORD_BYTES {
                     let mut scan = MessageScan { bytes: 0, temporary_bytes: 0, ..*self };
@@ -189,17 +175,14 @@ impl MessageScan {
                     self.temporary_bytes = self.temporary_bytes.max(scan.bytes);
                 }
                 // The server keeps the converted record, which is about as large as the encoded one.
-                self.add(field, content.len())
+                self.add(content.len());
             }
         }
+        Ok(())
     }
 
-    fn add(&mut self, field: &'static FieldLayout, bytes: usize) -> Result<(), ScanError> {
+    fn add(&mut self, bytes: usize) {
         self.bytes = self.bytes.saturating_add(bytes);
-        if self.bytes.saturating_add(self.temporary_bytes) > self.bytes_max {
-            return Err(ScanError::TooDense(&field.name));
-        }
-        Ok(())
     }
 }
 

@@ -190,7 +190,7 @@ impl MessageReader {
     fn reserve(&mut self, message: &[u8]) -> Result<(), ApiError> {
         let decoded_bytes = self.method.map_or(Ok(message.len()), |method| method.decoded_bytes(message))?;
         if !self.is_stream() {
-            return RequestAccount::reserve_for_request(message.len() + decoded_bytes);
+            return RequestAccount::reserve_for_request(decoded_bytes.saturating_add(message.len()));
         }
         if self.service_buffer.bytes() == 0 {
             self.service_buffer = Reservation::empty();

@@ -10,7 +10,7 @@ use flotilla_model::filter::{Filter, ValueSelector, ValueType};
 use super::any;
 use crate::failure::Failure;
 use crate::json_path::JsonPath;
-use crate::list_memory::take_memory;
+use crate::metered::reserve;
 
 /// A path from the root of the payload, in both forms.
 pub(super) struct ExactPath {
@@ -32,11 +32,8 @@ impl ExactPath {
             None => ExactPath { json: key.to_string(), dotted: names, is_name },
         };
         // Each path becomes two conditions.
-        if take_memory(path.json.len() + path.dotted.len() + 2 * size_of::<Filter>()) {
-            Ok(path)
-        } else {
-            Err(Failure::bad_input("the paths of the filter are too long"))
-        }
+        reserve(path.json.len() + path.dotted.len() + 2 * size_of::<Filter>());
+        Ok(path)
     }
 
     /// One value at the path satisfies the condition. It can be a whole list, or null.

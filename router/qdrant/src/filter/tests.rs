@@ -3,6 +3,8 @@
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::record::{Key, Payload};
 use flotilla_model::schema::FieldType;
+use flotilla_port::budget::{MemoryBudget, RequestAccount};
+use flotilla_proto::api_error::ApiError;
 use serde_json::{Value, json};
 
 use super::*;
@@ -223,8 +225,16 @@ fn filters_with_very_many_conditions_are_rejected_while_they_are_read() {
         format!(r#"{{"must": {{"key": "a", "match": {{"any": {values}}}}}}}"#),
         format!(r#"{{"must": {{"key": "a", "match": {{"except": {values}}}}}}}"#),
     ] {
-        let error = serde_json::from_str::<FilterJson>(&filter).unwrap_err().to_string();
-        assert!(error.contains("too many conditions"), "{error}");
+        let budget = Arc::new(MemoryBudget::default());
+        budget.set_process_limit(8 << 20);
+        let parse = || {
+            parse_memory::with_reservations(crate::metered::reserve, || {
+                serde_json::from_str::<FilterJson>(&filter).is_ok()
+            })
+        };
+        let result = RequestAccount::new(budget, std::time::Duration::MAX)
+            .enter(|| flotilla_meter::catch::<ApiError, _>(parse));
+        assert!(matches!(result, Err(ApiError::LimitReached(_))), "{result:?}");
     }
 }
 

@@ -47,7 +47,7 @@ impl<'de> Deserialize<'de> for EncodedPayload {
             let PayloadJson(payload) = PayloadJson::deserialize(deserializer)?;
             Ok::<_, D::Error>(record_to_encoded(&Record { payload, ..Record::new(0) }))
         })?;
-        take_memory::<D::Error>(encoded.capacity())?;
+        take_memory(encoded.capacity());
         Ok(EncodedPayload(encoded))
     }
 }
@@ -200,7 +200,8 @@ impl<'de> DeserializeSeed<'de> for PointSeed<'_> {
                 }
                 None => error,
             },
-        )?)
+        )?);
+        Ok(())
     }
 }
 
@@ -278,7 +279,7 @@ impl PointEncoder {
                 vector,
                 payload: payloads.next().flatten().map(EncodedPayload::decode).transpose()?,
             });
-            take_memory(bytes).map_err(|error: serde_json::Error| error.to_string())?;
+            take_memory(bytes);
         }
         Ok(())
     }

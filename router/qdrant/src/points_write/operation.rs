@@ -17,7 +17,6 @@ use crate::failure::Failure;
 use crate::filter::{FilterJson, all};
 use crate::ids::PointId;
 use crate::json_path::JsonPath;
-use crate::list_memory::ListMemory;
 use crate::metered::MemberName;
 use crate::payload::PayloadJson;
 use crate::target::TargetCollection;
@@ -248,8 +247,6 @@ impl<'de> Visitor<'de> for OperationList<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Operations, A::Error> {
-        // All filters remain in memory until their operations are written.
-        let _memory = ListMemory::limit();
         let mut operations: Operations = Ok(Vec::new());
         while let Some(operation) = list.next_element_seed(OperationSeed(self.0))? {
             operations = operations.and_then(|mut operations| {

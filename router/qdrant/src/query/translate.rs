@@ -24,7 +24,7 @@ use super::request::{QueryRequest, SearchParams};
 use super::stage::{LoweredLimit, PendingExamples, ScoreForm, Stage};
 use crate::failure::{Failure, in_range};
 use crate::filter::{all, any, not, restricted};
-use crate::list_memory::{ListMemory, take_memory};
+use crate::metered::reserve;
 use crate::scroll::{LIMIT_DEFAULT, ordered_scan};
 use crate::selection::Selection;
 use crate::target::{TargetCollection, VectorField};
@@ -43,7 +43,6 @@ impl QueryRequest {
         mut self,
         collection: &TargetCollection,
     ) -> Result<(Stage<'_>, Selection), Failure> {
-        let _memory = ListMemory::limit();
         let mut selection = Selection::new(self.with_payload.take(), self.with_vector.take(), false)
             .in_collection(collection)?;
         let examples = self.excluded_points(collection);
@@ -228,9 +227,7 @@ impl<'a> Translator<'a> {
             }
             self.count_prefetches(1)?;
             // The router sends a copy of the filter for each prefetch.
-            if !take_memory(filter_bytes) {
-                return Err(Failure::invalid("filter", "too large for a query with so many prefetches"));
-            }
+            reserve(filter_bytes);
             let mut keys_only = Selection::new(None, None, false);
             // Only the whole query has an offset, as in Qdrant.
             let mut stage =
@@ -484,9 +481,7 @@ fn with_feedback<'a>(
         among(prefetches, options.clone().examples(target, collection)?, limit, FilterPlace::InInputs)
             .with_limit(limit);
     let copy_bytes = DECODED_FACTOR * candidates.encoded_bytes() + 2 * size_of::<Stage<'_>>();
-    if !take_memory(copy_bytes * input.feedback.0.len()) {
-        return Err(Failure::invalid("query", "too large for feedback with so many examples"));
-    }
+    reserve(copy_bytes * input.feedback.0.len());
     let capacity = candidates.capacity.min(limit);
     let mut inputs = vec![candidates];
     for rated in input.feedback.0 {

@@ -339,11 +339,6 @@ impl RequestAccount {
         })
     }
 
-    /// Returns the bytes of [`RequestAccount::reserve_for_request`] so far.
-    pub fn request_bytes() -> usize {
-        CURRENT.try_with(|account| account.0.balance.lock().for_request).unwrap_or(0)
-    }
-
     /// Returns the memory of [`RequestAccount::reserve_for_request`], so that a stream can release it with
     /// each message.
     pub fn take_request_memory() -> Reservation {

@@ -59,8 +59,6 @@ pub(super) struct MessageLayout {
 
 #[derive(Clone, Debug)]
 pub(super) struct FieldLayout {
-    /// `Message.field`.
-    pub(super) name: String,
     pub(super) storage: Storage,
     pub(super) content: Content,
     /// Size of one value, without its own allocations.
@@ -144,18 +142,12 @@ impl<'a> MessageTypes<'a> {
     }
 
     fn field_layout(&self, parent: usize, field: &FieldDescriptorProto, counter: usize) -> FieldLayout {
-        let (parent_name, message) = &self.all[parent];
-        let name = format!("{}.{}", message.name(), field.name());
+        let (parent_name, _) = &self.all[parent];
         let full_name = format!("{parent_name}.{}", field.name());
         let record = RECORD_LISTS.iter().find(|(list, _)| *list == full_name);
         if let Some(record) = record.and_then(|(_, record)| self.indexes.get(*record)) {
             let content = Content::Record(*record);
-            return FieldLayout {
-                name,
-                storage: Storage::List(counter),
-                content,
-                element_bytes: SHARED_BYTES,
-            };
+            return FieldLayout { storage: Storage::List(counter), content, element_bytes: SHARED_BYTES };
         }
         let child = self.message_of(field);
         let is_map = child
@@ -174,7 +166,7 @@ impl<'a> MessageTypes<'a> {
             (None, Type::Double | Type::Fixed64 | Type::Sfixed64) => Content::Fixed(8),
             (None, _) => Content::Varint,
         };
-        FieldLayout { name, storage, content, element_bytes: self.value_bytes(field) }
+        FieldLayout { storage, content, element_bytes: self.value_bytes(field) }
     }
 
     fn message_of(&self, field: &FieldDescriptorProto) -> Option<usize> {

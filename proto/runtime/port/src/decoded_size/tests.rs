@@ -41,17 +41,16 @@ fn computed_size_is_slightly_above_the_allocations() {
 }
 
 #[test]
-fn dense_message_is_rejected_with_its_field() {
-    let error = decoded_bytes("Search/SearchBatch", &[0x0a, 0].repeat(1 << 19)).unwrap_err();
-    assert_eq!(error.field, "SearchBatchRequest.searches");
-    assert!(error.description.contains("a message of 1048576 bytes may take 31457280 bytes"), "{error}");
+fn dense_message_needs_the_memory_of_all_elements() {
+    let bytes = decoded_bytes("Search/SearchBatch", &[0x0a, 0].repeat(1 << 19)).unwrap();
+    assert!(bytes >= size_of::<v1::SearchRequest>() << 19, "{bytes}");
 }
 
 #[test]
 fn unknown_fields_do_not_hide_the_following_ones() {
     // A group with the number 15, which contains a number.
     let message = [&[0x7b, 0x08, 1, 0x7c], &*[0x0a, 0].repeat(1 << 19)].concat();
-    assert!(decoded_bytes("Search/SearchBatch", &message).is_err_and(|error| error.field != "message"));
+    assert!(decoded_bytes("Search/SearchBatch", &message).unwrap() >= size_of::<v1::SearchRequest>() << 19);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::json_path::JsonPath;
 impl<'de> Deserialize<'de> for Literal {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Literal, D::Error> {
         // Each partition also converts and compiles the value.
-        flotilla_model::parse_memory::take_memory::<D::Error>(2 * size_of::<Value>())?;
+        flotilla_model::parse_memory::take_memory(2 * size_of::<Value>());
         match read_scalar(deserializer, true)? {
             Value::Float(_) => {
                 Err(D::Error::custom("`match` needs a text, an integer or a boolean, not a float"))
