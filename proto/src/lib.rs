@@ -10,6 +10,7 @@
 pub mod access;
 pub mod api_error;
 pub mod call_timeout;
+pub mod charged_input;
 pub mod checked_records;
 pub mod content_hash;
 pub mod convert;

@@ -8,6 +8,8 @@ use prost::Message;
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
+use crate::charged_input::ChargedInput;
+
 /// An outgoing message of any type.
 pub(super) struct BoxedMessage(Box<dyn Encode>);
 
@@ -18,7 +20,10 @@ trait Encode: Send + Sync {
 
 impl<M: Message> Encode for M {
     fn write(&self, out: &mut EncodeBuf<'_>) {
-        out.reserve(self.encoded_len());
+        let len = self.encoded_len();
+        // Large messages consist of encoded records, so this is one copy.
+        flotilla_meter::charge(len / 4);
+        out.reserve(len);
         self.encode_raw(out);
     }
 }
@@ -29,7 +34,7 @@ pub(super) fn boxed(message: impl Message + 'static) -> BoxedMessage {
 
 /// Decodes a message. The gRPC specification prescribes `INTERNAL` for malformed ones.
 pub(super) fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
-    M::decode(bytes).map_err(|error| Status::internal(error.to_string()))
+    M::decode(ChargedInput(bytes)).map_err(|error| Status::internal(error.to_string()))
 }
 
 /// Encodes any message, and decodes messages with the given function.

@@ -1,13 +1,18 @@
 //! Calls the public API with JSON, with the credentials of the agent.
 
+use std::io::{self, BufReader, Read};
+
 use axum::body::{Body, to_bytes};
 use axum::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::{Extensions, HeaderMap, HeaderValue, Request};
+use flotilla_meter as meter;
 use flotilla_port::budget::RequestAccount;
 use flotilla_port::json_error::{API_PREFIX, CODES};
 use flotilla_port::schedule;
 use flotilla_proto::api_error::OVER_BUDGET_ADVICE;
+use futures::future::BoxFuture;
 use serde_json::Value;
+use tokio::task::JoinSet;
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
@@ -49,17 +54,31 @@ impl Api {
         *request.extensions_mut() = self.extensions.clone();
         let call = self.routes.clone().oneshot(request);
         let Ok(response) = match &self.account {
-            Some(account) => account.for_nested_call().scope(call).await,
+            Some(account) => {
+                // On a task of its own, the call never waits for a core while this poll holds one.
+                let mut task = JoinSet::from_iter([schedule::run(account.for_nested_call(), call)]);
+                task.join_next()
+                    .await
+                    .and_then(Result::ok)
+                    .ok_or_else(|| Status::internal("the call did not finish"))??
+            }
             None => call.await,
         };
         let is_success = response.status().is_success();
         let json = to_bytes(response.into_body(), RESPONSE_BYTES_MAX).await.map_err(|_| {
             Status::out_of_range(format!("the response has more than {RESPONSE_BYTES_MAX} bytes"))
         })?;
-        self.reserve_copies(&json, 1)?;
-        let response = schedule::process(json.len(), || serde_json::from_slice::<Value>(&json)).await;
+        schedule::process(json.len(), || self.reserve_copies(&json, 1)).await?;
+        let text = BufReader::new(ChargedJson(&json));
+        let response = schedule::process(json.len(), || serde_json::from_reader::<_, Value>(text)).await;
         let response = response.map_err(|error| Status::internal(error.to_string()))?;
         if is_success { Ok(response) } else { Err(status_from_json(&response["error"])) }
+    }
+
+    /// Runs a tool as a part of its request.
+    pub async fn run(&self, tool: BoxFuture<'static, Result<Value, Status>>) -> Result<Value, Status> {
+        let Some(account) = self.account.clone() else { return tool.await };
+        account.enter(|| schedule::inherit(tool)).await?
     }
 
     /// Reserves memory for parsed copies of a JSON text, until the request ends.
@@ -72,6 +91,15 @@ impl Api {
     pub async fn may_write(&self) -> Result<bool, Status> {
         let caller = self.call("cluster/identify", &serde_json::json!({})).await?;
         Ok(items(&caller["grants"]).flat_map(|grant| items(&grant["rights"])).any(|right| right == "write"))
+    }
+}
+
+/// Charges for each part that the parser reads.
+struct ChargedJson<'a>(&'a [u8]);
+
+impl Read for ChargedJson<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buffer).inspect(|len| meter::charge(10 * len))
     }
 }
 
@@ -89,12 +117,13 @@ fn status_from_json(error: &Value) -> Status {
 
 /// Estimates the memory of a JSON text together with its tree of values.
 fn parsed_bytes(json: &[u8]) -> usize {
-    let sizes = json.iter().map(|byte| match byte {
-        b'{' => 640,
-        b'[' => 128,
-        b',' | b':' => 64,
-        _ => 2,
-    });
+    let sizes =
+        json.chunks(8 << 10).inspect(|part| meter::charge(part.len())).flatten().map(|byte| match byte {
+            b'{' => 640,
+            b'[' => 128,
+            b',' | b':' => 64,
+            _ => 2,
+        });
     sizes.sum()
 }
 

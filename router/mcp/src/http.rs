@@ -10,6 +10,7 @@ use axum::routing::any;
 use flotilla_port::budget::{Owner, RequestAccount};
 use flotilla_port::json_error;
 use flotilla_port::receive::{BodyReceiver, ReservedBuffer};
+use flotilla_port::schedule;
 use flotilla_proto::access::{AuditRecord, Authenticator, AuthorizedCall, Caller, Right};
 use rmcp::transport::streamable_http_server::session::never::NeverSessionManager;
 use rmcp::transport::{StreamableHttpServerConfig, StreamableHttpService};
@@ -50,12 +51,14 @@ impl Endpoint {
         let (head, body) = request.into_parts();
         let caller = self.authorize(&head)?;
         RequestAccount::open(Owner::new(caller.as_deref(), self.authenticator.is_some()))?;
+        schedule::prepare(0).await;
         let body = receive(body).await?;
         let server = ToolServer {
             api: Api::new(self.json_calls, head.headers.clone(), head.extensions.clone()),
             is_read_only: head.uri.path() == READ_ONLY_PATH,
         };
         server.api.reserve_copies(&body, REQUEST_COPIES)?;
+        schedule::prepare(0).await;
         // The port has already checked the host and the origin.
         let config = StreamableHttpServerConfig::default()
             .with_legacy_session_mode(false)

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use flotilla_meter as meter;
 use serde_json::{Map, Value, json};
 
 use crate::api::items;
@@ -113,6 +114,7 @@ impl Output {
 /// Returns a copy with at most `len_max` characters, elements or fields in each value, and a marker for the
 /// others.
 pub fn shorten(value: &Value, len_max: usize) -> Value {
+    meter::charge(50 + value.as_str().map_or(0, str::len) / 8);
     match value {
         Value::String(text) if text.chars().nth(len_max.max(SHORT_LEN)).is_some() => {
             let start: String = text.chars().take(len_max).collect();
@@ -136,6 +138,7 @@ pub fn shorten(value: &Value, len_max: usize) -> Value {
 
 /// Calls `change` with each value that is neither a list nor an object.
 pub fn for_each_scalar(value: &mut Value, change: &mut impl FnMut(&mut Value)) {
+    meter::charge(10);
     match value {
         Value::Array(list) => list.iter_mut().for_each(|element| for_each_scalar(element, change)),
         Value::Object(fields) => fields.values_mut().for_each(|field| for_each_scalar(field, change)),

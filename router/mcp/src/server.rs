@@ -10,6 +10,7 @@ use rmcp::{ErrorData, RoleServer, ServerHandler};
 use tonic::{Code, Status};
 
 use crate::api::Api;
+use crate::output::Output;
 use crate::tools::TOOLS;
 
 const INSTRUCTIONS: &str = "Flotilla is a database of collections. A collection contains records, each with a key and a JSON \
@@ -59,14 +60,17 @@ impl ServerHandler for ToolServer {
         let outcome = if tool.writes && self.is_read_only {
             Err(Status::permission_denied("this connection is read-only"))
         } else {
+            let api = self.api.clone();
+            let arguments = request.arguments.unwrap_or_default();
+            let call = async move { tool.call(&api, arguments).await.map(Output::into_json) };
             tokio::select! {
-                outcome = tool.call(&self.api, request.arguments.unwrap_or_default()) => outcome,
+                outcome = self.api.run(Box::pin(call)) => outcome,
                 () = context.ct.cancelled() => Err(Status::cancelled("the client cancelled the call")),
             }
         };
         // Clients show the result of a tool to the model, but not an error of the protocol.
         let result = match outcome {
-            Ok(output) => CallToolResult::structured(output.into_json()),
+            Ok(output) => CallToolResult::structured(output),
             Err(error) => CallToolResult::error(vec![ContentBlock::text(explain(&error))]),
         };
         Ok(result.into())

@@ -1,12 +1,14 @@
 //! Responses: `{"result": ..., "status": "ok", "time": SECONDS}`, or the error in the member `status`.
 
 use std::fmt::Display;
+use std::io;
 
 use axum::body::Body;
 use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE, RETRY_AFTER};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
+use flotilla_meter as meter;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use futures::channel::mpsc;
 use futures::stream::{self, BoxStream};
@@ -45,9 +47,9 @@ pub(crate) enum Answer {
 
 impl Answer {
     pub(crate) fn json(result: &impl Serialize) -> Result<Answer, Failure> {
-        let mut json = START.as_bytes().to_vec();
+        let mut json = ChargedText(START.as_bytes().to_vec());
         serde_json::to_writer(&mut json, result).map_err(Failure::internal)?;
-        Ok(Answer::Json(json))
+        Ok(Answer::Json(json.0))
     }
 
     /// Creates the response with the JSON text of a result.
@@ -132,6 +134,20 @@ impl Answer {
             Answer::Text(text) => ("text/plain; charset=utf-8", Body::from(text)),
         };
         response(StatusCode::OK, kind, body)
+    }
+}
+
+/// The text of a result, which charges for its bytes.
+struct ChargedText(Vec<u8>);
+
+impl io::Write for ChargedText {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        meter::charge(5 + bytes.len());
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

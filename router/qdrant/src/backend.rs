@@ -6,9 +6,11 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue};
+use flotilla_meter as meter;
 use flotilla_model::action::{Change, Count, Scan};
 use flotilla_model::filter::Filter;
 use flotilla_model::record::Vector;
+use flotilla_port::schedule;
 use flotilla_proto::access::{Authenticator, AuthorizedCall, Caller, Right, Rights, check_port};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::passed::records_server::Records;
@@ -106,6 +108,8 @@ macro_rules! impl_calls {
             $(pub(crate) async fn $name(&self, message: $request) -> Result<$response, Failure> {
                 let response = $service::$method(&self.api, self.request($path, message)?).await?.into_inner();
                 $(self.coverage.set(response.$coverage.as_ref());)?
+                // The memory of the response decides which thread converts it.
+                schedule::prepare(0).await;
                 Ok(response)
             })*
         }
@@ -243,6 +247,7 @@ impl Backend {
     }
 
     fn request<M>(&self, method: &str, message: M) -> Result<Request<M>, Status> {
+        meter::charge(2_000);
         let mut request = match self.deadline {
             None => Request::new(message),
             Some(deadline) => {

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_meter as meter;
 use flotilla_model::Violation;
 use flotilla_model::fulltext::QdrantTokenizer;
 use flotilla_model::limits::{PAYLOAD_BYTES_MAX, SPARSE_PAIRS_MAX};
@@ -55,6 +56,7 @@ impl Bm25Model {
     }
 
     fn weights(self, text: &str, role: TextRole) -> Result<Vec<(u32, f32)>, Violation> {
+        meter::charge(2_000);
         check_max("text", "bytes", PAYLOAD_BYTES_MAX, text.len())?;
         let k = self.k.unwrap_or(1.2);
         if !(0.0..f64::INFINITY).contains(&k) {

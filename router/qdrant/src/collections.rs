@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_meter as meter;
 use flotilla_model::limits::{DIMS_MAX, EF_MAX, M_RANGE};
 use flotilla_model::schema::AnnotationSubject::{Collection, Vector};
 use flotilla_model::schema::{Annotations, VectorForm, check_values};
@@ -301,12 +302,14 @@ impl NewCollection {
         };
         let mut vectors = BTreeMap::new();
         for (name, config) in dense {
+            meter::charge(2_000);
             let stored = stored_vector(&name).into_owned();
             annotations.extend(dense_annotations(&stored, &given["vectors"][&name], config.datatype));
             let params = config.into_params(&name, default_hnsw, default_quantization.as_ref())?;
             vectors.insert(stored, params);
         }
         for (name, config) in self.sparse_vectors.unwrap_or_default() {
+            meter::charge(1_000);
             let stored = stored_vector(&name).into_owned();
             annotations.extend(config.annotations(&stored, &given["sparse_vectors"][&name]["index"]));
             if vectors.insert(stored, config.into_params(&name)?).is_some() {

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_meter as meter;
 use flotilla_model::limits::TERMS_MAX;
+use flotilla_port::schedule;
 use flotilla_proto::v1;
 use flotilla_proto::v1::{aggregation, aggregation_result, value};
 use flotilla_router::{Aggregate, RecordRequest};
@@ -17,6 +19,7 @@ use crate::json_path::JsonPath;
 
 /// The name of the aggregation.
 const VALUES: &str = "values";
+const BUCKET_WORK: usize = 1_000;
 
 #[derive(Debug, Deserialize)]
 struct FacetRequest {
@@ -69,6 +72,7 @@ pub(crate) async fn facet(mut call: RestCall) -> Result<Answer, Failure> {
                 format!("value {limit} invalid, must be at most {TERMS_MAX} unless fewer values exist");
             return Err(Failure::invalid("limit", reason));
         }
+        schedule::prepare(buckets.len() * BUCKET_WORK).await;
         let shown = buckets.into_iter().filter_map(|bucket| {
             Some(json!({"value": shown_value(bucket.value?.kind)?, "count": bucket.count}))
         });
@@ -81,6 +85,7 @@ pub(crate) async fn facet(mut call: RestCall) -> Result<Answer, Failure> {
 }
 
 fn shown_value(value: Option<value::Kind>) -> Option<Value> {
+    meter::charge(BUCKET_WORK);
     match value? {
         value::Kind::Text(text) => Some(text.into()),
         value::Kind::Integer(integer) => Some(integer.into()),

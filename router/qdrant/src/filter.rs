@@ -19,6 +19,7 @@ use std::marker::PhantomData;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
+use flotilla_meter as meter;
 use flotilla_model::filter::{Filter, KeySlice};
 use flotilla_model::limits::FILTER_VALUES_MAX;
 use flotilla_model::parse_memory;
@@ -153,7 +154,7 @@ fn convert_all(
     conditions: Option<OneOrMany<Condition>>,
 ) -> Result<Vec<Filter>, Failure> {
     let conditions = conditions.map_or_else(Vec::new, |conditions| conditions.0);
-    conditions.into_iter().map(|condition| condition.convert(scope)).collect()
+    conditions.into_iter().inspect(|_| meter::charge(100)).map(|condition| condition.convert(scope)).collect()
 }
 
 impl<'de> Deserialize<'de> for Condition {

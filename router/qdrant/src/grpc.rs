@@ -35,6 +35,7 @@ use flotilla_port::messages::check_messages;
 use flotilla_port::schedule;
 use flotilla_proto::access::is_grpc_call;
 use flotilla_proto::call_timeout;
+use flotilla_proto::charged_input::ChargedInput;
 use serde::Deserialize as _;
 use tokio::time::Instant;
 use tonic::Status;
@@ -72,7 +73,7 @@ struct GrpcMethod {
 type ResultConverter = fn(&[u8], f64) -> Result<Vec<u8>, Failure>;
 
 fn read<Q: RequestMessage>(message: Bytes) -> Result<EndpointRequest, Failure> {
-    Q::decode(message).map(Q::into_request).map_err(Failure::bad_input)
+    Q::decode(ChargedInput(message)).map(Q::into_request).map_err(Failure::bad_input)
 }
 
 fn write<A: ResponseMessage>(result: &[u8], time: f64) -> Result<Vec<u8>, Failure> {

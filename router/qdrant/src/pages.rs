@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use flotilla_model::action::Scan;
+use flotilla_port::schedule;
 use flotilla_proto::convert::decode_key;
 use flotilla_proto::passed;
 use flotilla_router::RecordRequest;
@@ -96,6 +97,8 @@ impl PointList {
             let mut records = if wanted == 0 { Vec::new() } else { self.pages.next(wanted).await? };
             let mut values = Vec::new();
             if let Some(field) = self.selection.order.as_ref().filter(|_| next_offset == NextOffset::Null) {
+                // Each byte can be a value to sort.
+                schedule::prepare(20 * records.iter().map(Bytes::len).sum::<usize>()).await;
                 (values, records) =
                     order.merge(field, records, self.pages.is_finished, wanted)?.into_iter().unzip();
             }

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::fmt;
 
+use flotilla_meter as meter;
 use flotilla_model::limits::PAYLOAD_BYTES_MAX;
 use flotilla_model::record::{Payload, Value};
 use serde::de::{DeserializeSeed, Error, MapAccess, SeqAccess, Visitor};
@@ -36,6 +37,7 @@ struct RemainingBytes(Cell<usize>);
 
 impl RemainingBytes {
     fn take<E: Error>(&self, bytes: usize) -> Result<(), E> {
+        meter::charge(20);
         let rest = self.0.get().checked_sub(bytes);
         let rest =
             rest.ok_or_else(|| E::custom(format!("a payload has more than {PAYLOAD_BYTES_MAX} bytes")))?;
@@ -130,6 +132,7 @@ pub(crate) struct ShownValue<'a>(pub(crate) &'a Value);
 
 impl Serialize for ShownValue<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        meter::charge(20);
         match self.0 {
             Value::Null => serializer.serialize_unit(),
             Value::Bool(boolean) => serializer.serialize_bool(*boolean),

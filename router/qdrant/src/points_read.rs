@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use flotilla_meter as meter;
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_proto::convert::decode_key;
 use flotilla_proto::v1;
@@ -37,7 +38,10 @@ pub(crate) async fn retrieve(mut call: RestCall) -> Result<Answer, Failure> {
     collection.strict_mode.check_read(&collection, None, Some(ids.len()))?;
     call.state.usage.charge_read(&collection, ids.len())?;
     let mut requested = BTreeSet::new();
-    ids.retain(|id| requested.insert(id.clone()));
+    ids.retain(|id| {
+        meter::charge(100);
+        requested.insert(id.clone())
+    });
     // Several notations of a UUID can lead to the same record.
     let mut shown = BTreeSet::new();
     let backend = call.backend;

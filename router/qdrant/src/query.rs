@@ -17,6 +17,7 @@ mod text;
 mod translate;
 
 use bytes::Bytes;
+use flotilla_meter as meter;
 use flotilla_model::limits::{LIMIT_MAX, SEARCHES_MAX};
 use flotilla_port::schedule;
 use flotilla_proto::{passed, v1};
@@ -215,8 +216,11 @@ impl<'a> Batch<'a> {
         queries: Vec<QueryRequest>,
         form: ResultForm,
     ) -> Result<Batch<'a>, Failure> {
-        let plans =
-            queries.into_iter().map(|query| query.plan(reader.collection)).collect::<Result<_, Failure>>()?;
+        let plans = queries
+            .into_iter()
+            .inspect(|_| meter::charge(500))
+            .map(|query| query.plan(reader.collection))
+            .collect::<Result<_, Failure>>()?;
         Ok(Batch { reader, groups: split_queries(plans).into_iter(), form })
     }
 

@@ -2,6 +2,7 @@
 
 use crate::payload::ShownValue;
 use crate::settings;
+use flotilla_meter as meter;
 use flotilla_proto::passed;
 use std::cmp::Ordering;
 use std::fmt;
@@ -211,6 +212,7 @@ impl Selection {
 
     /// Returns the point for the response, with the requested parts.
     pub(crate) fn point(&self, encoded: &[u8]) -> Result<ShownPoint<'_>, Failure> {
+        meter::charge(200 + 4 * encoded.len());
         let mut record = record_from_encoded(|| "record".to_owned(), encoded).map_err(Failure::internal)?;
         // The response contains the point as text, and outlives the record.
         let numbers: usize = record.vectors.values().map(Vector::value_count).sum();
@@ -281,6 +283,7 @@ impl OrderField {
     }
 
     pub(crate) fn compare(&self, value: &Scalar, other: &Scalar) -> Ordering {
+        meter::charge(5);
         if self.is_descending { other.order(value) } else { value.order(other) }
     }
 

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_meter as meter;
 use flotilla_model::schema::{AnnotationSubject, Annotations, CollectionSpec};
 use serde_json::{Value, json};
 
@@ -25,6 +26,7 @@ pub(crate) fn to_annotations(subject: AnnotationSubject<'_>, settings: &Value) -
     for (name, value) in members(settings) {
         if SECTIONS.contains(&name.as_str()) {
             for (member, value) in members(value) {
+                meter::charge(200);
                 annotations.insert(key(subject, &format!("{name}.{member}")), value.to_string());
             }
         } else if !value.is_null() {

@@ -3,6 +3,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use flotilla_meter as meter;
 use flotilla_model::filter::Filter;
 use flotilla_proto::access::Right;
 use flotilla_proto::v1;
@@ -56,6 +57,7 @@ pub(crate) async fn telemetry(call: RestCall) -> Result<Answer, Failure> {
     if has_details {
         let mut collections = Vec::new();
         for listed in listed.collections {
+            meter::charge(5_000);
             match collection_report(backend, listed, level).await {
                 // The collection was deleted meanwhile.
                 Err(failure) if failure.is_not_found() => {}

@@ -1,5 +1,6 @@
 //! The options that convert a text to terms, in JSON. Text indexes and the model `Qdrant/bm25` share them.
 
+use flotilla_meter as meter;
 use flotilla_model::Violation;
 use flotilla_model::fulltext::{QdrantRules, QdrantSplit, STOP_LANGUAGES, stop_list};
 use serde::Deserialize;
@@ -62,6 +63,7 @@ impl TextOptions {
                 rules.stop_languages =
                     set.languages.iter().flatten().map(|name| language_name(name)).collect();
                 for word in set.custom.unwrap_or_default() {
+                    meter::charge(100);
                     rules.stop_words.insert(if rules.is_case_sensitive { word } else { word.to_lowercase() });
                 }
             }

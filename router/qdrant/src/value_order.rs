@@ -2,6 +2,7 @@
 //! each of its values.
 
 use bytes::Bytes;
+use flotilla_meter as meter;
 use flotilla_model::filter::Scalar;
 use flotilla_port::budget::RequestAccount;
 use flotilla_proto::convert::record_from_encoded;
@@ -32,6 +33,7 @@ impl ValueOrder {
     ) -> Result<Vec<Occurrence>, Failure> {
         let mut page_end = None;
         for mut encoded in page {
+            meter::charge(200 + encoded.len());
             let record = record_from_encoded(|| "record".to_owned(), &encoded).map_err(Failure::internal)?;
             let mut values = field.values_of(&record)?;
             values.truncate(limit);

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use flotilla_meter as meter;
 use flotilla_model::limits::{MULTI_VALUES_MAX, PAYLOAD_BYTES_MAX};
 use flotilla_model::parse_memory::take_memory;
 use flotilla_model::record::Vector;
@@ -234,7 +235,10 @@ pub(crate) fn sparse_vector(indices: Vec<u32>, values: Vec<f32>) -> Result<Vecto
         ));
     }
     let mut pairs: Vec<(u32, f32)> = indices.into_iter().zip(values).collect();
-    pairs.sort_unstable_by_key(|(index, _)| *index);
+    pairs.sort_unstable_by(|a, b| {
+        meter::charge(2);
+        a.0.cmp(&b.0)
+    });
     if pairs.windows(2).any(|pair| pair[0].0 == pair[1].0) {
         return Err(format!("{INVALID_BODY}[indices: Validation error: must be unique [{{}}]]"));
     }

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flotilla_meter as meter;
 use flotilla_model::action::{Change, PatchBatch, Scan, WriteMode};
 use flotilla_model::filter::Filter;
 use flotilla_model::limits::BATCH_MAX;
@@ -102,6 +103,7 @@ impl RecordBatch {
     }
 
     pub(crate) fn push(&mut self, record: &[u8]) {
+        meter::charge(20 + record.len() / 8);
         self.buffer.extend_from_slice(record);
         self.ends.push(self.buffer.len());
     }
@@ -275,6 +277,7 @@ fn split_patches(patches: Vec<Patch>) -> Vec<Vec<Patch>> {
     let mut batches: Vec<Vec<Patch>> = Vec::new();
     let mut values = 0;
     for patch in patches {
+        meter::charge(20);
         let size: usize = patch.vectors.values().map(Vector::value_count).sum();
         values += size;
         match batches.last_mut() {

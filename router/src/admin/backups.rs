@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_meter as meter;
 use flotilla_model::ids::{NodeId, PartitionId};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::{schema_to_wire, tenancy_to_wire};
@@ -139,6 +140,7 @@ async fn current_placements(
     let mut placements = BTreeMap::new();
     let all = map.collections.iter().map(|collection| collection.spec.name.clone());
     for name in if names.is_empty() { all.collect() } else { names.to_vec() } {
+        meter::charge(200);
         let placement =
             PinnedPlacement::new(map.clone(), &name).ok_or(ApiError::NotFound("collection", name))?;
         placements.insert(placement.spec.name.clone(), placement);
@@ -255,6 +257,7 @@ fn pin<'a>(
     deadline: Deadline,
 ) -> BoxFuture<'a, Result<PartitionResponse<shard::PinResponse>, CallError>> {
     Box::pin(async move {
+        meter::charge(request.omitted_before.len());
         // The wait starts with the call, which may have waited behind those to other partitions.
         let deadline = if !request.allows_omissions {
             deadline

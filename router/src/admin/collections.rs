@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_meter as meter;
 use flotilla_model::Violation;
 use flotilla_model::fulltext::Tokenizer;
 use flotilla_model::ids::Epoch;
@@ -10,12 +11,15 @@ use flotilla_model::limits::{ANALYZED_BYTES_MAX, EF_MAX, NAME_BYTES_MAX};
 use flotilla_model::schema::{
     Annotations, Embedding, FieldType, TextField, TextSettings, check_max, check_name, check_path,
 };
+use flotilla_port::budget::RequestAccount;
+use flotilla_port::schedule;
 use flotilla_proto::api_error::invalid;
 use flotilla_proto::convert::{
     alias_changes_from_wire, collection_change_from_wire, collection_to_wire, spec_from_wire,
 };
 use flotilla_proto::v1::alias_change::Action;
 use flotilla_proto::{shard, v1};
+use prost::Message as _;
 use tonic::{Code, Status};
 
 use crate::Router;
@@ -111,6 +115,7 @@ pub(crate) async fn list(
     let map = router.placement.wait_for_map(deadline).await?;
     let text = request.name_contains.to_ascii_lowercase();
     let sees_all = scope.can_see_all();
+    schedule::prepare(200 * map.collections.len()).await;
     let mut matches: Vec<_> =
         map.collections.iter().filter(|c| sees_all || scope.can_see(&c.spec.name)).collect();
     if !text.is_empty() {
@@ -127,8 +132,18 @@ pub(crate) async fn list(
     }
     let names: BTreeSet<&String> = page.iter().map(|c| &c.spec.name).collect();
     let aliases = map.aliases.iter().filter(|(_, name)| names.contains(name));
+    let mut collections = Vec::with_capacity(page.len());
+    for collection in &page {
+        let message = collection_to_wire(collection);
+        // The message takes several times its encoded size.
+        let bytes = 4 * message.encoded_len();
+        RequestAccount::reserve_for_response(bytes)?;
+        meter::charge(2_000 + bytes);
+        schedule::prepare(0).await;
+        collections.push(message);
+    }
     Ok(v1::ListCollectionsResponse {
-        collections: page.iter().map(|c| collection_to_wire(c)).collect(),
+        collections,
         aliases: scope.visible_aliases(aliases.map(|(alias, name)| (alias.clone(), name.clone())).collect()),
         total: matches.len() as u32,
         sizes,
@@ -178,8 +193,10 @@ pub(crate) async fn analyze(
         placement.spec.text_field(&request.field).map_err(|error| error.with_prefix("field"))
     };
     let TextField { analyzer, stop_words, .. } = field.map_err(invalid)?;
+    schedule::prepare(200 * request.text.len()).await;
     let mut tokens = Vec::new();
     Tokenizer::new(&analyzer).for_each(&request.text, |token| {
+        meter::charge(400);
         tokens.push(v1::TextToken {
             text: request.text.get(token.range.clone()).unwrap_or_default().to_owned(),
             start: token.range.start as u32,

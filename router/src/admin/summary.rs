@@ -9,8 +9,10 @@ mod notices;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_meter as meter;
 use flotilla_model::ids::NodeId;
 use flotilla_model::placement::{CollectionPlacement, PlacementMap};
+use flotilla_port::schedule;
 use flotilla_proto::convert::node_to_wire;
 use flotilla_proto::v1::{self, MoveState};
 use tonic::Status;
@@ -68,6 +70,7 @@ async fn summarize_collections(
         return summary;
     }
     let (survey, moves) = tokio::join!(router.reports.survey(map), request_moves(router, deadline));
+    schedule::prepare(1_000 * map.collections.len()).await;
     // The survey may have polled the nodes again.
     key.polls = router.monitor.digests();
     let placements = map.collections.iter().map(|collection| &**collection);
@@ -136,6 +139,7 @@ impl VisibleCollections<'_> {
         let is_meta_quorum_lost = lost_voters(&self.map.meta, &silent).is_some();
         let mut findings = Findings { is_meta_quorum_lost, ..Default::default() };
         for collection in &self.placements {
+            meter::charge(100 * collection.partitions.len());
             let name = self.scope.local_name(&collection.spec.name);
             let wanted = self.map.replicas_wanted(collection) as usize;
             for partition in &collection.partitions {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_meter as meter;
 use flotilla_model::tenant::{Isolation, TenantClass, TenantLimit};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1;
@@ -42,6 +43,7 @@ pub(crate) async fn usage(
         owners.insert(member.tenant.clone(), (member.class, Vec::new()));
     }
     for collection in &map.collections {
+        meter::charge(100);
         let Some(tenancy) = collection.tenancy.as_ref() else { continue };
         let is_wanted = request.tenant.is_empty() || request.tenant == tenancy.tenant;
         let is_own = scope.member().is_none_or(|member| member.tenant == tenancy.tenant);

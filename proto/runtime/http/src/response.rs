@@ -10,6 +10,7 @@ use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;
 use bytes::{Buf as _, Bytes};
 use flate2::write::GzEncoder;
+use flotilla_meter as meter;
 use flotilla_port::budget::Reservation;
 use flotilla_port::json_error;
 use flotilla_port::messages::PREFIX_BYTES;
@@ -28,6 +29,7 @@ use crate::to_json::{self, VectorFormat};
 const COMPRESSED_BYTES_MIN: usize = 16 << 10;
 /// Memory of the state of the compression.
 const COMPRESSOR_BYTES: usize = 512 << 10;
+const COMPRESSION_BYTE_WORK: usize = 10;
 
 /// Waits for the first message, so that an early error of a stream also has its HTTP status.
 pub async fn translate(response: Response, rpc: &Rpc, options: &CallOptions) -> Result<Response, Status> {
@@ -140,7 +142,11 @@ fn compress(lines: BoxStream<'static, Bytes>) -> Result<Body, Status> {
     let parts = stream::try_unfold(Some((lines, compressor, memory)), async |state| {
         let Some((mut lines, mut compressor, memory)) = state else { return io::Result::Ok(None) };
         let Some(line) = lines.next().await else { return Ok(Some((compressor.finish()?, None))) };
-        schedule::process(line.len(), || compressor.write_all(&line)).await?;
+        schedule::prepare(line.len() * COMPRESSION_BYTE_WORK).await;
+        for part in line.chunks(COMPRESSED_BYTES_MIN) {
+            meter::charge(part.len() * COMPRESSION_BYTE_WORK);
+            compressor.write_all(part)?;
+        }
         compressor.flush()?;
         Ok(Some((std::mem::take(compressor.get_mut()), Some((lines, compressor, memory)))))
     });

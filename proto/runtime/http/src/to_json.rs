@@ -5,6 +5,7 @@ use std::io::{self, Write};
 
 use base64::engine::general_purpose::STANDARD;
 use base64::write::EncoderWriter;
+use flotilla_meter as meter;
 use flotilla_port::json_error;
 use flotilla_proto::v1;
 use prost::Message as _;
@@ -180,6 +181,8 @@ impl<W: Write> JsonWriter<W> {
     }
 
     fn field(&mut self, message: &[u8], field: &Field) -> io::Result<()> {
+        // The search for the field passes all others.
+        meter::charge(10 + message.len() / 16);
         match field.cardinality {
             Cardinality::List => self
                 .sequence(b"[]", values(message, field), |writer, value| writer.element(value, field.kind)),

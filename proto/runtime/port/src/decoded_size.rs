@@ -11,7 +11,9 @@ mod tests;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use flotilla_meter as meter;
 use flotilla_model::Violation;
+use flotilla_proto::charged_input::ChargedInput;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
 use self::layout::{Content, FieldLayout, LIST_COUNTERS, MessageLayout, Storage};
@@ -115,12 +117,13 @@ impl MessageScan {
         let mut lengths = [0; LIST_COUNTERS];
         let mut seen_fields = 0_u64;
         while !input.is_empty() {
+            meter::charge(10);
             let (number, wire_type) = decode_key(&mut input)?;
             let content = if wire_type == WireType::LengthDelimited {
                 let len = usize::try_from(decode_varint(&mut input)?).unwrap_or(usize::MAX);
                 Some(input.split_off(..len).ok_or(ScanError::Malformed)?)
             } else {
-                skip_field(wire_type, number, &mut input, DecodeContext::default())?;
+                skip_field(wire_type, number, &mut ChargedInput(&mut input), DecodeContext::default())?;
                 None
             };
             let Some(Some(field)) = layout.fields.get(number as usize) else { continue };

@@ -51,10 +51,11 @@ pub fn check_messages(
                 service_buffer: Reservation::default(),
             });
             Body::from_stream(stream::try_unfold(reader, |mut reader| async move {
-                let part = reader.next().await?;
-                // The reserved memory decides which thread decodes the message.
+                let part = reader.next().await;
+                // The reserved memory decides which thread decodes the message. Invalid messages wait for
+                // their turn too.
                 schedule::prepare(0).await;
-                Ok::<_, Status>(part.map(|part| (part, reader)))
+                Ok::<_, Status>(part?.map(|part| (part, reader)))
             }))
         }
         Err(error) => Body::from_stream(stream::iter([Err::<Bytes, Status>(error.into())])),

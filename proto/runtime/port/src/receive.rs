@@ -4,7 +4,7 @@
 //! length. It is decompressed only when it is complete, and it fails if it arrives too slowly.
 
 use std::future::poll_fn;
-use std::io::{BufRead, Read};
+use std::io::{self, BufRead, Read};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -13,17 +13,25 @@ use axum::body::{Body, HttpBody as _};
 use axum::http::HeaderValue;
 use bytes::Bytes;
 use flate2::bufread::{MultiGzDecoder, ZlibDecoder};
+use flotilla_meter as meter;
 use flotilla_model::Violation;
 use flotilla_proto::api_error::{ApiError, invalid};
 use tokio::time::Sleep;
 use tonic::Status;
 
 use crate::budget::{RequestAccount, Reservation};
+use crate::schedule;
 
 /// An unfinished message must grow by this number of bytes within each timeout.
 const PROGRESS_BYTES: usize = 64 << 10;
 /// Number of bytes that are decompressed in one step.
 const DECOMPRESSED_STEP_BYTES: usize = 16 << 10;
+/// Number of bytes for which a buffer charges at once.
+const CHARGED_STEP_BYTES: usize = 16 << 10;
+/// Number of compressed bytes for one charge, and the work for each. An empty block has two bytes and no
+/// output, but needs new tables.
+const COMPRESSED_STEP_BYTES: usize = 1 << 10;
+const COMPRESSED_BYTE_WORK: usize = 100;
 /// A buffer grows by this factor up to this size, and then doubles. Each step copies its content.
 const FAST_GROWTH_FACTOR: usize = 16;
 const FAST_GROWTH_BYTES_MAX: usize = 1 << 20;
@@ -49,6 +57,10 @@ impl BodyReceiver {
     /// # Errors
     /// `DEADLINE_EXCEEDED` if the message arrives too slowly, or the error of the connection.
     pub async fn next_part(&mut self) -> Result<Option<Bytes>, Status> {
+        if self.progress_bytes >= PROGRESS_BYTES {
+            // The parts of a fast client are always ready.
+            schedule::prepare(0).await;
+        }
         poll_fn(|cx| match self.poll_part(cx) {
             Poll::Pending => self.poll_timeout(cx).map(|timeout| Err(too_slow(timeout))),
             ready => ready,
@@ -99,19 +111,21 @@ fn too_slow(timeout: Duration) -> Status {
     ApiError::DeadlineExceeded(reason).into()
 }
 
-/// A buffer that reserves its memory in the account of the current request.
+/// A buffer that reserves its memory in the account of the current request, and charges for its content.
 #[derive(Debug)]
 pub struct ReservedBuffer {
     bytes: Vec<u8>,
     memory: Reservation,
     /// The expected final length, which limits the spare capacity.
     len_max: usize,
+    /// The length up to which the capacity and the charges suffice.
+    prepared_len: usize,
 }
 
 impl ReservedBuffer {
     /// Creates an empty buffer for at most `len_max` bytes. Allocates nothing.
     pub fn new(len_max: usize) -> ReservedBuffer {
-        ReservedBuffer { bytes: Vec::new(), memory: Reservation::empty(), len_max }
+        ReservedBuffer { bytes: Vec::new(), memory: Reservation::empty(), len_max, prepared_len: 0 }
     }
 
     /// Returns the number of bytes that the buffer can still take.
@@ -127,10 +141,19 @@ impl ReservedBuffer {
     #[inline]
     pub fn append(&mut self, bytes: &[u8]) -> Result<(), ApiError> {
         let len = self.bytes.len() + bytes.len();
+        if len > self.prepared_len {
+            self.prepare(len)?;
+        }
+        self.bytes.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn prepare(&mut self, len: usize) -> Result<(), ApiError> {
         if len > self.memory.bytes() {
             self.grow(len)?;
         }
-        self.bytes.extend_from_slice(bytes);
+        let prepared_len = self.memory.bytes().min(len + CHARGED_STEP_BYTES);
+        meter::charge(prepared_len - std::mem::replace(&mut self.prepared_len, prepared_len));
         Ok(())
     }
 
@@ -198,6 +221,7 @@ impl Compression {
         input: impl BufRead,
         mut append: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
+        let input = CompressedInput(input);
         let mut decoder: Box<dyn Read> = match self {
             Compression::Gzip => Box::new(MultiGzDecoder::new(input)),
             Compression::Deflate => Box::new(ZlibDecoder::new(input)),
@@ -213,5 +237,40 @@ impl Compression {
                 }
             }
         }
+    }
+}
+
+/// Charges for the input of a decompression.
+struct CompressedInput<R>(R);
+
+impl<R: BufRead> Read for CompressedInput<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let len = self.fill_buf()?.read(buffer)?;
+        self.consume(len);
+        Ok(len)
+    }
+}
+
+impl<R: BufRead> BufRead for CompressedInput<R> {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        self.0.fill_buf().map(|bytes| &bytes[..bytes.len().min(COMPRESSED_STEP_BYTES)])
+    }
+
+    fn consume(&mut self, len: usize) {
+        meter::charge(len * COMPRESSED_BYTE_WORK);
+        self.0.consume(len);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn decompression_without_output_can_be_stopped() {
+        let empty = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast()).finish().unwrap();
+        let input = empty.repeat(10_000);
+        let decompress = || Compression::Gzip.decompress(&*input, |_| Ok::<_, Status>(()));
+        assert!(meter::within(meter::MILLISECOND, decompress).is_none());
     }
 }

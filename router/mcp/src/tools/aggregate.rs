@@ -1,5 +1,6 @@
 //! The tool for counts and statistics. It has a flat form of the nested aggregations of the API.
 
+use flotilla_meter as meter;
 use flotilla_model::limits::LIMIT_MAX;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -97,6 +98,7 @@ impl Aggregate {
         let mut metrics = Map::new();
         // Each result contains the count anyway.
         for text in self.metrics.iter().filter(|text| *text != COUNT) {
+            meter::charge(500);
             let metric = parse_metric(text).ok_or_else(|| {
                 Status::invalid_argument(format!(
                     "metrics: must be sum, avg, min, max, distinct or a percentile of a field, such as `p95(price)`, got `{text}`"
@@ -181,6 +183,7 @@ fn summarize(bucket: &Value, output: &mut Output) -> Map<String, Value> {
 fn add_groups(summary: &mut Map<String, Value>, buckets: &Value, output: &mut Output) {
     let mut groups = Vec::new();
     for bucket in items(&buckets["buckets"]) {
+        meter::charge(500);
         let mut group = summarize(bucket, output);
         group.insert("value".to_owned(), bucket["value"].clone());
         if let Some(Value::Array(inner)) = group.get_mut(GROUPS) {

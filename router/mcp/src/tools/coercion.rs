@@ -5,6 +5,7 @@
 //! value changes only if the schema rejects its type. So texts and the contents of payloads remain as they
 //! are, and the parser reports each value that has no conversion.
 
+use flotilla_meter as meter;
 use serde_json::{Map, Value};
 
 use crate::api::items;
@@ -24,6 +25,7 @@ pub fn coerce_fields(fields: &mut Map<String, Value>, schema: &Map<String, Value
 }
 
 fn coerce(value: &mut Value, schema: &Value) {
+    meter::charge(50);
     if let Some(converted) = converted(value, schema) {
         *value = converted;
     }

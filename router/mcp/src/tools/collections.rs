@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_meter as meter;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -182,6 +183,7 @@ impl<'a> FieldSamples<'a> {
     }
 
     fn add(&mut self, path: &str, value: &'a Value) {
+        meter::charge(100);
         let known = self.by_path.get(path);
         let is_point = known.is_some_and(|field| field.kind == "geo");
         match value {

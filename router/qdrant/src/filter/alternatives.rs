@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_meter as meter;
 use flotilla_model::filter::{Filter, Scalar};
 use flotilla_model::limits::FILTER_VALUES_MAX;
 use flotilla_model::schema::CollectionSpec;
@@ -26,6 +27,7 @@ pub(super) fn merge_alternatives(conditions: Vec<Filter>, spec: &CollectionSpec)
     let mut merged: Vec<Filter> = Vec::new();
     let mut last_positions: BTreeMap<ListSubject, usize> = BTreeMap::new();
     for mut condition in conditions {
+        meter::charge(100);
         if let Some(subject) = subject(&condition, spec) {
             if last_positions
                 .get(&subject)

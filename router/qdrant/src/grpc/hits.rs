@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use flotilla_meter as meter;
 use flotilla_model::record::{Payload, Value};
 use flotilla_proto::passed;
 use prost::Message;
@@ -109,6 +110,7 @@ fn encode_groups(groups: Vec<ShownGroup<'_>>) -> Vec<u8> {
 }
 
 fn listed_point(point: ShownPoint<'_>) -> ListedPoint {
+    meter::charge(200);
     let score = point.score.unwrap_or_default();
     let order_kind = point.order_value.map(|value| match value {
         OrderValue::Integer(integer) => {
@@ -143,6 +145,7 @@ fn payload_fields(payload: Payload) -> BTreeMap<String, messages::Value> {
 }
 
 fn payload_value(value: Value) -> messages::Value {
+    meter::charge(30);
     let kind = match value {
         Value::Null => Kind::NullValue(0),
         Value::Bool(boolean) => Kind::BoolValue(boolean),

@@ -1,6 +1,7 @@
 //! Writes of points.
 
 use bytes::Bytes;
+use flotilla_proto::charged_input::ChargedInput;
 use prost::Message;
 
 use super::into_body::{
@@ -88,7 +89,8 @@ impl_conversions! {
 /// An invalid point becomes a text. The endpoint rejects the text, and its error contains it.
 fn decoded(points: Vec<Bytes>) -> BodyValue {
     BodyValue::list(points, |bytes| {
-        PointStruct::decode(bytes).map_or_else(|error| error.to_string().into(), PointStruct::into_body)
+        PointStruct::decode(ChargedInput(bytes))
+            .map_or_else(|error| error.to_string().into(), PointStruct::into_body)
     })
 }
 

@@ -271,6 +271,9 @@ impl PointEncoder {
         payloads.as_ref().map_or(Ok(()), |payloads| check_length("payloads", payloads.len(), count))?;
         let mut payloads = payloads.unwrap_or_default().into_iter();
         for id in ids {
+            if self.failure.is_some() {
+                break;
+            }
             let vectors =
                 columns.iter_mut().filter_map(|(name, vectors)| Some((name.clone(), vectors.next()?)));
             let vector = Some(VectorInputs(vectors.collect()));

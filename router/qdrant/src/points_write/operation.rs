@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use flotilla_meter as meter;
 use flotilla_model::parse_memory::with_temporary_copies;
 use flotilla_model::patch::Patch;
 use flotilla_model::payload_change::PayloadChange;
@@ -169,6 +170,7 @@ impl UpdateVectorsJson {
         let mut patches = Vec::with_capacity(self.points.len());
         let mut documents = Vec::new();
         for (index, PointVectors { id, vector }) in self.points.into_iter().enumerate() {
+            meter::charge(200);
             if vector.0.values().all(|vector| *vector == VectorJson::Vector(Vector::Dense(Vec::new()))) {
                 let reason = "must specify vectors to update for point";
                 return Err(Failure::invalid(&format!("points[{index}].vector"), reason));

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_meter as meter;
 use flotilla_model::limits::GROUP_SIZE_DEFAULT;
 use flotilla_model::record::{Key, Vector};
 use flotilla_model::schema::{AnnotationSubject, CollectionSpec, Distance, VectorForm};
@@ -45,6 +46,7 @@ pub(super) async fn admit(
     queries: &[QueryRequest],
 ) -> Result<(), Failure> {
     for query in queries {
+        meter::charge(100);
         query.visit(&mut |part| {
             if let Some(text) = warning(collection, part) {
                 call.backend.warn(text);

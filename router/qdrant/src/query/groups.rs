@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use flotilla_meter as meter;
 use flotilla_model::filter::Filter;
 use flotilla_model::group::group_size;
 use flotilla_model::limits::GROUP_SIZE_DEFAULT;
@@ -57,6 +58,7 @@ pub(super) async fn answer(
         if limit == 0 { Vec::new() } else { best_groups(reader, stage, grouping, &selection).await? };
     let mut values = Vec::with_capacity(groups.len());
     for group in &mut groups {
+        meter::charge(100);
         scores.convert_hits(&mut group.hits);
         values.push(
             value_from_wire("groups.value", group.value.take().unwrap_or_default())

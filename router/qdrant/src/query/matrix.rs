@@ -3,6 +3,7 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
+use flotilla_meter as meter;
 use flotilla_model::filter::Filter;
 use flotilla_model::limits::PARTITION_SEARCHES_MAX;
 use flotilla_model::record::{Key, Vector};
@@ -18,11 +19,14 @@ use crate::call::{NoMisnamedFilter, NoShardKey, RestCall};
 use crate::failure::{Failure, at_least, in_range};
 use crate::filter::{FilterJson, restricted};
 use crate::ids::ShownId;
+use crate::metered::reserve;
 
 const SAMPLE_DEFAULT: usize = 10;
 /// Maximum number of points in the sample. Each needs a search.
 const SAMPLE_MAX: usize = 1_000;
 const LIMIT_DEFAULT: usize = 3;
+/// The memory of a pair of points, without the texts of their ids.
+const PAIR_BYTES: usize = 64;
 
 #[derive(Debug, Deserialize)]
 struct MatrixRequest {
@@ -103,6 +107,7 @@ async fn nearest_points(mut call: RestCall) -> Result<NearestPoints, Failure> {
         // Without pairs, Qdrant also returns no ids.
         return Ok(NearestPoints { sample: Vec::new(), nearest: Vec::new() });
     }
+    reserve(vectors.iter().map(Vector::value_count).sum::<usize>() * size_of::<f32>());
     let limit = limit.min(sample.len());
     let search = v1::SearchRequest {
         vector_name: field.stored.to_owned(),
@@ -136,6 +141,8 @@ async fn nearest_points(mut call: RestCall) -> Result<NearestPoints, Failure> {
             call.backend.search_batch(searches.collect()).await?.responses
         };
         for response in responses {
+            meter::charge(100 * response.hits.len());
+            reserve(response.hits.iter().map(|hit| PAIR_BYTES + hit.record.len()).sum());
             let mut others = Vec::with_capacity(response.hits.len());
             for hit in &response.hits {
                 others.push((key_of(hit)?, ScoreForm::of(field).convert(hit.score)));
@@ -168,6 +175,7 @@ impl NearestPoints {
     fn pairs(&self) -> ShownPairs<'_> {
         let mut pairs = Vec::new();
         for (point, nearest) in self.sample.iter().zip(&self.nearest) {
+            meter::charge(10 * nearest.len());
             for (key, score) in nearest {
                 pairs.push(ShownPair { a: ShownId(point), b: ShownId(key), score: *score });
             }
@@ -179,6 +187,7 @@ impl NearestPoints {
         let ids = self.sample.iter().map(ShownId).collect();
         let mut matrix = ShownMatrix { offsets_row: vec![], offsets_col: vec![], scores: vec![], ids };
         for (row, nearest) in self.nearest.iter().enumerate() {
+            meter::charge(50 * nearest.len());
             for (key, score) in nearest {
                 if let Ok(column) = self.sample.binary_search(key) {
                     matrix.offsets_row.push(row);

@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use flotilla_meter as meter;
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::record::{Key, Vector};
 use flotilla_model::schema::VectorSpec;
+use flotilla_port::budget::Reservation;
 use flotilla_proto::convert::{decode_key, key_to_wire, record_from_encoded};
 use flotilla_proto::v1;
+use tonic::Status;
 
 use crate::backend::Backend;
 use crate::failure::Failure;
@@ -45,6 +48,7 @@ impl RecordReader<'_> {
     pub(super) async fn check_existence(self, keys: &[Key]) -> Result<(), Failure> {
         let mut found = BTreeMap::new();
         for record in self.records(keys, &v1::GetRequest::default()).await? {
+            meter::charge(200);
             found.insert(decode_key("record", &record).map_err(Failure::internal)?, record);
         }
         let missing = keys.iter().cloned().map(PointId).find(|id| id.find_in(&found).is_none());
@@ -58,9 +62,11 @@ impl RecordReader<'_> {
         let keys_per_call = (VECTOR_BYTES_PER_CALL / record_bytes.max(1)).clamp(1, BATCH_MAX);
         let parts = v1::GetRequest { with_vectors: true, ..Default::default() };
         let mut vectors = BTreeMap::new();
+        let mut memory = Reservation::empty();
         let mut value_count = 0;
         for keys in keys.chunks(keys_per_call) {
             for record in self.records(keys, &parts).await? {
+                meter::charge(200 + record.len());
                 let mut record =
                     record_from_encoded(|| "record".to_owned(), &record).map_err(Failure::internal)?;
                 let Some(vector) = record.vectors.remove(name) else { continue };
@@ -71,6 +77,7 @@ impl RecordReader<'_> {
                         vectors.len() + 1
                     )));
                 }
+                memory.grow(vector.value_count() * size_of::<f32>()).map_err(Status::from)?;
                 vectors.insert(record.key, vector);
             }
         }

@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use flotilla_meter as meter;
 use flotilla_model::Violation;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_port::decoded_size::DEPTH_MAX;
@@ -106,6 +107,7 @@ impl Encoder {
         let len = self.len() - start;
         let shift = encoded_len_varint(len as u64) - 1;
         if shift > 0 {
+            meter::charge(len / 16);
             self.bytes(&[0; 9][..shift])?;
             self.buffer.as_mut().copy_within(start..start + len, start + shift);
         }

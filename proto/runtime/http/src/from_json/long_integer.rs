@@ -17,6 +17,7 @@ pub(super) fn find_rounded(json: &[u8]) -> Option<&str> {
 }
 
 fn is_rounded(number: &str) -> bool {
+    flotilla_meter::charge(10 + 10 * number.len());
     if number.contains(['.', 'e', 'E']) || number.parse::<i64>().is_ok() || number.parse::<u64>().is_ok() {
         return false;
     }

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use flotilla_meter as meter;
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
@@ -98,6 +99,8 @@ impl<'de, C: Consumer> Visitor<'de> for Seed<C> {
     }
 
     fn visit_unit<E: Error>(self) -> Result<C::Output, E> {
+        // The other values charge with their output.
+        meter::charge(20);
         self.0.scalar(Token::Null)
     }
 
@@ -122,10 +125,12 @@ impl<'de, C: Consumer> Visitor<'de> for Seed<C> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<C::Output, A::Error> {
+        meter::charge(20);
         self.0.list(list)
     }
 
     fn visit_map<A: MapAccess<'de>>(self, object: A) -> Result<C::Output, A::Error> {
+        meter::charge(20);
         self.0.object(object)
     }
 }
