@@ -224,8 +224,6 @@ pub enum TenantLimit {
     Storage,
     /// See [`Limits::max_requests_per_minute`].
     Requests,
-    /// The tenant's share of the concurrent requests of a router.
-    Concurrency,
     /// The tokens that models read per minute. Routers have this limit in their configuration.
     ModelTokens,
 }
@@ -238,7 +236,6 @@ impl TenantLimit {
             TenantLimit::Vectors => "max_vectors_per_collection",
             TenantLimit::Storage => "max_storage_bytes",
             TenantLimit::Requests => "max_requests_per_minute",
-            TenantLimit::Concurrency => "concurrent_requests",
             TenantLimit::ModelTokens => "max_model_tokens_per_minute",
         }
     }

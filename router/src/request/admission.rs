@@ -3,9 +3,13 @@
 //! Every request has a [`Class`]. It runs if a permit is free, else it waits in the bounded queue of its
 //! class. If the queue is full, the request is rejected with `RESOURCE_EXHAUSTED` and a retry delay. A
 //! released permit goes to the highest waiting class that uses less than its core share of permits, or else
-//! to the highest waiting class. So a flood of one class cannot starve the others. Within a class the order
-//! is first in, first out. Background work never exceeds its core share: each part holds a page of records
-//! until the caller reads it, so hundreds of new streams would hold hundreds of pages in memory.
+//! to the highest waiting class. So a flood of one class cannot starve the others. Background work never
+//! exceeds its core share: each part holds a page of records until the caller reads it, so hundreds of new
+//! streams would hold hundreds of pages in memory.
+//!
+//! **Owners** are tenants, or keys without a tenant. Each leaves an eighth of the permits that it could get
+//! to later ones, and its first request of a class may exceed the limit. Within a class, a permit goes to the
+//! oldest request of the owner with the fewest permits.
 //!
 //! The deadline is the caller's (`grpc-timeout`) less a margin for the response, or the default. It is
 //! checked before the work starts, so a request that timed out in the queue costs no work.
@@ -13,7 +17,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flotilla_port::budget::QueuePlace;
+use flotilla_port::budget::{QueuePlace, RequestAccount};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::call_timeout;
 use parking_lot::Mutex;
@@ -26,6 +30,11 @@ use crate::nodes::deadline::{Deadline, deadline_exceeded, subtract_margin};
 use crate::nodes::metrics::QueueGauges;
 
 const RETRY_AFTER: Duration = Duration::from_millis(250);
+/// An owner may have this multiple of the permits that remain free.
+const PERMITS_PER_FREE: usize = 7;
+
+/// `None`: work of the server itself, which has no share.
+type OwnerId = Option<u64>;
 
 /// The kind of a request, in order of priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,6 +114,7 @@ impl Admission {
             limits,
             running: [0; 4],
             lent: 0,
+            owners: BTreeMap::new(),
             waiting: Default::default(),
             arrivals: 0,
             gauges: (by_class(&gauges.waiting), by_class(&gauges.running)),
@@ -159,9 +169,11 @@ impl Admission {
             return Err(ApiError::Exhausted { what, retry_after: RETRY_AFTER }.into());
         }
         let place = QueuePlace::take(lent_max - state.lent)?;
+        let owner = RequestAccount::current_owner();
         state.lent += 1;
+        state.change_owner(owner, |permits| permits.lent += 1);
         state.grant_permits();
-        Ok(LentPermit { admission: self, _place: place })
+        Ok(LentPermit { admission: self, owner, _place: place })
     }
 
     /// Like [`Admission::acquire`], also for a step of an admitted request.
@@ -174,10 +186,11 @@ impl Admission {
         if deadline.remaining().is_zero() {
             return Err(deadline_exceeded("deadline exceeded before the request started"));
         }
+        let owner = RequestAccount::current_owner();
         let (_place, (position, permit_rx)) = {
             let mut state = self.state.lock();
-            if state.try_start(class) {
-                return Ok(Permit { admission: self, class });
+            if state.try_start(class, owner) {
+                return Ok(Permit { admission: self, class, owner });
             }
             let waiting_max = state.limits.waiting_max;
             if arrival == Arrival::New && state.waiting[class as usize].len() >= waiting_max {
@@ -191,16 +204,16 @@ impl Admission {
                 Arrival::New => waiting_max - state.waiting[class as usize].len(),
                 Arrival::Admitted => usize::MAX,
             };
-            (QueuePlace::take(free_places)?, state.enqueue(class))
+            (QueuePlace::take(free_places)?, state.enqueue(class, owner))
         };
-        let queued = QueuedRequest { admission: self, class, position };
+        let queued = QueuedRequest { admission: self, class, owner, position };
         let is_timed_out = tokio::time::timeout_at(deadline.at(), permit_rx).await.is_err();
         // A permit may have arrived at the same moment as the timeout: then dropping `queued` releases it.
         if is_timed_out || deadline.remaining().is_zero() {
             return Err(deadline_exceeded("deadline exceeded in the request queue"));
         }
         std::mem::forget(queued);
-        Ok(Permit { admission: self, class })
+        Ok(Permit { admission: self, class, owner })
     }
 }
 
@@ -209,11 +222,12 @@ impl Admission {
 pub struct Permit<'a> {
     admission: &'a Admission,
     class: Class,
+    owner: OwnerId,
 }
 
 impl Drop for Permit<'_> {
     fn drop(&mut self) {
-        self.admission.state.lock().release(self.class);
+        self.admission.state.lock().release(self.class, self.owner);
     }
 }
 
@@ -221,12 +235,15 @@ impl Drop for Permit<'_> {
 /// the limit again.
 pub(crate) struct LentPermit<'a> {
     admission: &'a Admission,
+    owner: OwnerId,
     _place: QueuePlace,
 }
 
 impl Drop for LentPermit<'_> {
     fn drop(&mut self) {
-        self.admission.state.lock().lent -= 1;
+        let mut state = self.admission.state.lock();
+        state.lent -= 1;
+        state.change_owner(self.owner, |permits| permits.lent -= 1);
     }
 }
 
@@ -234,82 +251,132 @@ impl Drop for LentPermit<'_> {
 struct QueuedRequest<'a> {
     admission: &'a Admission,
     class: Class,
+    owner: OwnerId,
     position: u64,
 }
 
 impl Drop for QueuedRequest<'_> {
     fn drop(&mut self) {
         let mut state = self.admission.state.lock();
-        if state.waiting[self.class as usize].remove(&self.position).is_none() {
-            state.release(self.class);
+        if state.waiting[self.class as usize].remove(&(self.owner, self.position)).is_none() {
+            state.release(self.class, self.owner);
         }
         state.update_gauges(self.class);
     }
 }
 
-/// Running and waiting requests. Invariant: a class has no waiting requests while another one of it may run.
+/// Running and waiting requests. Invariant: no waiting request may run.
 #[derive(Debug)]
 struct AdmissionState {
     limits: Limits,
     running: [usize; 4],
     /// Number of running requests that wait for a model.
     lent: usize,
-    waiting: [BTreeMap<u64, oneshot::Sender<()>>; 4],
+    /// Only the owners with permits.
+    owners: BTreeMap<OwnerId, OwnerPermits>,
+    /// By owner and position.
+    waiting: [BTreeMap<(OwnerId, u64), oneshot::Sender<()>>; 4],
     /// Number of requests that ever waited; used as the queue position.
     arrivals: u64,
     gauges: ([IntGauge; 4], [IntGauge; 4]),
 }
 
-impl AdmissionState {
-    fn is_full(&self) -> bool {
-        self.running.iter().sum::<usize>() >= self.limits.running_max.max(1).saturating_add(self.lent)
-    }
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct OwnerPermits {
+    running: [usize; 4],
+    lent: usize,
+}
 
+impl OwnerPermits {
+    fn total(self) -> usize {
+        self.running.iter().sum::<usize>().saturating_sub(self.lent)
+    }
+}
+
+impl AdmissionState {
     fn has_core(&self, class: Class) -> bool {
         self.running[class as usize] < self.limits.core.max(1)
     }
 
-    /// Whether another request of the class may run.
-    fn may_run(&self, class: Class) -> bool {
-        !self.is_full() && (class != Class::Background || self.has_core(class))
+    fn permits_of(&self, owner: OwnerId) -> OwnerPermits {
+        self.owners.get(&owner).copied().unwrap_or_default()
+    }
+
+    fn change_owner(&mut self, owner: OwnerId, change: impl FnOnce(&mut OwnerPermits)) {
+        let permits = self.owners.entry(owner).or_default();
+        change(permits);
+        if *permits == OwnerPermits::default() {
+            self.owners.remove(&owner);
+        }
+    }
+
+    /// Whether another request of this class and owner may run.
+    fn may_run(&self, class: Class, owner: OwnerId) -> bool {
+        let permits = self.permits_of(owner);
+        let in_class = permits.running[class as usize];
+        let fits = |owned: usize, running: usize, limit: usize| match owner {
+            None => running < limit,
+            Some(_) if in_class == 0 || owned == 0 => running / 2 < limit,
+            Some(_) => owned / PERMITS_PER_FREE < limit.saturating_sub(running + 1),
+        };
+        let limit = self.limits.running_max.max(1).saturating_add(self.lent);
+        fits(permits.total(), self.running.iter().sum(), limit)
+            && (class != Class::Background
+                || fits(in_class, self.running[class as usize], self.limits.core.max(1)))
     }
 
     /// Takes a permit if one is free.
-    fn try_start(&mut self, class: Class) -> bool {
-        let is_allowed = self.may_run(class);
-        self.running[class as usize] += usize::from(is_allowed);
-        self.update_gauges(class);
+    fn try_start(&mut self, class: Class, owner: OwnerId) -> bool {
+        let is_allowed = self.may_run(class, owner);
+        if is_allowed {
+            self.start(class, owner);
+        }
         is_allowed
     }
 
-    fn enqueue(&mut self, class: Class) -> (u64, oneshot::Receiver<()>) {
+    fn start(&mut self, class: Class, owner: OwnerId) {
+        self.running[class as usize] += 1;
+        self.change_owner(owner, |permits| permits.running[class as usize] += 1);
+        self.update_gauges(class);
+    }
+
+    fn enqueue(&mut self, class: Class, owner: OwnerId) -> (u64, oneshot::Receiver<()>) {
         let (permit_tx, permit_rx) = oneshot::channel();
         self.arrivals += 1;
-        self.waiting[class as usize].insert(self.arrivals, permit_tx);
+        self.waiting[class as usize].insert((owner, self.arrivals), permit_tx);
         self.update_gauges(class);
         (self.arrivals, permit_rx)
     }
 
-    fn release(&mut self, class: Class) {
+    fn release(&mut self, class: Class, owner: OwnerId) {
         self.running[class as usize] -= 1;
+        self.change_owner(owner, |permits| permits.running[class as usize] -= 1);
         self.grant_permits();
         self.update_gauges(class);
     }
 
+    /// Returns the key of the waiting request that starts next in its class, if any may run.
+    fn next_in(&self, class: Class) -> Option<(OwnerId, u64)> {
+        let waiting = &self.waiting[class as usize];
+        let oldest_of_each = std::iter::successors(waiting.keys().next().copied(), |(owner, _)| {
+            waiting.range((*owner, u64::MAX)..).next().map(|(key, _)| *key)
+        });
+        let allowed = oldest_of_each.filter(|(owner, _)| self.may_run(class, *owner));
+        allowed.min_by_key(|(owner, position)| (self.permits_of(*owner).total(), *position))
+    }
+
     /// Passes the free permits to waiting requests.
     fn grant_permits(&mut self) {
-        while !self.is_full() {
-            let mut waiting = Class::ALL
-                .into_iter()
-                .filter(|class| !self.waiting[*class as usize].is_empty() && self.may_run(*class));
-            let next = waiting.clone().find(|class| self.has_core(*class)).or_else(|| waiting.next());
-            let Some(class) = next else { return };
-            if let Some((_, permit_tx)) = self.waiting[class as usize].pop_first() {
-                self.running[class as usize] += 1;
+        while self.waiting.iter().any(|waiting| !waiting.is_empty()) {
+            let candidates = Class::ALL.into_iter().filter_map(|class| Some((class, self.next_in(class)?)));
+            let Some((class, key)) = candidates.min_by_key(|(class, _)| !self.has_core(*class)) else {
+                return;
+            };
+            if let Some(permit_tx) = self.waiting[class as usize].remove(&key) {
+                self.start(class, key.0);
                 // A request that was just cancelled releases the permit itself.
                 let _ = permit_tx.send(());
             }
-            self.update_gauges(class);
         }
     }
 

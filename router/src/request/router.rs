@@ -42,7 +42,7 @@ use crate::request::scope::{RequestTarget, Scope, ScopedRequest, ScopedResponse}
 use crate::request::server_files::ServerFiles;
 use crate::request::slow_queries::SlowQueries;
 use crate::request::tenant::tenant_metrics::TenantMetrics;
-use crate::request::tenant::{TenantPermit, TenantSettings, Tenants};
+use crate::request::tenant::{TenantSettings, Tenants};
 use crate::request::unknown_fields::{FieldChecker, RequestFields, UncheckedFields};
 
 /// A decoded request, and the memory of its parsed filters. Keep the memory until the request ends.
@@ -214,7 +214,7 @@ impl Router {
             admission: Admission::new(limits, deadline_default, deadline_max, metrics.queues.clone()),
             ports,
             metrics,
-            tenants: Tenants::new(options.hub, tenant_metrics, &limits),
+            tenants: Tenants::new(options.hub, tenant_metrics),
             deadline_default,
             is_draining: watch::Sender::new(false),
         }))
@@ -262,25 +262,14 @@ impl Router {
         Scope::new(request.extensions(), self.tenants.settings.as_ref())
     }
 
-    /// Counts a request against the rate limit of its tenant and takes a concurrency permit. Returns `None`
-    /// for callers without a tenant.
-    pub(crate) async fn enter_tenant(
-        &self,
-        scope: &Scope,
-        deadline: Deadline,
-    ) -> Result<Option<TenantPermit>, Status> {
-        self.tenants.count_request(Arrival::New, scope.member(), &self.fanout, deadline).await?;
-        self.acquire_tenant_permit(scope, deadline).await
+    /// Counts a request against the rate limit of its tenant.
+    pub(crate) async fn enter_tenant(&self, scope: &Scope, deadline: Deadline) -> Result<(), Status> {
+        self.tenants.count_request(Arrival::New, scope.member(), &self.fanout, deadline).await
     }
 
-    /// Counts a call against the rate limit of its tenant, and waits for its permits. Limits reject only a
+    /// Counts a call against the rate limit of its tenant, and waits for its permit. Limits reject only a
     /// new request, not its further steps.
-    async fn admit(
-        &self,
-        scope: &Scope,
-        class: Class,
-        deadline: Deadline,
-    ) -> Result<(Option<TenantPermit>, Permit<'_>), Status> {
+    async fn admit(&self, scope: &Scope, class: Class, deadline: Deadline) -> Result<Permit<'_>, Status> {
         let mut pending = None;
         let mut arrival = Arrival::New;
         if let Some(steps) = scope.steps() {
@@ -292,19 +281,17 @@ impl Router {
                 Some(Err(status)) => return Err(status),
             }
         }
-        let permits = async {
-            let mut tenant_permit = None;
+        let permit = async {
             if let member @ Some(_) = scope.member() {
                 self.tenants.count_request(arrival, member, &self.fanout, deadline).await?;
-                tenant_permit = self.tenants.acquire_permit(arrival, member, deadline).await?;
             }
-            Ok((tenant_permit, self.admission.acquire_as(arrival, class, deadline).await?))
+            self.admission.acquire_as(arrival, class, deadline).await
         };
-        let permits: Result<_, Status> = permits.await;
+        let permit: Result<_, Status> = permit.await;
         if let Some(mut pending) = pending {
-            *pending = Some(permits.as_ref().map(|_| ()).map_err(Status::clone));
+            *pending = Some(permit.as_ref().map(|_| ()).map_err(Status::clone));
         }
-        permits
+        permit
     }
 
     /// Binds a step to the collection that its name had at the start of the request. Does nothing for a
@@ -321,15 +308,6 @@ impl Router {
             Some(map) => steps.bind(name, &map),
             None => steps.bind(name, &Box::pin(self.placement.wait_for_map(deadline)).await?),
         }
-    }
-
-    /// Takes one of the tenant's concurrency permits. Returns `None` for callers without a tenant.
-    pub(crate) async fn acquire_tenant_permit(
-        &self,
-        scope: &Scope,
-        deadline: Deadline,
-    ) -> Result<Option<TenantPermit>, Status> {
-        self.tenants.acquire_permit(Arrival::New, scope.member(), deadline).await
     }
 
     /// Rewrites a status for the caller (collection names without the tenant) and counts refusals caused by a
@@ -447,7 +425,7 @@ impl Router {
                 _ => None,
             };
             let mut query = self.slow_queries.observe(scope.label_request(name, &message), started);
-            let _permits = query.check(self.admit(scope, class, deadline).await)?;
+            let _permit = query.check(self.admit(scope, class, deadline).await)?;
             RequestAccount::set_stage("decode");
             let (mut request, _memory) = query
                 .check(decode(message))

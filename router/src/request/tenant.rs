@@ -1,9 +1,9 @@
 //! Multi-tenancy at the router.
 //!
 //! A caller's credentials name its tenant ([`TenantIdentity`]). The router counts the tenant's requests
-//! ([`rate_limit`]), limits how many of them run at once ([`TenantPermit`]), and restricts them to the
-//! tenant's collections. [`Scope`](crate::request::scope::Scope) adds the tenant to each collection name of a
-//! request and removes it from each response; no other code does.
+//! ([`rate_limit`]) and restricts them to the tenant's collections. [`Scope`](crate::request::scope::Scope)
+//! adds the tenant to each collection name of a request and removes it from each response; no other code
+//! does.
 //!
 //! The meta group keeps the request limits and leases requests to the routers in advance. The nodes enforce
 //! the storage limits. The router only reports both, in [`tenant_metrics`] and
@@ -23,23 +23,17 @@ use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::tenancy_to_wire;
 use flotilla_proto::v1;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
 use self::rate_limit::{LeaseClient, LeasedBudget};
 use self::tenant_metrics::TenantMetrics;
-use crate::nodes::deadline::{Deadline, deadline_exceeded};
+use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::Fanout;
-use crate::request::admission::{Arrival, Limits};
-
-/// Retry delay for a tenant with too many waiting requests.
-const CONCURRENCY_RETRY_AFTER: Duration = Duration::from_millis(250);
+use crate::request::admission::Arrival;
 
 /// Maximum number of tenants with stored state. Above it, the router drops the state of tenants without
 /// running requests.
 const TENANTS_MAX: usize = 10_000;
-/// Each tenant gets this fraction (1/n) of the permits and of the queue.
-const SHARE_DIVISOR: usize = 4;
 
 /// Delay before the router rejects a request over the rate limit. Callers that retry in a loop would
 /// otherwise keep the router busy with refusals and slow down other tenants (measured 2026-11: 16 callers in
@@ -108,32 +102,18 @@ pub(crate) struct Tenants {
     pub(super) settings: Option<TenantSettings>,
     metrics: TenantMetrics,
     states: Mutex<HashMap<String, Arc<TenantState>>>,
-    /// Permits per tenant, and how many requests may wait for them.
-    share: (usize, usize),
 }
 
 #[derive(Debug)]
 struct TenantState {
     request_budget: LeasedBudget,
     token_budget: Arc<LeasedBudget>,
-    permits: Arc<Semaphore>,
-    waiting: AtomicUsize,
     delayed_refusals: AtomicUsize,
 }
 
-/// A concurrency permit of a tenant; released when dropped.
-#[derive(Debug)]
-pub(crate) struct TenantPermit(#[expect(dead_code, reason = "is held")] OwnedSemaphorePermit);
-
 impl Tenants {
-    /// Creates the state for a router with these limits.
-    pub fn new(settings: Option<TenantSettings>, metrics: TenantMetrics, limits: &Limits) -> Tenants {
-        Tenants {
-            settings,
-            metrics,
-            states: Mutex::default(),
-            share: (tenant_share(limits.running_max), tenant_share(limits.waiting_max)),
-        }
+    pub fn new(settings: Option<TenantSettings>, metrics: TenantMetrics) -> Tenants {
+        Tenants { settings, metrics, states: Mutex::default() }
     }
 
     fn tenant_state(&self, tenant: &str) -> Arc<TenantState> {
@@ -144,12 +124,9 @@ impl Tenants {
         if states.len() >= TENANTS_MAX {
             states.retain(|_, state| Arc::strong_count(state) > 1);
         }
-        let permits = Arc::new(Semaphore::new(self.share.0));
         let new = Arc::new(TenantState {
             request_budget: LeasedBudget::new(TenantLimit::Requests),
             token_budget: Arc::new(LeasedBudget::new(TenantLimit::ModelTokens)),
-            permits,
-            waiting: AtomicUsize::new(0),
             delayed_refusals: AtomicUsize::new(0),
         });
         states.insert(tenant.to_owned(), new.clone());
@@ -218,49 +195,12 @@ impl Tenants {
         Ok(())
     }
 
-    /// Takes a concurrency permit of the tenant; returns `None` for callers without a tenant. Call this
-    /// before requesting an admission permit: then a waiting request does not block other tenants.
-    ///
-    /// # Errors
-    /// `RESOURCE_EXHAUSTED` if too many requests of the tenant are waiting, `DEADLINE_EXCEEDED`.
-    pub async fn acquire_permit(
-        &self,
-        arrival: Arrival,
-        member: Option<&TenantIdentity>,
-        deadline: Deadline,
-    ) -> Result<Option<TenantPermit>, Status> {
-        let Some(member) = member else { return Ok(None) };
-        let state = self.tenant_state(&member.tenant);
-        if let Ok(permit) = state.permits.clone().try_acquire_owned() {
-            return Ok(Some(TenantPermit(permit)));
-        }
-        let waiting = WaitingCount::new(&state.waiting);
-        if arrival == Arrival::New && waiting.before >= self.share.1 {
-            let limit = TenantLimit::Concurrency;
-            let max = self.share.0 as u64;
-            let tenant = member.tenant.clone();
-            let retry_after = CONCURRENCY_RETRY_AFTER;
-            return Err(ApiError::TenantLimitReached { tenant, limit, max, retry_after }.into());
-        }
-        match tokio::time::timeout_at(deadline.at(), state.permits.clone().acquire_owned()).await {
-            Ok(Ok(permit)) => Ok(Some(TenantPermit(permit))),
-            Ok(Err(_)) => Err(ApiError::Unavailable("the router is shutting down".into()).into()),
-            Err(_) => {
-                Err(deadline_exceeded("deadline exceeded while waiting for other requests of the tenant"))
-            }
-        }
-    }
-
     /// Counts a rejected request if a tenant limit caused the refusal.
     pub fn record_rejection(&self, member: Option<&TenantIdentity>, status: &Status) {
         if let Some(member) = member {
             self.metrics.record_rejection(&member.tenant, status);
         }
     }
-}
-
-fn tenant_share(count: usize) -> usize {
-    (count / SHARE_DIVISOR).clamp(1, Semaphore::MAX_PERMITS)
 }
 
 /// Counts one waiting request until it is dropped.

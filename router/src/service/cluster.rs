@@ -124,8 +124,7 @@ impl Cluster for PublicApi {
         let audited_collection = scope.audited_collection(&message);
         scope.authorize(&mut message)?;
         scope.label_request("verify", &message);
-        let tenant_permit = self
-            .0
+        self.0
             .enter_tenant(&scope, deadline)
             .await
             .map_err(|status| self.0.status_for_caller(&scope, status))?;
@@ -135,7 +134,6 @@ impl Cluster for PublicApi {
             result.as_ref().err().map_or(Code::Ok, Status::code),
         );
         let responses = result.map_err(|status| scope.localize_status(status))?.map(move |response| {
-            let _permit = &tenant_permit;
             response
                 .map(|response| scope.localize_response(response))
                 .map_err(|status| scope.localize_status(status))

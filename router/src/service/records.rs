@@ -74,14 +74,10 @@ impl Records for PublicApi {
     ) -> Reply<v1::UpsertStreamResponse> {
         let scope = self.0.scope(&request)?.for_steps();
         let (metadata, _, messages) = request.into_parts();
-        let work = async {
-            let _tenant_permit = self.0.acquire_tenant_permit(&scope, self.0.deadline(&metadata)).await?;
-            write::upsert_stream(
-                &self.0,
-                scoped_messages(&self.0, &scope, "upsert_stream", messages, ScopeCheck::EveryMessage),
-            )
-            .await
-        };
+        let work = write::upsert_stream(
+            &self.0,
+            scoped_messages(&self.0, &scope, "upsert_stream", messages, ScopeCheck::EveryMessage),
+        );
         let work = paid_by(scope.member().cloned().map(Payer::Stream), work);
         let result = self.0.run_stream("upsert_stream", &metadata, work).await;
         result.map_err(|status| self.0.status_for_caller(&scope, status))
@@ -109,14 +105,10 @@ impl Records for PublicApi {
     ) -> Reply<v1::ReplaceResponse> {
         let scope = self.0.scope(&request)?;
         let (metadata, _, messages) = request.into_parts();
-        let work = async {
-            let _tenant_permit = self.0.acquire_tenant_permit(&scope, self.0.deadline(&metadata)).await?;
-            replace::replace(
-                &self.0,
-                scoped_messages(&self.0, &scope, "replace", messages, ScopeCheck::FirstMessage),
-            )
-            .await
-        };
+        let work = replace::replace(
+            &self.0,
+            scoped_messages(&self.0, &scope, "replace", messages, ScopeCheck::FirstMessage),
+        );
         let started = Instant::now();
         let work = paid_by(scope.member().cloned().map(Payer::Stream), work);
         let result = self.0.run_stream("replace", &metadata, work).await;
@@ -137,15 +129,13 @@ impl Records for PublicApi {
         let work = async {
             scope.authorize(&mut message)?;
             scope.label_request("scan_stream", &message);
-            let tenant_permit = self.0.enter_tenant(&scope, deadline).await?;
+            self.0.enter_tenant(&scope, deadline).await?;
             let (request, filter_memory) = accept(message)?;
-            Ok((scan::scan_stream(self.0.clone(), request).await?, tenant_permit, filter_memory))
+            Ok((scan::scan_stream(self.0.clone(), request).await?, filter_memory))
         };
         let result = self.0.metrics.measure("scan_stream", work).await;
-        let (pages, tenant_permit, filter_memory) =
-            result.map_err(|status| self.0.status_for_caller(&scope, status))?;
+        let (pages, filter_memory) = result.map_err(|status| self.0.status_for_caller(&scope, status))?;
         let pages = pages.map(move |page| {
-            let _permit = &tenant_permit;
             let _memory = &filter_memory;
             page.map_err(|status| scope.localize_status(status))
         });

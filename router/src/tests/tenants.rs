@@ -231,7 +231,7 @@ async fn tenant_concurrency_is_limited() {
     let mut harness = new_harness(Isolation::Collection).await;
     harness.create_collection("acme", "vms").await.unwrap();
     harness.create_collection("beta", "vms").await.unwrap();
-    // The tenant has one of four permits. One request may wait for it, and the third is rejected.
+    // The tenant gets three of four permits. Two requests may wait, and the sixth is rejected.
     harness.fake.fault("count", crate::tests::fake_node::Fault::Hang);
     harness.fake.fault("count", crate::tests::fake_node::Fault::Hang);
     harness.fake.fault("count", crate::tests::fake_node::Fault::Hang);
@@ -240,19 +240,14 @@ async fn tenant_concurrency_is_limited() {
         let request = v1::CountRequest { collection: "vms".into(), ..Default::default() };
         tokio::spawn(async move { records.count(request_as("acme", request)).await.map(drop) })
     };
-    let first = spawn_count(&harness.records);
-    until(|| !harness.fake.seen("count").is_empty()).await;
-    let second = spawn_count(&harness.records);
-    let third = spawn_count(&harness.records);
-    let (error, waiting) = match futures::future::select(second, third).await {
-        futures::future::Either::Left((ended, other)) => (ended, other),
-        futures::future::Either::Right((ended, other)) => (ended, other),
-    };
-    let error = error.unwrap().unwrap_err();
-    assert_eq!(tenant_limit(&error).as_deref(), Some("concurrent_requests"), "{error:?}");
+    let counts = Vec::from_iter((0..6).map(|_| spawn_count(&harness.records)));
+    let (rejected, _, others) = futures::future::select_all(counts).await;
+    let error = rejected.unwrap().unwrap_err();
+    assert_eq!(error.code(), Code::ResourceExhausted, "{error:?}");
+    assert!(error.message().contains("2 requests of tenant `acme` are waiting"), "{error:?}");
+    until(|| harness.fake.seen("count").len() >= 3).await;
     harness.search.search(request_as("beta", nearest(0.0, 1))).await.unwrap();
-    first.abort();
-    waiting.abort();
+    others.iter().for_each(|count| count.abort());
 }
 
 /// Waits until the condition is true.

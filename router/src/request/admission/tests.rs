@@ -1,6 +1,10 @@
 use std::pin::Pin;
+use std::sync::Arc;
 
+use flotilla_port::budget::{MemoryBudget, Owner};
+use flotilla_proto::access::{Caller, Rights};
 use flotilla_tests::seed::Seed;
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use rand::Rng as _;
 use rand::rngs::SmallRng;
@@ -260,11 +264,9 @@ async fn flooded_class_does_not_starve_others() {
 
 #[test]
 fn flood_of_calls_to_models_leaves_places_for_other_callers() {
-    use flotilla_port::budget;
-
     let (admission, _metrics) = new_admission(1, 4, 4);
-    let flood: Vec<_> = budget::RequestAccount::new(Default::default(), LONG).enter(|| {
-        budget::RequestAccount::open(budget::Owner::Anonymous).unwrap();
+    let flood: Vec<_> = RequestAccount::new(Default::default(), LONG).enter(|| {
+        RequestAccount::open(Owner::Anonymous).unwrap();
         std::iter::from_fn(|| admission.lend_permit().ok()).collect()
     });
     assert_eq!(flood.len(), 4);
@@ -281,4 +283,28 @@ async fn request_that_waits_for_a_model_blocks_no_other() {
     assert!(admission.lend_permit().is_err(), "the number of waiting requests is bounded");
     drop((lent, other));
     assert!(admission.acquire(Class::Read, deadline).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_caller_leaves_permits_for_later_ones() {
+    let (admission, _metrics) = new_admission(16, 64, 100);
+    let budget = Arc::new(MemoryBudget::default());
+    let acquire = |name: &str, class| {
+        let account = RequestAccount::new(budget.clone(), LONG);
+        let caller = Caller::with_all_collections(name, Rights::DATA);
+        account.clone().enter(|| RequestAccount::open(Owner::Caller(&caller))).unwrap();
+        Box::pin(account.scope(admission.acquire(class, Deadline::after(LONG))))
+    };
+    let flood =
+        |name, class| Vec::from_iter(std::iter::from_fn(|| acquire(name, class).now_or_never()?.ok()));
+    assert_eq!(["a", "b"].map(|name| flood(name, Class::Background)).each_ref().map(Vec::len), [14, 1]);
+    let mut permits = ["a", "b", "c", "d"].map(|name| flood(name, Class::Read));
+    assert_eq!(permits.each_ref().map(Vec::len), [56, 7, 1, 1]);
+    assert_eq!(flood("a", Class::System).len(), 1);
+    let mut older = acquire("b", Class::Read);
+    let mut poorer = acquire("c", Class::Read);
+    assert!(futures::poll!(&mut older).is_pending() && futures::poll!(&mut poorer).is_pending());
+    permits[0].truncate(53);
+    assert!(futures::poll!(&mut older).is_pending());
+    assert!(poorer.await.is_ok());
 }

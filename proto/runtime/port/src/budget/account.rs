@@ -200,6 +200,11 @@ impl RequestAccount {
         CURRENT.try_with(RequestAccount::clone).ok()
     }
 
+    /// Returns a number that all requests with the owner of the running request have.
+    pub fn current_owner() -> Option<u64> {
+        CURRENT.try_with(|account| account.runtime_share().map(|share| share.owner)).ok().flatten()
+    }
+
     /// Makes this account current while `work` runs.
     pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(self, work)
