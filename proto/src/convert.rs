@@ -23,7 +23,7 @@ mod record_hash;
 mod tenant;
 mod term_query;
 
-pub use aggregate::{aggregate_response_to_wire, aggregations_from_wire};
+pub use aggregate::{CheckedAggregations, aggregate_response_to_wire, aggregations_from_wire};
 pub use backup::{
     base_state_from_wire, base_state_to_wire, blob_file_to_wire, columns_to_wire, content_to_wire,
     schema_from_wire, schema_to_wire,

@@ -13,8 +13,8 @@
 //! ```
 //!
 //! Invariants:
-//! - Below `service`, a read or a write is a [`RecordRequest`], and no code depends on the API that was
-//!   called.
+//! - Below `service`, a read or a write is a [`RecordRequest`] or a checked query, and no code depends on the
+//!   API that was called.
 //! - A request uses one pinned placement, so it covers each slot once. If a node reports that the placement
 //!   is stale, the request restarts with a newer placement.
 //! - The router checks a whole batch before it sends any part of it.
@@ -35,14 +35,13 @@ pub mod records;
 pub mod request;
 mod service;
 
-pub use query::aggregate::Aggregate;
 pub use records::write::{Write, WriteOutcome};
 pub use request::record_request::RecordRequest;
 pub use request::router::{Options, Router};
 pub use request::server_files::ServerFiles;
 pub use request::steps::RequestSteps;
 pub use request::tenant::TenantSettings;
-pub use service::decode::{QueryMessage, SearchMessage};
+pub use service::decode::{Aggregate, QueryMessage, SearchMessage};
 pub use service::documents::{DeriveRequest, DerivedRecords, EmbedRequest, EmbedResponse};
 pub use service::{PublicApi, server};
 

@@ -7,6 +7,7 @@ mod collections;
 pub(crate) mod decode;
 pub mod documents;
 mod pipeline;
+mod queries;
 mod records;
 mod search;
 mod search_batch;

@@ -15,14 +15,43 @@ use flotilla_model::schema::{CollectionSpec, FieldType, check_max};
 
 use super::group_selection::with_group_selection;
 use super::record::{value_from_wire, value_to_wire};
-use crate::v1;
 use crate::v1::aggregation::{DateHistogram, Histogram, Ranges, Terms, date_histogram, terms};
 use crate::v1::aggregation_result as result;
+use crate::{shard, v1};
 
 type WireAggregations = BTreeMap<String, v1::Aggregation>;
 
 const PERCENTS_DEFAULT: [f64; 7] = [1.0, 5.0, 25.0, 50.0, 75.0, 95.0, 99.0];
 const UTC_OFFSET_MAX: i32 = 1_080;
+
+/// Aggregations that are valid for a collection. The default is none.
+#[derive(Debug, Default)]
+pub struct CheckedAggregations {
+    /// Sorted by name.
+    pub list: Vec<NamedAggregation>,
+    node_request: shard::AggregateRequest,
+}
+
+impl CheckedAggregations {
+    /// See [`aggregations_from_wire`].
+    pub fn new(wire: &WireAggregations, spec: &CollectionSpec) -> Result<CheckedAggregations, Violation> {
+        let list = aggregations_from_wire(wire.clone(), spec)?;
+        let node_request = shard::AggregateRequest { aggregations: wire.clone(), ..Default::default() };
+        Ok(CheckedAggregations { list, node_request })
+    }
+
+    /// Returns the cheapest aggregation, a count of the records.
+    pub fn only_count(spec: &CollectionSpec) -> Result<CheckedAggregations, Violation> {
+        let kind = Some(v1::aggregation::Kind::Metric(v1::aggregation::Metric::Count.into()));
+        let count = v1::Aggregation { kind, ..Default::default() };
+        CheckedAggregations::new(&[("count".to_owned(), count)].into(), spec)
+    }
+
+    /// Returns the request to a partition, without its target. `view` is 0 for the newest one.
+    pub fn node_request(&self, filter: Option<v1::Filter>, view: u64) -> shard::AggregateRequest {
+        shard::AggregateRequest { filter, view, ..self.node_request.clone() }
+    }
+}
 
 /// Converts the aggregations of a request and checks them against the collection. Returns them sorted by
 /// name.

@@ -56,7 +56,7 @@ const CHANGED_VIEWS: &str = "the collection changed too fast to keep one state f
 
 /// Runs one attempt of a query.
 pub(super) async fn execute(attempt: Attempt<'_>) -> Result<passed::SearchResponse, Interruption> {
-    let mut execution = Execution::new(attempt)?;
+    let mut execution = Execution::new(attempt);
     summary::check(&execution)?;
     // The rare steps are boxed, so that plain searches do not reserve space for them.
     let mut embed_plan = None;
@@ -75,7 +75,7 @@ pub(super) async fn execute(attempt: Attempt<'_>) -> Result<passed::SearchRespon
     RequestAccount::set_stage("fetch");
     let mut fetched = records::fetch(&mut execution, hits).await?;
     execution.views.take_changed();
-    if attempt.output.with_total || !attempt.output.aggregations.is_empty() {
+    if attempt.output.with_total || !attempt.output.aggregations.list.is_empty() {
         RequestAccount::set_stage("aggregate");
         Box::pin(summary::add(&mut execution, &fetched)).await?;
         is_mixed |= execution.views.take_changed();

@@ -1,15 +1,10 @@
 //! Warns about an integer for a datetime that is probably not a number of milliseconds, in conditions and in
 //! writes.
 
-use std::collections::BTreeMap;
-
 use flotilla_model::filter::Filter;
 use flotilla_model::payload_change::PayloadChange;
 use flotilla_model::record::{Payload, Record, Value, visit_values};
 use flotilla_model::schema::{CollectionSpec, FieldType, implausible_millis};
-use flotilla_proto::convert::value_from_wire;
-use flotilla_proto::v1;
-use flotilla_proto::v1::aggregation::{self, Metric};
 
 /// Returns a warning about the first such condition of a checked filter.
 pub(crate) fn find(spec: &CollectionSpec, filter: &Filter) -> Option<String> {
@@ -27,35 +22,6 @@ pub(crate) fn find(spec: &CollectionSpec, filter: &Filter) -> Option<String> {
             _ => None,
         }
     })
-}
-
-/// Returns a warning about the first such bound of a range, or condition on groups, in checked aggregations.
-pub(crate) fn find_in_aggregations(
-    spec: &CollectionSpec,
-    aggregations: &BTreeMap<String, v1::Aggregation>,
-) -> Option<String> {
-    // The other metrics of a datetime field are counts.
-    aggregations.values().find_map(|groups| {
-        let found = groups.having.iter().find_map(|test| {
-            let metric = groups.aggregations.get(&test.metric).filter(|metric| keeps_unit(metric))?;
-            find_value(spec, &metric.field, [&test.gt, &test.gte, &test.lt, &test.lte].into_iter().flatten())
-        });
-        found
-            .or_else(|| find_in_ranges(spec, groups))
-            .or_else(|| find_in_aggregations(spec, &groups.aggregations))
-    })
-}
-
-fn find_in_ranges(spec: &CollectionSpec, groups: &v1::Aggregation) -> Option<String> {
-    let Some(aggregation::Kind::Ranges(list)) = &groups.kind else { return None };
-    find_value(spec, &groups.field, list.ranges.iter().flat_map(|range| [&range.from, &range.to]).flatten())
-}
-
-/// Whether the result has the unit of the field, so that it is a datetime for a field of datetimes.
-fn keeps_unit(metric: &v1::Aggregation) -> bool {
-    [Metric::Min, Metric::Max, Metric::Avg]
-        .iter()
-        .any(|kind| metric.kind == Some(aggregation::Kind::Metric((*kind).into())))
 }
 
 /// Returns a warning about the first such value of a record, or about its expiry time.
@@ -103,18 +69,8 @@ pub(crate) fn find_in_payload(spec: &CollectionSpec, payload: &Payload) -> Optio
     warning
 }
 
-fn find_value<'a>(
-    spec: &CollectionSpec,
-    field: &str,
-    values: impl IntoIterator<Item = &'a v1::Value>,
-) -> Option<String> {
-    if spec.fields.get(field) != Some(&FieldType::Datetime) {
-        return None;
-    }
-    values.into_iter().find_map(|value| describe(field, &value_from_wire(field, value.clone()).ok()?))
-}
-
-fn describe(field: &str, value: &Value) -> Option<String> {
+/// Returns the warning about a value for a field of datetimes, if it needs one.
+pub(crate) fn describe(field: &str, value: &Value) -> Option<String> {
     let Value::Int(integer) = *value else { return None };
     let problem = implausible_millis(integer)?;
     Some(format!(

@@ -1,5 +1,5 @@
 //! The decoded form of all reads and writes of records. Every API creates it, and the layers below the
-//! services use no other one.
+//! services use it or its checked parts.
 
 use std::sync::Arc;
 

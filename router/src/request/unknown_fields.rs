@@ -14,7 +14,7 @@ use flotilla_model::ids::CollectionId;
 use flotilla_model::limits::UNKNOWN_FIELDS_MAX;
 use flotilla_model::schema::{CollectionSpec, FieldType, check_path};
 use flotilla_model::similar_names::most_similar;
-use flotilla_proto::{shard, v1};
+use flotilla_proto::shard;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -41,7 +41,8 @@ pub(crate) struct RequestFields<'a> {
     /// The paths, and whether a negated condition uses them.
     paths: BTreeMap<&'a str, bool>,
     filters: Vec<&'a Filter>,
-    aggregations: Option<&'a BTreeMap<String, v1::Aggregation>>,
+    /// About an implausible datetime in an aggregation.
+    pub(crate) bound_warning: Option<String>,
 }
 
 impl<'a> RequestFields<'a> {
@@ -62,22 +63,10 @@ impl<'a> RequestFields<'a> {
         self
     }
 
-    /// Adds the fields of checked aggregations.
-    pub(crate) fn and_aggregations(
-        mut self,
-        aggregations: &'a BTreeMap<String, v1::Aggregation>,
-    ) -> RequestFields<'a> {
-        for aggregation in aggregations.values() {
-            self.add(&aggregation.field, false);
-            self = self.and_aggregations(&aggregation.aggregations);
-        }
-        RequestFields { aggregations: Some(aggregations), ..self }
-    }
-
     /// Returns a warning if a condition contains an implausible datetime.
     pub(crate) fn datetime_warning(&self, spec: &CollectionSpec) -> Option<String> {
         let in_filter = self.filters.iter().find_map(|filter| datetime_warning::find(spec, filter));
-        in_filter.or_else(|| datetime_warning::find_in_aggregations(spec, self.aggregations?))
+        in_filter.or_else(|| self.bound_warning.clone())
     }
 
     /// Returns a warning if a pattern probably uses the syntax of another language.
@@ -286,20 +275,9 @@ mod tests {
         let filter =
             text::parse("a = 1 and not (b.c > 2 or not d ~ 'x*') and e != 1 and key in (1) and exists f")
                 .unwrap();
-        let inner = v1::Aggregation { field: "h".into(), ..Default::default() };
-        let outer = v1::Aggregation { aggregations: [("x".to_owned(), inner)].into(), ..Default::default() };
-        let aggregations = [("y".to_owned(), outer)].into();
         let paths = ["g", "", "e"].map(str::to_owned);
-        let fields = RequestFields::of_filter(Some(&filter)).and(&paths).and_aggregations(&aggregations);
-        let expected = [
-            ("a", false),
-            ("b.c", true),
-            ("d", false),
-            ("e", true),
-            ("f", false),
-            ("g", false),
-            ("h", false),
-        ];
+        let fields = RequestFields::of_filter(Some(&filter)).and(&paths);
+        let expected = [("a", false), ("b.c", true), ("d", false), ("e", true), ("f", false), ("g", false)];
         assert_eq!(fields.paths, expected.into());
     }
 

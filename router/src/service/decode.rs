@@ -1,5 +1,6 @@
-//! Decodes the public messages to [`RecordRequest`]s. The checks here do not depend on the collection.
+//! Decodes the public messages to [`RecordRequest`]s. [`accept`] does not depend on the collection.
 
+mod aggregate;
 mod filter;
 mod search;
 
@@ -17,10 +18,11 @@ use flotilla_proto::convert::{
 use flotilla_proto::v1::{delete_request, patch_request};
 use flotilla_proto::{passed, v1};
 
+pub use self::aggregate::Aggregate;
 use self::filter::FilterDecoder;
+pub(super) use self::search::SearchAction;
 pub use self::search::{QueryMessage, SearchMessage};
 use crate::nodes::read_options::ReadOptions;
-use crate::query::aggregate::Aggregate;
 use crate::records::replace::ReplaceBatch;
 use crate::records::write::Write;
 use crate::request::record_request::{Action, RecordRequest};

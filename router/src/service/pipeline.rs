@@ -18,10 +18,10 @@ use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
 use tonic::{Status, Streaming};
 
 use super::decode::{SearchMessage, accept};
+use super::queries;
 use super::search_batch::{search_batch, searches_of};
 use crate::Router;
 use crate::nodes::task::AbortOnDrop;
-use crate::query::{aggregate, search};
 use crate::records::read;
 use crate::records::read::scan;
 use crate::request::router::Operation;
@@ -89,9 +89,9 @@ async fn run_read(
         Some(Request::Get(message)) => run!(Get, "get", message, read::get),
         Some(Request::Scan(message)) => run!(Scan, "scan", message, scan::scan),
         Some(Request::Count(message)) => run!(Count, "count", message, read::count),
-        Some(Request::Aggregate(message)) => run!(Aggregate, "aggregate", message, aggregate::aggregate),
+        Some(Request::Aggregate(message)) => run!(Aggregate, "aggregate", message, queries::aggregate),
         Some(Request::Search(message)) => {
-            run!(Search, "search", SearchMessage::from(message), search::search)
+            run!(Search, "search", SearchMessage::from(message), queries::search)
         }
         Some(Request::SearchBatch(message)) => {
             search_batch(router, scope, searches_of(message)?, deadline).await.map(Answer::SearchBatch)

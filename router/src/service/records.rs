@@ -9,11 +9,9 @@ use futures::stream::BoxStream;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::decode::{Decode, accept};
-use super::{PublicApi, Reply};
+use super::decode::{Aggregate, Decode, accept};
+use super::{PublicApi, Reply, queries};
 use crate::Router;
-use crate::query::aggregate;
-use crate::query::aggregate::Aggregate;
 use crate::records::read::scan;
 use crate::records::write::{Write, WriteOutcome};
 use crate::records::{read, replace, write};
@@ -46,7 +44,7 @@ impl PublicApi {
         &self,
         request: Request<RecordRequest<Aggregate>>,
     ) -> BoxFuture<'_, Reply<v1::AggregateResponse>> {
-        Box::pin(self.serve(Operation::read("aggregate"), request, aggregate::aggregate))
+        Box::pin(self.serve(Operation::read("aggregate"), request, queries::aggregate))
     }
 
     /// Runs a decoded upsert, deletion or patch.
@@ -147,7 +145,7 @@ impl Records for PublicApi {
     }
 
     async fn aggregate(&self, request: Request<v1::AggregateRequest>) -> Reply<v1::AggregateResponse> {
-        self.serve(Operation::read("aggregate"), request, aggregate::aggregate).await
+        self.serve(Operation::read("aggregate"), request, queries::aggregate).await
     }
 
     type PipelineStream = BoxStream<'static, Result<passed::PipelineResponse, Status>>;

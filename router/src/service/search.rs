@@ -6,9 +6,9 @@ use futures::future::BoxFuture;
 use tonic::{Request, Response};
 
 use super::decode::{QueryMessage, SearchMessage};
+use super::queries::search;
 use super::search_batch::{search_batch, searches_of};
 use super::{PublicApi, Reply};
-use crate::query::search::search;
 use crate::request::router::Operation;
 
 impl PublicApi {

@@ -21,11 +21,12 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tonic::Status;
 
 use super::decode::{SearchMessage, accept};
+use super::queries::search_with;
 use crate::Router;
 use crate::nodes::deadline::Deadline;
 use crate::nodes::task::run_on_task;
 use crate::query::model_results::QueryVectors;
-use crate::query::search::{SharedWork, run};
+use crate::query::search::SharedWork;
 use crate::query::shared_calls::SharedCalls;
 use crate::request::model_budget::check_request_tokens;
 use crate::request::router::Operation;
@@ -104,8 +105,8 @@ async fn run_searches(
         let vectors = vectors
             .get(&message.options.collection)
             .and_then(|vectors| vectors.get(&message.options.vector_name));
-        let shared = Some(SharedWork { calls, vectors });
-        let search = |router, request, deadline| run(router, request, deadline, shared);
+        let shared = SharedWork { calls, vectors };
+        let search = |router, request, deadline| search_with(router, request, deadline, shared);
         let result = router.run_as(Operation::read("search"), scope, message, deadline, accept, search).await;
         result.map_err(|status| {
             rewrite_status(&status, |text| format!("searches[{n}]: {text}"), "", str::to_owned)

@@ -1,8 +1,7 @@
 //! A query with decoded filters, before the check against its collection.
 //!
-//! The meaning of the other options depends on the schema, for example on the default vector, and the schema
-//! can change between two attempts of a query. So they keep the form of the request until
-//! [`QueryDraft::check`].
+//! The meaning of the other options depends on the schema, for example on the default vector. So a router's
+//! services keep the draft, and pass only the result of [`QueryDraft::check`] to the layers below them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_model::Violation;
 use flotilla_model::fulltext::TermQuery;
 use flotilla_model::query::{Query, Text};
 use flotilla_model::record::{Key, Vector};
@@ -72,9 +71,8 @@ pub(super) struct StageTimer {
 }
 
 impl<'a> Execution<'a> {
-    pub(super) fn new(attempt: Attempt<'a>) -> Result<Execution<'a>, Violation> {
-        attempt.output.check(&attempt.context.placement.spec)?;
-        Ok(Execution {
+    pub(super) fn new(attempt: Attempt<'a>) -> Execution<'a> {
+        Execution {
             query: attempt.query,
             output: attempt.output,
             views: PinnedViews::new(attempt.context, attempt.has_older_node),
@@ -88,7 +86,7 @@ impl<'a> Execution<'a> {
             has_cut_input: false,
             word_weights: Vec::new(),
             depth: 0,
-        })
+        }
     }
 
     /// Returns the expanded words of a full-text query with their weights. Only the first use of a query

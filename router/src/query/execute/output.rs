@@ -2,11 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_model::Violation;
 use flotilla_model::action::RecordContent;
 use flotilla_model::projection::Projection;
-use flotilla_model::schema::CollectionSpec;
-use flotilla_proto::convert::{aggregations_from_wire, value_from_wire, value_to_wire};
+use flotilla_proto::convert::{CheckedAggregations, value_from_wire, value_to_wire};
 use flotilla_proto::{shard, v1};
 
 use super::highlights::HighlightOptions;
@@ -16,7 +14,7 @@ use super::highlights::HighlightOptions;
 pub(crate) struct Output {
     pub(crate) content: RecordContent,
     pub(crate) highlight: Option<HighlightOptions>,
-    pub(crate) aggregations: BTreeMap<String, v1::Aggregation>,
+    pub(crate) aggregations: CheckedAggregations,
     /// Whether the aggregations cover only the hits of the response, instead of all matches.
     pub(crate) aggregates_hits: bool,
     pub(crate) with_total: bool,
@@ -24,13 +22,6 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    pub(super) fn check(&self, spec: &CollectionSpec) -> Result<(), Violation> {
-        if !self.aggregations.is_empty() {
-            aggregations_from_wire(self.aggregations.clone(), spec)?;
-        }
-        Projection::new(&self.content.fields).map(drop)
-    }
-
     /// Returns the request for the records of the hits, without target, keys and view. Highlights need the
     /// whole payload, even if the caller requests only a part of it.
     pub(super) fn record_parts(&self) -> shard::GetRequest {

@@ -1,6 +1,6 @@
 //! The total and the aggregations of a query. Each partition computes them in its pinned view.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use flotilla_model::Violation;
@@ -8,8 +8,8 @@ use flotilla_model::filter::{CompiledFilter, Filter};
 use flotilla_model::limits::{LIMIT_MAX, QUERY_HITS_MAX};
 use flotilla_model::query::Candidate;
 use flotilla_model::query::matches::{self, ListedPart};
-use flotilla_proto::convert::aggregations_from_wire;
-use flotilla_proto::{shard, v1};
+use flotilla_proto::convert::CheckedAggregations;
+use flotilla_proto::v1;
 
 use super::execution::Execution;
 use super::node_search::RecordScope;
@@ -23,7 +23,7 @@ pub(super) async fn add(
     fetched: &[(Candidate, Bytes)],
 ) -> Result<(), Interruption> {
     let requested = execution.output;
-    let aggregates_hits = execution.output.aggregates_hits && !requested.aggregations.is_empty();
+    let aggregates_hits = execution.output.aggregates_hits && !requested.aggregations.list.is_empty();
     if aggregates_hits {
         let scope = RecordScope::default().among(fetched.iter().map(|(hit, _)| hit));
         execution.response.results = aggregate(execution, &scope, &requested.aggregations).await?.results;
@@ -36,11 +36,9 @@ pub(super) async fn add(
         return Ok(());
     }
     let scope = RecordScope::matching(&[find_matches(execution).await?.into()]);
-    let count = if aggregates_hits || requested.aggregations.is_empty() {
+    let count = if aggregates_hits || requested.aggregations.list.is_empty() {
         // A node needs at least one aggregation.
-        let kind = Some(v1::aggregation::Kind::Metric(v1::aggregation::Metric::Count.into()));
-        let only_count =
-            BTreeMap::from([("count".to_owned(), v1::Aggregation { kind, ..Default::default() })]);
+        let only_count = CheckedAggregations::only_count(&execution.views.context.placement.spec)?;
         aggregate(execution, &scope, &only_count).await?.count
     } else {
         let response = aggregate(execution, &scope, &requested.aggregations).await?;
@@ -54,7 +52,7 @@ pub(super) async fn add(
 /// Checks that the condition for the matches is a valid filter, if the response needs it.
 pub(super) fn check(execution: &Execution<'_>) -> Result<(), Violation> {
     let requested = execution.output;
-    if requested.with_total || !(requested.aggregations.is_empty() || execution.output.aggregates_hits) {
+    if requested.with_total || !(requested.aggregations.list.is_empty() || execution.output.aggregates_hits) {
         let filter = matches::filter(&execution.query.root, &mut |_| Vec::new());
         CompiledFilter::new(&filter, &execution.views.context.placement.spec).map_err(|violation| {
             let field = if requested.with_total { "with_total" } else { "aggregations" };
@@ -98,16 +96,13 @@ async fn find_matches(execution: &mut Execution<'_>) -> Result<Filter, Interrupt
 async fn aggregate(
     execution: &mut Execution<'_>,
     scope: &RecordScope,
-    wire: &BTreeMap<String, v1::Aggregation>,
+    aggregations: &CheckedAggregations,
 ) -> Result<v1::AggregateResponse, Interruption> {
-    let aggregations = aggregations_from_wire(wire.clone(), &execution.views.context.placement.spec)?;
     let partitions = (0..execution.views.partition_count()).filter(|partition| scope.includes(*partition));
     let requests: Vec<_> = partitions.map(|partition| (partition, partition)).collect();
     let responses = execution.views.call("aggregate", &requests, |partition, view, shard, call| {
-        let filter = scope.filter_for(*partition);
-        let message = shard::AggregateRequest { target: None, filter, aggregations: wire.clone(), view };
-        shard.aggregate(call, message)
+        shard.aggregate(call, aggregations.node_request(scope.filter_for(*partition), view))
     });
     let responses = responses.await?.into_iter().flatten().collect();
-    Ok(merge(&aggregations, responses, &mut execution.warnings).await?)
+    Ok(merge(&aggregations.list, responses, &mut execution.warnings).await?)
 }

@@ -7,17 +7,22 @@ use flotilla_model::Violation;
 use flotilla_model::action::RecordContent;
 use flotilla_model::filter::Filter;
 use flotilla_model::limits::FORMULA_CONDITIONS_MAX;
-use flotilla_model::schema::check_max;
+use flotilla_model::projection::Projection;
+use flotilla_model::query::Query;
+use flotilla_model::schema::{CollectionSpec, check_max};
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::convert::{QueryDraft, StageDraft, in_statistics_filter};
+use flotilla_proto::convert::{CheckedAggregations, QueryDraft, StageDraft, in_statistics_filter};
 use flotilla_proto::v1;
 use flotilla_proto::v1::query_stage::Kind;
 
+use super::aggregate::Aggregate;
 use super::{Decode, FilterDecoder};
 use crate::nodes::read_options::ReadOptions;
-use crate::query::search::{HighlightOptions, Output, SearchAction};
-use crate::request::record_request::RecordRequest;
+use crate::query::search::{HighlightOptions, Output};
+use crate::records::read::keys;
+use crate::request::record_request::{Action, KeyRole, KeyVisitor, RecordRequest};
 use crate::request::scope::{RequestTarget, ScopedRequest, impl_scoped_request};
+use crate::request::unknown_fields::RequestFields;
 
 /// A search. An API with its own syntax of filters passes them beside the message, so that it need not encode
 /// them.
@@ -48,6 +53,52 @@ impl From<v1::SearchRequest> for SearchMessage {
     }
 }
 
+/// A query, and the content of its response.
+pub(crate) struct SearchAction {
+    draft: QueryDraft,
+    aggregate: Aggregate,
+    pub(crate) output: Output,
+}
+
+impl Action for SearchAction {
+    fn visit_uuids(&mut self, visit: &mut KeyVisitor<'_>) {
+        self.draft.filters_mut().into_iter().for_each(|filter| keys::visit_filter(filter, visit));
+        self.draft.visit_examples(&mut |key| key.uuid().and_then(|_| visit(key, KeyRole::Record)));
+    }
+
+    fn explain_mut(&mut self) -> Option<&mut bool> {
+        Some(&mut self.output.explain)
+    }
+}
+
+impl SearchAction {
+    /// Returns the query for a collection with this schema, and sets the aggregations of the output.
+    pub(crate) fn check(
+        &mut self,
+        filter: Option<&Arc<Filter>>,
+        spec: &CollectionSpec,
+    ) -> Result<Query, Violation> {
+        let query = self.draft.check(filter, spec)?;
+        if !self.aggregate.0.is_empty() {
+            self.output.aggregations = CheckedAggregations::new(&self.aggregate.0, spec)?;
+        }
+        Projection::new(&self.output.content.fields)?;
+        Ok(query)
+    }
+
+    /// Adds the fields of the stages' filters and of the output.
+    pub(crate) fn add_fields<'a>(
+        &'a mut self,
+        mut fields: RequestFields<'a>,
+        spec: &CollectionSpec,
+    ) -> RequestFields<'a> {
+        for filter in self.draft.filters_mut() {
+            fields = fields.and_filter(filter);
+        }
+        self.aggregate.add_fields(fields.and(&self.output.content.fields), spec)
+    }
+}
+
 /// Takes the [`Output`] from a message. Its fields have the same names in searches and in queries.
 macro_rules! take_output {
     ($message:ident) => {
@@ -57,7 +108,7 @@ macro_rules! take_output {
                 with_vectors: $message.with_vectors,
                 fields: take(&mut $message.fields),
             },
-            aggregations: take(&mut $message.aggregations),
+            aggregations: CheckedAggregations::default(),
             aggregates_hits: aggregates_hits($message.aggregation_scope)?,
             highlight: $message.highlight.as_ref().map(HighlightOptions::new).transpose()?,
             with_total: $message.with_total,
@@ -81,8 +132,9 @@ impl Decode<SearchAction> for SearchMessage {
         })?;
         let collection = take(&mut options.collection);
         let output = take_output!(options);
+        let aggregate = Aggregate(take(&mut options.aggregations));
         let draft = QueryDraft::Search(options, statistics.or(self.statistics_filter));
-        Ok(RecordRequest { collection, filter, read, action: SearchAction { draft, output } })
+        Ok(RecordRequest { collection, filter, read, action: SearchAction { draft, aggregate, output } })
     }
 }
 
@@ -96,8 +148,9 @@ impl Decode<SearchAction> for QueryMessage {
         let filter = stage.as_mut().and_then(|root| root.filter.take());
         let collection = take(&mut options.collection);
         let output = take_output!(options);
+        let aggregate = Aggregate(take(&mut options.aggregations));
         let draft = QueryDraft::Stages(options, stage.map(Box::new));
-        Ok(RecordRequest { collection, filter, read, action: SearchAction { draft, output } })
+        Ok(RecordRequest { collection, filter, read, action: SearchAction { draft, aggregate, output } })
     }
 }
 

@@ -1,0 +1,88 @@
+//! Runs accepted searches and aggregations. The meaning of their options depends on the schema, so the
+//! conversion to the model ends here. It is repeated only if the schema changes between two attempts.
+
+use std::mem::replace;
+
+use flotilla_proto::api_error::invalid;
+use flotilla_proto::convert::CheckedAggregations;
+use flotilla_proto::{passed, v1};
+use tonic::Status;
+
+use super::decode::{Aggregate, SearchAction};
+use crate::nodes::deadline::Deadline;
+use crate::query::search::{Attempts, SharedWork};
+use crate::records::read::keys;
+use crate::request::read_context::ReadContext;
+use crate::request::record_request::RecordRequest;
+use crate::request::unknown_fields::RequestFields;
+use crate::{Router, query};
+
+/// Runs a query alone.
+pub(super) fn search(
+    router: &Router,
+    request: RecordRequest<SearchAction>,
+    deadline: Deadline,
+) -> impl Future<Output = Result<passed::SearchResponse, Status>> {
+    search_with(router, request, deadline, SharedWork::default())
+}
+
+/// Runs a query, alone or in a batch.
+pub(super) async fn search_with(
+    router: &Router,
+    mut request: RecordRequest<SearchAction>,
+    deadline: Deadline,
+    shared: SharedWork<'_>,
+) -> Result<passed::SearchResponse, Status> {
+    keys::convert_read(router, &mut request, deadline).await?;
+    let RecordRequest { collection, filter, read, action } = &mut request;
+    let mut placements = router.placement.sequence(collection, deadline);
+    let mut placement = placements.next().await?;
+    let mut attempts = Attempts::default();
+    loop {
+        let query = action.check(filter.as_ref(), &placement.spec).map_err(invalid)?;
+        loop {
+            let context = ReadContext { router, placement: &placement, options: read, deadline };
+            if let Some(mut response) =
+                attempts.run(context, &query, &action.output, shared, &mut placements).await?
+            {
+                let fields = RequestFields::of_filter(filter.as_deref()).and(&query.named_fields);
+                context
+                    .add_warnings(&mut response.coverage, action.add_fields(fields, &placement.spec))
+                    .await;
+                return Ok(response);
+            }
+            let previous = replace(&mut placement, placements.next().await?);
+            if placement.spec != previous.spec {
+                break;
+            }
+        }
+    }
+}
+
+/// Computes the aggregations of a request.
+pub(super) async fn aggregate(
+    router: &Router,
+    mut request: RecordRequest<Aggregate>,
+    deadline: Deadline,
+) -> Result<v1::AggregateResponse, Status> {
+    keys::convert_read(router, &mut request, deadline).await?;
+    let filter = request.filter.as_deref();
+    let mut placements = router.placement.sequence(&request.collection, deadline);
+    let mut placement = placements.next().await?;
+    loop {
+        request.check_filter(&placement.spec)?;
+        let aggregations = CheckedAggregations::new(&request.action.0, &placement.spec).map_err(invalid)?;
+        loop {
+            let context = ReadContext { router, placement: &placement, options: &request.read, deadline };
+            if let Some(mut response) = query::aggregate::aggregate(context, filter, &aggregations).await? {
+                let fields = request.action.add_fields(RequestFields::of_filter(filter), &placement.spec);
+                context.add_warnings(&mut response.coverage, fields).await;
+                return Ok(response);
+            }
+            let previous = replace(&mut placement, placements.next().await?);
+            if placement.spec != previous.spec {
+                break;
+            }
+        }
+    }
+}
