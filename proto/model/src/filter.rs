@@ -280,7 +280,7 @@ fn compile_condition(
     position: FilterPosition<'_>,
     nodes: &mut usize,
 ) -> Result<CompiledFilter, Violation> {
-    let deeper = FilterPosition { depth: position.depth + 1, ..position };
+    let deeper = FilterPosition { depth: position.depth + filter.level_step(), ..position };
     Ok(match filter {
         Filter::All(parts) => CompiledFilter::All(compile_all(parts, spec, deeper, nodes)?),
         Filter::Any(parts) => CompiledFilter::Any(compile_all(parts, spec, deeper, nodes)?),

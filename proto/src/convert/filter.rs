@@ -71,7 +71,15 @@ fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
         Some(Kind::ValueAt(v)) => {
             let types = v.types.iter().copied().map(value_type_from_wire).collect::<Result<_, _>>()?;
             let selector = ValueSelector { path: v.path, types, enters_list: v.enters_list };
-            Filter::ValueAt(selector, Box::new(nested(*v.filter.unwrap_or_default(), depth + 1)?))
+            let test = *v.filter.unwrap_or_default();
+            // See `Filter::level_step`.
+            let has_parts = match &test.kind {
+                Some(Kind::All(list) | Kind::Any(list)) => !list.filters.is_empty(),
+                Some(Kind::AtLeast(list)) => !list.filters.is_empty(),
+                Some(Kind::Not(_) | Kind::Element(_) | Kind::ValueAt(_) | Kind::Expression(_)) => true,
+                _ => false,
+            };
+            Filter::ValueAt(selector, Box::new(nested(test, depth + usize::from(has_parts))?))
         }
         Some(Kind::WithinPolygon(p)) => {
             // The limit for corners is checked later. A request with many empty rings must not be copied
@@ -105,7 +113,7 @@ fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
 
 fn check_depth(filter: &Filter, depth: usize) -> Result<(), Violation> {
     check_max("filter", "levels", FILTER_DEPTH_MAX, depth)?;
-    filter.parts().iter().try_for_each(|part| check_depth(part, depth + 1))
+    filter.parts().iter().try_for_each(|part| check_depth(part, depth + filter.level_step()))
 }
 
 fn parts_from_wire(parts: Vec<v1::Filter>, depth: usize) -> Result<Vec<Filter>, Violation> {

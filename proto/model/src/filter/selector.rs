@@ -83,7 +83,7 @@ pub struct CompiledSelector {
 impl ValueSelector {
     pub(super) fn compile(&self) -> Result<CompiledSelector, Violation> {
         let location = "filter.value_at.path";
-        check_max(location, "bytes", PATH_BYTES_MAX, self.path.len())?;
+        check_max("filter", "bytes of a path with its brackets", PATH_BYTES_MAX, self.path.len())?;
         Ok(CompiledSelector {
             path: JsonPath::parse(&self.path).map_err(|reason| Violation::new(location, reason))?,
             types: ValueType::ALL.into_iter().filter(|kind| self.types.contains(kind)).collect(),

@@ -15,6 +15,12 @@ impl Filter {
         }
     }
 
+    /// Returns the number of levels between this condition and its parts. A selector and a single test within
+    /// it are one condition, on one level.
+    pub fn level_step(&self) -> usize {
+        usize::from(!matches!(self, Filter::ValueAt(_, test) if test.parts().is_empty()))
+    }
+
     /// Returns the dotted path that this condition names.
     pub fn field(&self) -> Option<&str> {
         match self {

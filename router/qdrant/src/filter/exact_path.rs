@@ -6,6 +6,9 @@
 //! would read payloads.
 
 use flotilla_model::filter::{Filter, ValueSelector, ValueType};
+use flotilla_model::limits::NAME_BYTES_MAX;
+use flotilla_model::schema::check_max;
+use flotilla_proto::api_error::invalid;
 
 use super::any;
 use crate::failure::Failure;
@@ -31,6 +34,8 @@ impl ExactPath {
             }
             None => ExactPath { json: key.to_string(), dotted: names, is_name },
         };
+        // The limit of a dotted path applies, not the higher one of a selector.
+        check_max("filter", "bytes", NAME_BYTES_MAX, path.dotted.len()).map_err(invalid)?;
         // Each path becomes two conditions.
         reserve(path.json.len() + path.dotted.len() + 2 * size_of::<Filter>());
         Ok(path)

@@ -1,10 +1,12 @@
 //! Compares converted filters with the results of Qdrant's engine.
 
 use flotilla_model::filter::CompiledFilter;
+use flotilla_model::limits::FILTER_DEPTH_MAX;
 use flotilla_model::record::{Key, Payload};
 use flotilla_model::schema::FieldType;
 use flotilla_port::budget::{MemoryBudget, RequestAccount};
 use flotilla_proto::api_error::ApiError;
+use flotilla_proto::convert::{filter_from_wire, filter_to_wire};
 use serde_json::{Value, json};
 
 use super::*;
@@ -242,7 +244,20 @@ fn filters_with_very_many_conditions_are_rejected_while_they_are_read() {
 fn copies_of_the_path_of_a_list_are_limited() {
     let conditions = vec![json!({"is_null": {"key": "a"}}); 1_000];
     let filter = json!({"must": {"nested": {"key": "a".repeat(100_000), "filter": {"must": conditions}}}});
-    assert!(convert(&filter, &spec(&[])).unwrap_err().text.contains("too long"));
+    let error = convert(&filter, &spec(&[])).unwrap_err().text;
+    assert!(error.contains("filter: 100000 bytes, the limit is 255"), "{error}");
+}
+
+#[test]
+fn selectors_take_no_level() {
+    let spec = spec(&[]);
+    for (levels, is_valid) in [(FILTER_DEPTH_MAX, true), (FILTER_DEPTH_MAX + 1, false)] {
+        let test = json!({"key": "a", "match": {"value": 1}});
+        let json = (1..levels).fold(test, |inner, _| json!({"must_not": inner}));
+        let filter = convert(&json, &spec).unwrap().unwrap();
+        assert_eq!(CompiledFilter::new(&filter, &spec).is_ok(), is_valid);
+        assert_eq!(filter_from_wire(filter_to_wire(&filter)).is_ok(), is_valid);
+    }
 }
 
 #[test]

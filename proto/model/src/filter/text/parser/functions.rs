@@ -81,7 +81,7 @@ impl Parser<'_> {
             _ => return Ok(None),
         };
         self.expect_token(&TokenKind::Symbol(Symbol::Close), &format!("`)` after the arguments of {name}"))?;
-        self.add_condition(start, levels + 1, filter).map(Some)
+        self.add_condition(start, levels + filter.level_step(), filter).map(Some)
     }
 
     pub(super) fn parse_quoted(&mut self, expected: &str) -> Result<String, ParseError> {
