@@ -73,6 +73,8 @@ def test_import_and_search():
     assert best("found", "--near-text 'disk is full' --rerank ranker") == (2, 1)
     assert best("found", "--key 1 --rerank ranker --rerank-query login --rerank-field body") == (3, 0.5)
     assert re.search(r"16 dims of f16.*\n +model +small\n.* body\n +embedded +3 records, 0 pending\n", run("collections describe found").stdout)
+    again = run("import --collection found --records rows.jsonl --create --dry-run", status=1)
+    assert "`found` already exists" in again.stderr
 
 
 def test_mistakes_create_no_collection():

@@ -205,6 +205,9 @@ struct PreparedImport {
 
 /// Wire value for "use the server's default number of partitions".
 pub const SERVER_DEFAULT_PARTITIONS: u32 = 0;
+/// Maximum time that a dry run with `--create` waits for the server.
+const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(5);
+const ALREADY_EXISTS: &str = "already exists; import without --create, or choose another name";
 
 impl ImportArgs {
     /// Runs the import. Errors contain the row and the reason.
@@ -219,6 +222,12 @@ impl ImportArgs {
         );
         let source = self.source()?;
         if self.run.dry_run && self.create {
+            // This dry run needs no server, so it ignores one that does not answer.
+            let lookup =
+                async { self.target.client().await.ok()?.get_collection(&self.collection).await.ok() };
+            if let Ok(Some(_)) = tokio::time::timeout(DRY_RUN_TIMEOUT, lookup).await {
+                bail!("collection `{}` {ALREADY_EXISTS}", self.collection);
+            }
             return dry_run::run(self.prepare(source, None)?, true);
         }
         let client = self.target.client().await?;
@@ -387,9 +396,7 @@ impl ImportArgs {
         let rows = resume.filter(|resume| resume.has_existed).map(|resume| resume.rows);
         match client.get_collection(name).await {
             Ok((collection, _)) if !self.create || rows.is_some() => Ok(Some(collection.spec)),
-            Ok(_) => {
-                bail!("collection `{name}` already exists; import without --create, or choose another name")
-            }
+            Ok(_) => bail!("collection `{name}` {ALREADY_EXISTS}"),
             Err(error) if error.kind() != &ErrorKind::NotFound => Err(error.into()),
             Err(error) if !self.create => {
                 Err(error).context("collection not found; use --create to create it")
