@@ -75,6 +75,23 @@ impl_from! {
     Vec<f32> => Numbers,
 }
 
+impl From<serde_json::Value> for BodyValue {
+    fn from(json: serde_json::Value) -> BodyValue {
+        use serde_json::Value;
+        match json {
+            Value::Null => BodyValue::Null,
+            Value::Bool(boolean) => boolean.into(),
+            Value::Number(number) => {
+                let integer = number.as_i64().map(BodyValue::from).or(number.as_u64().map(BodyValue::from));
+                integer.unwrap_or(number.as_f64().unwrap_or(f64::NAN).into())
+            }
+            Value::String(text) => text.into(),
+            Value::Array(items) => BodyValue::list(items, BodyValue::from),
+            Value::Object(members) => BodyValue::map(members, BodyValue::from),
+        }
+    }
+}
+
 /// The error type is that of the JSON parser, so that both kinds of bodies have the same errors.
 type BodyError = serde_json::Error;
 

@@ -14,6 +14,7 @@ mod exact_path;
 mod field_condition;
 mod indexed_paths;
 
+use crate::body_value::BodyValue;
 use std::fmt;
 use std::marker::PhantomData;
 use std::num::NonZeroU32;
@@ -38,7 +39,7 @@ use self::indexed_paths::declared_path;
 use crate::failure::{Failure, at_least, in_range};
 use crate::ids::PointId;
 use crate::json_path::JsonPath;
-use crate::metered::{MemberName, MeteredBox, converted_bytes, read_elements};
+use crate::metered::{MemberName, Metered, MeteredBox, converted_bytes, read_elements};
 use crate::names::stored_vector;
 
 /// A filter in JSON. All members hold.
@@ -120,6 +121,11 @@ impl ConditionScope<'_> {
 }
 
 impl FilterJson {
+    /// Reads parsed JSON. Uses the deserializer of gRPC calls, because each further one copies much code.
+    pub(crate) fn from_value(json: serde_json::Value) -> serde_json::Result<FilterJson> {
+        FilterJson::deserialize(Metered(BodyValue::from(json)))
+    }
+
     /// Converts the filter. Returns `None` if it is always true.
     pub(crate) fn convert(self, spec: &CollectionSpec) -> Result<Option<Arc<Filter>>, Failure> {
         let parts = self.parts(ConditionScope { spec, list: None, is_negated: false })?;

@@ -146,7 +146,7 @@ fn with_any_value(
     let number = json!({"key": key.to_string(), "range": {}});
     let datetime = json!({"key": key.to_string(), "range": {"gte": "0001-01-01T00:00:00Z"}});
     let conditions = if has_datetimes { vec![datetime] } else { vec![number, datetime] };
-    serde_json::from_value::<FilterJson>(json!({"should": conditions}))?.convert(collection)
+    FilterJson::from_value(json!({"should": conditions}))?.convert(collection)
 }
 
 /// Returns the condition that the field has a value from `start` on.

@@ -7,7 +7,6 @@ use flotilla_meter as meter;
 use flotilla_model::limits::GROUP_SIZE_DEFAULT;
 use flotilla_model::record::{Key, Vector};
 use flotilla_model::schema::{AnnotationSubject, CollectionSpec, Distance, VectorForm};
-use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::examples::Example;
@@ -187,7 +186,7 @@ fn find_unindexed(spec: &CollectionSpec, expression: &Value) -> Option<(String, 
         _ if expression.get("datetime_key").is_some() => (&expression["datetime_key"], &["datetime"]),
         _ if expression.get("geo_distance").is_some() => (&expression["geo_distance"]["to"], &["geo"]),
         _ if CONDITION_MEMBERS.iter().any(|name| expression.get(name).is_some()) => {
-            return FilterJson::deserialize(json!({"must": [expression]})).ok()?.profile(spec).unindexed;
+            return FilterJson::from_value(json!({"must": [expression]})).ok()?.profile(spec).unindexed;
         }
         _ => return settings::members(expression).find_map(|(_, operand)| find_unindexed(spec, operand)),
     };

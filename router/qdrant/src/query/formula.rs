@@ -141,7 +141,7 @@ impl FormulaWriter<'_> {
     }
 
     fn condition(&mut self, json: &Value) -> Result<String, Failure> {
-        let filter: FilterJson = serde_json::from_value(json!({"must": [json]}))?;
+        let filter = FilterJson::from_value(json!({"must": [json]}))?;
         let Some(filter) = filter.convert(self.spec)? else { return Ok(constant(1.0)) };
         self.add(condition_count(&filter))?;
         let name = format!("c{}", self.conditions.len());

@@ -164,14 +164,14 @@ impl From<RankParameters> for Fusion {
 /// Examples of wanted and unwanted points.
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct RecommendInput {
-    positive: Option<OneOrMany<Example>>,
-    negative: Option<OneOrMany<Example>>,
-    strategy: Option<Strategy>,
+    pub(super) positive: Option<OneOrMany<Example>>,
+    pub(super) negative: Option<OneOrMany<Example>>,
+    pub(super) strategy: Option<Strategy>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Strategy {
+pub(super) enum Strategy {
     #[default]
     AverageVector,
     BestScore,
@@ -181,12 +181,12 @@ enum Strategy {
 /// Pairs of examples and, for a discovery, a target.
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct DiscoverInput {
-    target: Option<Example>,
-    context: Option<OneOrMany<ContextPair>>,
+    pub(super) target: Option<Example>,
+    pub(super) context: Option<OneOrMany<ContextPair>>,
 }
 
 #[derive(Debug, Deserialize)]
-struct ContextPair {
+pub(super) struct ContextPair {
     positive: Example,
     negative: Example,
 }

@@ -7,8 +7,8 @@ use flotilla_model::filter::Filter;
 use flotilla_model::schema::CollectionSpec;
 use serde::Deserialize;
 
-use super::examples::LookupLocation;
-use super::input::{DiscoverInput, QueryInput, RecommendInput, SearchedVector};
+use super::examples::{Example, LookupLocation};
+use super::input::{ContextPair, DiscoverInput, QueryInput, RecommendInput, SearchedVector, Strategy};
 use crate::backend::Backend;
 use crate::call::{NoMisnamedFilter, NoShardKey};
 use crate::failure::{Failure, at_least, in_range};
@@ -18,32 +18,65 @@ use crate::selection::{WithPayload, WithVectors};
 use crate::target::TargetCollection;
 use crate::text_or_object::TextOrObject;
 
-/// A query, or a prefetch of one.
-#[derive(Debug, Default, Deserialize)]
-pub(crate) struct QueryRequest {
-    pub(super) query: Option<QueryInput>,
-    pub(super) prefetch: Option<OneOrMany<QueryRequest>>,
-    pub(super) using: Option<String>,
-    pub(super) lookup_from: Option<LookupLocation>,
-    pub(super) filter: Option<FilterJson>,
-    #[serde(default, rename = "filters", alias = "query_filter")]
-    pub(super) _misnamed_filter: NoMisnamedFilter,
-    #[serde(alias = "search_params")]
-    pub(super) params: Option<SearchParams>,
-    pub(super) score_threshold: Option<f32>,
-    #[serde(alias = "top")]
-    pub(super) limit: Option<usize>,
-    pub(super) offset: Option<usize>,
-    #[serde(alias = "with_payloads")]
-    pub(super) with_payload: Option<WithPayload>,
-    #[serde(alias = "with_vectors")]
-    pub(super) with_vector: Option<WithVectors>,
-    /// Only for a result with groups. Then `limit` is their number.
-    pub(super) group_by: Option<JsonPath>,
-    pub(super) group_size: Option<u32>,
-    pub(super) with_lookup: Option<WithLookup>,
-    #[serde(default, rename = "shard_key")]
-    pub(super) _shard_key: NoShardKey,
+/// Defines a body with its own members and those of all queries. An older request also gets its conversion
+/// to a query. `serde(flatten)` would buffer the body, and compile each nested type for a further
+/// deserializer.
+macro_rules! query_body {
+    ($(#[$attribute:meta])* $name:ident { $($own:tt)* } $(=> |$body:ident| { $($converted:tt)* })?) => {
+        $(#[$attribute])*
+        #[derive(Debug, Deserialize)]
+        pub(crate) struct $name {
+            $($own)*
+            pub(super) filter: Option<FilterJson>,
+            #[serde(default, rename = "filters", alias = "query_filter")]
+            pub(super) _misnamed_filter: NoMisnamedFilter,
+            #[serde(alias = "search_params")]
+            pub(super) params: Option<SearchParams>,
+            pub(super) score_threshold: Option<f32>,
+            pub(super) offset: Option<usize>,
+            #[serde(alias = "with_payloads")]
+            pub(super) with_payload: Option<WithPayload>,
+            #[serde(alias = "with_vectors")]
+            pub(super) with_vector: Option<WithVectors>,
+            /// Only for a result with groups. Then `limit` is their number.
+            pub(super) group_by: Option<JsonPath>,
+            pub(super) group_size: Option<u32>,
+            pub(super) with_lookup: Option<WithLookup>,
+            #[serde(default, rename = "shard_key")]
+            pub(super) _shard_key: NoShardKey,
+        }
+
+        $(impl From<$name> for QueryRequest {
+            fn from($body: $name) -> QueryRequest {
+                QueryRequest {
+                    $($converted)*
+                    filter: $body.filter,
+                    params: $body.params,
+                    score_threshold: $body.score_threshold,
+                    offset: $body.offset,
+                    with_payload: $body.with_payload,
+                    with_vector: $body.with_vector,
+                    group_by: $body.group_by,
+                    group_size: $body.group_size,
+                    with_lookup: $body.with_lookup,
+                    ..QueryRequest::default()
+                }
+            }
+        })?
+    };
+}
+
+query_body! {
+    /// A query, or a prefetch of one.
+    #[derive(Default)]
+    QueryRequest {
+        pub(super) query: Option<QueryInput>,
+        pub(super) prefetch: Option<OneOrMany<QueryRequest>>,
+        pub(super) using: Option<String>,
+        pub(super) lookup_from: Option<LookupLocation>,
+        #[serde(alias = "top")]
+        pub(super) limit: Option<usize>,
+    }
 }
 
 impl QueryRequest {
@@ -78,14 +111,6 @@ impl QueryRequest {
     pub(super) fn visit<'a>(&'a self, visit: &mut impl FnMut(&'a QueryRequest)) {
         visit(self);
         self.prefetches().iter().for_each(|prefetch| prefetch.visit(visit));
-    }
-
-    /// Completes an older request. Its `lookup_from` defaults to the vector without a name, not to `using`.
-    fn with_examples(mut self, examples: QueryInput) -> QueryRequest {
-        if let Some(lookup) = &mut self.lookup_from {
-            lookup.vector.get_or_insert_default();
-        }
-        QueryRequest { query: Some(examples), ..self }
     }
 }
 
@@ -159,83 +184,70 @@ pub(super) struct QuantizationParams {
     pub(super) oversampling: Option<f32>,
 }
 
-/// An older search.
-#[derive(Debug, Deserialize)]
-pub(crate) struct SearchRequest {
-    vector: SearchedVector,
-    filter: Option<FilterJson>,
-    #[serde(default, rename = "filters", alias = "query_filter")]
-    _misnamed_filter: NoMisnamedFilter,
-    #[serde(alias = "search_params")]
-    params: Option<SearchParams>,
-    score_threshold: Option<f32>,
-    #[serde(alias = "top")]
-    limit: usize,
-    offset: Option<usize>,
-    #[serde(alias = "with_payloads")]
-    with_payload: Option<WithPayload>,
-    #[serde(alias = "with_vectors")]
-    with_vector: Option<WithVectors>,
-    group_by: Option<JsonPath>,
-    group_size: Option<u32>,
-    with_lookup: Option<WithLookup>,
-    #[serde(default, rename = "shard_key")]
-    _shard_key: NoShardKey,
+query_body! {
+    /// An older search.
+    SearchRequest {
+        vector: SearchedVector,
+        #[serde(alias = "top")]
+        limit: usize,
+    } => |body| {
+        query: Some(QueryInput::Vector(body.vector.vector)),
+        using: Some(body.vector.name),
+        limit: Some(body.limit),
+    }
 }
 
-/// An older recommendation.
-#[derive(Debug, Deserialize)]
-pub(crate) struct RecommendRequest {
-    #[serde(flatten)]
-    examples: RecommendInput,
-    #[serde(flatten)]
-    query: QueryRequest,
+query_body! {
+    /// An older recommendation.
+    RecommendRequest {
+        positive: Option<OneOrMany<Example>>,
+        negative: Option<OneOrMany<Example>>,
+        strategy: Option<Strategy>,
+        prefetch: Option<OneOrMany<QueryRequest>>,
+        using: Option<String>,
+        lookup_from: Option<LookupLocation>,
+        #[serde(alias = "top")]
+        limit: Option<usize>,
+    } => |body| {
+        query: Some(
+            RecommendInput { positive: body.positive, negative: body.negative, strategy: body.strategy }
+                .into()
+        ),
+        prefetch: body.prefetch,
+        using: body.using,
+        lookup_from: body.lookup_from.map(older_lookup),
+        limit: body.limit,
+    }
 }
 
-/// An older discovery or context search.
-#[derive(Debug, Deserialize)]
-pub(crate) struct DiscoverRequest {
-    #[serde(flatten)]
-    examples: DiscoverInput,
-    #[serde(flatten)]
-    query: QueryRequest,
+query_body! {
+    /// An older discovery or context search.
+    DiscoverRequest {
+        target: Option<Example>,
+        context: Option<OneOrMany<ContextPair>>,
+        prefetch: Option<OneOrMany<QueryRequest>>,
+        using: Option<String>,
+        lookup_from: Option<LookupLocation>,
+        #[serde(alias = "top")]
+        limit: Option<usize>,
+    } => |body| {
+        query: Some(DiscoverInput { target: body.target, context: body.context }.into()),
+        prefetch: body.prefetch,
+        using: body.using,
+        lookup_from: body.lookup_from.map(older_lookup),
+        limit: body.limit,
+    }
+}
+
+/// In an older request, `lookup_from` defaults to the vector without a name, not to `using`.
+fn older_lookup(mut lookup: LookupLocation) -> LookupLocation {
+    lookup.vector.get_or_insert_default();
+    lookup
 }
 
 #[derive(Debug, Deserialize)]
 pub(super) struct BatchRequest<T> {
     pub(super) searches: OneOrMany<T>,
-}
-
-impl From<SearchRequest> for QueryRequest {
-    fn from(search: SearchRequest) -> QueryRequest {
-        QueryRequest {
-            query: Some(QueryInput::Vector(search.vector.vector)),
-            using: Some(search.vector.name),
-            filter: search.filter,
-            params: search.params,
-            score_threshold: search.score_threshold,
-            limit: Some(search.limit),
-            offset: search.offset,
-            with_payload: search.with_payload,
-            with_vector: search.with_vector,
-            group_by: search.group_by,
-            group_size: search.group_size,
-            with_lookup: search.with_lookup,
-            ..QueryRequest::default()
-        }
-    }
-}
-
-impl From<RecommendRequest> for QueryRequest {
-    fn from(RecommendRequest { examples, query }: RecommendRequest) -> QueryRequest {
-        query.with_examples(examples.into())
-    }
-}
-
-impl From<DiscoverRequest> for QueryRequest {
-    fn from(DiscoverRequest { examples, query }: DiscoverRequest) -> QueryRequest {
-        query.with_examples(examples.into())
-    }
 }
 
 /// Another collection, in which the value of each group is the id of a point.
