@@ -33,7 +33,7 @@ use serde::{Deserialize, Deserializer};
 use self::alternatives::merge_alternatives;
 use self::exact_path::ExactPath;
 pub(crate) use self::field_condition::index_need::IndexNeed;
-use self::field_condition::{FieldTests, Flag, GeoBox, GeoPolygon, GeoRadius, Match, Range, ValuesCount};
+use self::field_condition::{Flag, GeoBox, GeoPolygon, GeoRadius, Match, Range, ValuesCount};
 pub(crate) use self::indexed_paths::IndexedPaths;
 use self::indexed_paths::declared_path;
 use crate::failure::{Failure, at_least, in_range};
@@ -217,14 +217,8 @@ impl Condition {
     /// Returns for each kind of condition whether the object contains it.
     fn kinds(&self) -> [bool; 8] {
         let flags = [&self.is_empty, &self.is_null];
-        let is_on_field = self.key.is_some()
-            || self.r#match.is_some()
-            || self.range.is_some()
-            || self.geo_bounding_box.is_some()
-            || self.geo_radius.is_some()
-            || self.geo_polygon.is_some()
-            || self.values_count.is_some()
-            || flags.iter().any(|flag| matches!(flag, Some(Flag::Is(_))));
+        let has_boolean = flags.iter().any(|flag| matches!(flag, Some(Flag::Is(_))));
+        let is_on_field = self.key.is_some() || self.has_value_tests() || has_boolean;
         let is_filter = self.must.is_some()
             || self.should.is_some()
             || self.must_not.is_some()
@@ -267,18 +261,8 @@ impl Condition {
             in_range("filter.slice.index", index, 0, total.get() - 1)?;
             return Ok(Filter::Slice(KeySlice { index, total: total.get() }));
         }
-        let tests = FieldTests {
-            r#match: self.r#match.map(MeteredBox::into_inner),
-            range: self.range.map(MeteredBox::into_inner),
-            geo_bounding_box: self.geo_bounding_box.map(MeteredBox::into_inner),
-            geo_radius: self.geo_radius.map(MeteredBox::into_inner),
-            geo_polygon: self.geo_polygon.map(MeteredBox::into_inner),
-            values_count: self.values_count.map(MeteredBox::into_inner),
-            is_empty: self.is_empty,
-            is_null: self.is_null,
-        };
-        if self.key.is_some() || !tests.is_empty() {
-            return tests.convert(self.key, scope);
+        if self.key.is_some() || self.has_tests() {
+            return self.convert_tests(scope);
         }
         let filter = FilterJson {
             must: self.must,

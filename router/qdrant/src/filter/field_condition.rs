@@ -3,6 +3,7 @@
 pub(super) mod index_need;
 mod operands;
 
+use crate::metered::MeteredBox;
 use std::cmp::Ordering;
 
 use flotilla_model::aggregate::time_value;
@@ -15,25 +16,12 @@ use flotilla_model::schema::{FieldType, datetime_text_micros};
 use serde::Deserialize;
 
 use super::exact_path::ExactPath;
-use super::{ConditionScope, OneOrMany, all, any, has_several, not};
+use super::{Condition, ConditionScope, OneOrMany, all, any, has_several, not};
 use crate::failure::Failure;
 use crate::json_path::JsonPath;
 
 /// The types that `match` compares. A float never equals an integer.
 const LITERAL_TYPES: &[ValueType] = &[ValueType::Bool, ValueType::Integer, ValueType::Text];
-
-/// The tests of a field. One of them holds.
-#[derive(Debug, Default)]
-pub(super) struct FieldTests {
-    pub(super) r#match: Option<Match>,
-    pub(super) range: Option<Range>,
-    pub(super) geo_bounding_box: Option<GeoBox>,
-    pub(super) geo_radius: Option<GeoRadius>,
-    pub(super) geo_polygon: Option<GeoPolygon>,
-    pub(super) values_count: Option<ValuesCount>,
-    pub(super) is_empty: Option<Flag>,
-    pub(super) is_null: Option<Flag>,
-}
 
 /// A test of text or of equality. One member is present.
 #[derive(Debug, Default, Deserialize)]
@@ -133,37 +121,25 @@ struct TestedField<'a> {
     kind: Option<&'a FieldType>,
 }
 
-impl FieldTests {
-    pub(super) fn is_empty(&self) -> bool {
-        let FieldTests {
-            r#match,
-            range,
-            geo_bounding_box,
-            geo_radius,
-            geo_polygon,
-            values_count,
-            is_empty,
-            is_null,
-        } = self;
-        r#match.is_none()
-            && range.is_none()
-            && geo_bounding_box.is_none()
-            && geo_radius.is_none()
-            && geo_polygon.is_none()
-            && values_count.is_none()
-            && is_empty.is_none()
-            && is_null.is_none()
+impl Condition {
+    pub(super) fn has_value_tests(&self) -> bool {
+        self.r#match.is_some() || self.range.is_some() || self.has_geo_tests() || self.values_count.is_some()
     }
 
-    /// Converts the tests of the field `key`.
-    pub(super) fn convert(
-        self,
-        mut key: Option<JsonPath>,
-        scope: ConditionScope<'_>,
-    ) -> Result<Filter, Failure> {
-        if self.is_empty() {
+    fn has_geo_tests(&self) -> bool {
+        self.geo_bounding_box.is_some() || self.geo_radius.is_some() || self.geo_polygon.is_some()
+    }
+
+    pub(super) fn has_tests(&self) -> bool {
+        self.has_value_tests() || self.is_empty.is_some() || self.is_null.is_some()
+    }
+
+    /// Converts the tests of a field. One of them holds.
+    pub(super) fn convert_tests(self, scope: ConditionScope<'_>) -> Result<Filter, Failure> {
+        if !self.has_tests() {
             return Err(Failure::invalid("filter", "At least one field condition must be specified"));
         }
+        let mut key = self.key;
         for flag in [&self.is_empty, &self.is_null] {
             if let Some(Flag::Of(path)) = flag {
                 key = Some(path.clone());
@@ -181,7 +157,7 @@ impl FieldTests {
         let has_text_index = scope.spec.fields.get(&path).is_some_and(FieldType::is_text);
         let field = TestedField { path, exact_path, is_indexed, has_text_index, kind };
         let mut tests = Vec::new();
-        if let Some(test) = self.r#match {
+        if let Some(test) = self.r#match.map(MeteredBox::into_inner) {
             // The router rejects a negated text without terms, because it would select all points.
             let is_void = !scope.is_negated && test.lacks_terms(scope.spec.fields.get(&field.path));
             let test = test.convert(&field)?;
@@ -191,25 +167,27 @@ impl FieldTests {
         if let Some(list) = nested_list.filter(|_| !tests.is_empty()) {
             tests = vec![Filter::Element { field: list, index: None, filter: Box::new(any(tests)) }];
         }
-        if let Some(range) = self.range {
+        if let Some(range) = self.range.map(MeteredBox::into_inner) {
             tests.push(
                 range.convert(&field, scope.spec.fields.get(&field.path) == Some(&FieldType::Datetime)),
             );
         }
-        if let Some(GeoRadius { center: GeoPoint { lat, lon }, radius: radius_m }) = self.geo_radius {
+        if let Some(GeoRadius { center: GeoPoint { lat, lon }, radius: radius_m }) =
+            self.geo_radius.map(MeteredBox::into_inner)
+        {
             let within = Filter::Within { field: field.path.clone(), lat, lon, radius_m };
             // The border is outside in Qdrant.
             tests.push(if radius_m == 0.0 { never() } else { field.test_points(within) });
         }
-        if let Some(area) = self.geo_bounding_box {
+        if let Some(area) = self.geo_bounding_box.map(MeteredBox::into_inner) {
             tests.push(area.convert(&field)?);
         }
-        if let Some(GeoPolygon { exterior, interiors }) = self.geo_polygon {
+        if let Some(GeoPolygon { exterior, interiors }) = self.geo_polygon.map(MeteredBox::into_inner) {
             let lines = [exterior].into_iter().chain(interiors.into_iter().flat_map(|lines| lines.0));
             let rings = lines.map(GeoLine::convert).collect::<Result<_, _>>()?;
             tests.push(field.test_points(Filter::WithinPolygon(field.path.clone(), rings)));
         }
-        if let Some((min, max)) = self.values_count.and_then(ValuesCount::range) {
+        if let Some((min, max)) = self.values_count.and_then(|count| count.into_inner().range()) {
             tests.push(field.has_count(min, max));
         }
         tests.extend(self.is_null.map(|flag| field.test_null(&flag)));

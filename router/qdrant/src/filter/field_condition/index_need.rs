@@ -120,7 +120,7 @@ impl Condition {
             } else {
                 IndexNeed::of(&["float", "integer"]).with("range", true)
             }
-        } else if self.geo_bounding_box.is_some() || self.geo_radius.is_some() || self.geo_polygon.is_some() {
+        } else if self.has_geo_tests() {
             IndexNeed::of(&["geo"])
         } else {
             IndexNeed::of(&["bool", "datetime", "float", "geo", "integer", "keyword", "text", "uuid"])
