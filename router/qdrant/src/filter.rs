@@ -15,8 +15,7 @@ mod field_condition;
 mod indexed_paths;
 
 use crate::body_value::BodyValue;
-use std::fmt;
-use std::marker::PhantomData;
+use crate::visitor::impl_deserialize;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
@@ -26,9 +25,9 @@ use flotilla_model::limits::FILTER_VALUES_MAX;
 use flotilla_model::parse_memory;
 use flotilla_model::record::Key;
 use flotilla_model::schema::CollectionSpec;
+use serde::Deserialize;
 use serde::de::value::{MapAccessDeserializer, StrDeserializer};
-use serde::de::{DeserializeSeed, Error as _, MapAccess, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer};
+use serde::de::{DeserializeSeed, Error as _, MapAccess, SeqAccess};
 
 use self::alternatives::merge_alternatives;
 use self::exact_path::ExactPath;
@@ -163,30 +162,20 @@ fn convert_all(
     conditions.into_iter().inspect(|_| meter::charge(100)).map(|condition| condition.convert(scope)).collect()
 }
 
-impl<'de> Deserialize<'de> for Condition {
+impl_deserialize! {
+    Condition by deserialize_map, "a condition";
+
     /// Rejects an object such as `{"has_id": null}`. Without its null members, it would be an empty filter,
     /// which always holds.
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Condition, D::Error> {
-        struct ConditionVisitor;
-        impl<'de> Visitor<'de> for ConditionVisitor {
-            type Value = Condition;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a condition")
+    fn visit_map<A: MapAccess<'de>>(self, members: A) -> Result<Condition, A::Error> {
+        let mut members = ConditionMembers { members, first_test: None };
+        let condition = Condition::deserialize(MapAccessDeserializer::new(&mut members))?;
+        match members.first_test {
+            Some(name) if !condition.kinds().contains(&true) => {
+                Err(A::Error::custom(format!("the member `{name}` of a condition is null")))
             }
-
-            fn visit_map<A: MapAccess<'de>>(self, members: A) -> Result<Condition, A::Error> {
-                let mut members = ConditionMembers { members, first_test: None };
-                let condition = Condition::deserialize(MapAccessDeserializer::new(&mut members))?;
-                match members.first_test {
-                    Some(name) if !condition.kinds().contains(&true) => {
-                        Err(A::Error::custom(format!("the member `{name}` of a condition is null")))
-                    }
-                    _ => Ok(condition),
-                }
-            }
+            _ => Ok(condition),
         }
-        deserializer.deserialize_map(ConditionVisitor)
     }
 }
 
@@ -319,26 +308,16 @@ pub(crate) fn not(condition: Filter) -> Filter {
 #[derive(Debug)]
 pub(crate) struct OneOrMany<T>(pub(crate) Vec<T>);
 
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for OneOrMany<T> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<OneOrMany<T>, D::Error> {
-        struct ListVisitor<T>(PhantomData<T>);
-        impl<'de, T: Deserialize<'de>> Visitor<'de> for ListVisitor<T> {
-            type Value = OneOrMany<T>;
+impl_deserialize! {
+    OneOrMany<T> by deserialize_any, "a list or an object";
 
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a list or an object")
-            }
+    fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<OneOrMany<T>, A::Error> {
+        read_elements(list).map(OneOrMany)
+    }
 
-            fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<OneOrMany<T>, A::Error> {
-                read_elements(list).map(OneOrMany)
-            }
-
-            fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<OneOrMany<T>, A::Error> {
-                parse_memory::take_memory(size_of::<T>() + converted_bytes::<T>());
-                Ok(OneOrMany(vec![T::deserialize(MapAccessDeserializer::new(map))?]))
-            }
-        }
-        deserializer.deserialize_any(ListVisitor(PhantomData))
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<OneOrMany<T>, A::Error> {
+        parse_memory::take_memory(size_of::<T>() + converted_bytes::<T>());
+        Ok(OneOrMany(vec![T::deserialize(MapAccessDeserializer::new(map))?]))
     }
 }
 

@@ -4,15 +4,15 @@
 //! An id keeps the notation of the request. The router converts it to the key of the stored record, as in
 //! Flotilla's own API.
 
+use crate::visitor::impl_deserialize;
 use std::collections::BTreeMap;
-use std::fmt;
 
 use flotilla_model::record::Key;
 use flotilla_model::schema::check_key;
 use flotilla_proto::convert::key_to_wire;
 use flotilla_proto::v1;
-use serde::de::{Error, Visitor};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::de::Error;
+use serde::{Serialize, Serializer};
 
 /// The id of a point.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,27 +42,17 @@ impl From<&str> for PointId {
     }
 }
 
-impl<'de> Deserialize<'de> for PointId {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<PointId, D::Error> {
-        struct IdVisitor;
-        impl Visitor<'_> for IdVisitor {
-            type Value = PointId;
+impl_deserialize! {
+    PointId by deserialize_any, "a point ID: an unsigned integer, a UUID or another text";
 
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a point ID: an unsigned integer, a UUID or another text")
-            }
+    fn visit_u64<E: Error>(self, number: u64) -> Result<PointId, E> {
+        Ok(number.into())
+    }
 
-            fn visit_u64<E: Error>(self, number: u64) -> Result<PointId, E> {
-                Ok(number.into())
-            }
-
-            fn visit_str<E: Error>(self, text: &str) -> Result<PointId, E> {
-                let id = PointId::from(text);
-                check_key("point ID", &id.0).map_err(E::custom)?;
-                Ok(id)
-            }
-        }
-        deserializer.deserialize_any(IdVisitor)
+    fn visit_str<E: Error>(self, text: &str) -> Result<PointId, E> {
+        let id = PointId::from(text);
+        check_key("point ID", &id.0).map_err(E::custom)?;
+        Ok(id)
     }
 }
 

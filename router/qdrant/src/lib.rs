@@ -87,6 +87,7 @@ mod text_or_object;
 mod usage;
 mod value_order;
 mod vectors;
+mod visitor;
 mod warnings;
 mod write;
 

@@ -1,5 +1,6 @@
 //! Payloads in JSON.
 
+use crate::visitor::impl_deserialize;
 use std::cell::Cell;
 use std::fmt;
 
@@ -7,28 +8,18 @@ use flotilla_meter as meter;
 use flotilla_model::limits::PAYLOAD_BYTES_MAX;
 use flotilla_model::record::{Payload, Value};
 use serde::de::{DeserializeSeed, Error, MapAccess, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserializer, Serialize, Serializer};
 
 /// A payload in a request. Its size is limited while it is read, because a short JSON text can take much
 /// memory.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct PayloadJson(pub(crate) Payload);
 
-impl<'de> Deserialize<'de> for PayloadJson {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<PayloadJson, D::Error> {
-        struct PayloadVisitor;
-        impl<'de> Visitor<'de> for PayloadVisitor {
-            type Value = PayloadJson;
+impl_deserialize! {
+    PayloadJson by deserialize_map, "a payload, which is a JSON object";
 
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a payload, which is a JSON object")
-            }
-
-            fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<PayloadJson, A::Error> {
-                read_fields(map, &RemainingBytes(Cell::new(PAYLOAD_BYTES_MAX))).map(PayloadJson)
-            }
-        }
-        deserializer.deserialize_map(PayloadVisitor)
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<PayloadJson, A::Error> {
+        read_fields(map, &RemainingBytes(Cell::new(PAYLOAD_BYTES_MAX))).map(PayloadJson)
     }
 }
 

@@ -3,9 +3,10 @@
 use crate::payload::ShownValue;
 use crate::settings;
 use flotilla_meter as meter;
+
+use crate::visitor::impl_deserialize;
 use flotilla_proto::passed;
 use std::cmp::Ordering;
-use std::fmt;
 
 use flotilla_model::filter::Scalar;
 use flotilla_model::limits::PROJECTION_MAX;
@@ -14,9 +15,9 @@ use flotilla_model::schema::{CollectionSpec, Datatype, Distance, FieldType, date
 use flotilla_port::budget::RequestAccount;
 use flotilla_proto::convert::record_from_encoded;
 use serde::de::value::MapAccessDeserializer;
-use serde::de::{Error, MapAccess, SeqAccess, Visitor};
+use serde::de::{Error, MapAccess, SeqAccess};
 use serde::ser::SerializeMap as _;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize, Serializer};
 use tonic::Status;
 
 use crate::failure::Failure;
@@ -39,43 +40,34 @@ pub(crate) enum WithPayload {
     Exclude(Vec<JsonPath>),
 }
 
-impl<'de> Deserialize<'de> for WithPayload {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<WithPayload, D::Error> {
-        #[derive(Deserialize)]
-        #[serde(deny_unknown_fields)]
-        struct PathSelector {
-            include: Option<OneOrMany<JsonPath>>,
-            exclude: Option<OneOrMany<JsonPath>>,
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PathSelector {
+    include: Option<OneOrMany<JsonPath>>,
+    exclude: Option<OneOrMany<JsonPath>>,
+}
+
+impl_deserialize! {
+    WithPayload by deserialize_any, "a boolean, a list of paths, or an object with `include` or `exclude`";
+
+    fn visit_bool<E: Error>(self, all: bool) -> Result<WithPayload, E> {
+        Ok(WithPayload::All(all))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<WithPayload, A::Error> {
+        read_elements(list).map(WithPayload::Include)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<WithPayload, A::Error> {
+        match PathSelector::deserialize(MapAccessDeserializer::new(map))? {
+            PathSelector { include: Some(OneOrMany(include)), exclude: None } => {
+                Ok(WithPayload::Include(include))
+            }
+            PathSelector { include: None, exclude: Some(OneOrMany(exclude)) } => {
+                Ok(WithPayload::Exclude(exclude))
+            }
+            _ => Err(A::Error::custom("`with_payload` needs either `include` or `exclude`")),
         }
-        struct PayloadSelectionVisitor;
-        impl<'de> Visitor<'de> for PayloadSelectionVisitor {
-            type Value = WithPayload;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a boolean, a list of paths, or an object with `include` or `exclude`")
-            }
-
-            fn visit_bool<E: Error>(self, all: bool) -> Result<WithPayload, E> {
-                Ok(WithPayload::All(all))
-            }
-
-            fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<WithPayload, A::Error> {
-                read_elements(list).map(WithPayload::Include)
-            }
-
-            fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<WithPayload, A::Error> {
-                match PathSelector::deserialize(MapAccessDeserializer::new(map))? {
-                    PathSelector { include: Some(OneOrMany(include)), exclude: None } => {
-                        Ok(WithPayload::Include(include))
-                    }
-                    PathSelector { include: None, exclude: Some(OneOrMany(exclude)) } => {
-                        Ok(WithPayload::Exclude(exclude))
-                    }
-                    _ => Err(A::Error::custom("`with_payload` needs either `include` or `exclude`")),
-                }
-            }
-        }
-        deserializer.deserialize_any(PayloadSelectionVisitor)
     }
 }
 
@@ -86,25 +78,15 @@ pub(crate) enum WithVectors {
     Named(Vec<String>),
 }
 
-impl<'de> Deserialize<'de> for WithVectors {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<WithVectors, D::Error> {
-        struct VectorSelectionVisitor;
-        impl<'de> Visitor<'de> for VectorSelectionVisitor {
-            type Value = WithVectors;
+impl_deserialize! {
+    WithVectors by deserialize_any, "a boolean or a list of vector names";
 
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a boolean or a list of vector names")
-            }
+    fn visit_bool<E: Error>(self, all: bool) -> Result<WithVectors, E> {
+        Ok(WithVectors::All(all))
+    }
 
-            fn visit_bool<E: Error>(self, all: bool) -> Result<WithVectors, E> {
-                Ok(WithVectors::All(all))
-            }
-
-            fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<WithVectors, A::Error> {
-                read_elements(list).map(WithVectors::Named)
-            }
-        }
-        deserializer.deserialize_any(VectorSelectionVisitor)
+    fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<WithVectors, A::Error> {
+        read_elements(list).map(WithVectors::Named)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Vectors in JSON: a list of numbers, a list of such lists, or an object with `indices` and `values`. In a
 //! request, also a text with its model. A point has one vector, or an object with vectors by name.
 
+use crate::visitor::impl_deserialize;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -86,29 +87,19 @@ impl VectorOrText {
     }
 }
 
-impl<'de> Deserialize<'de> for VectorOrText {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<VectorOrText, D::Error> {
-        struct VectorVisitor;
-        impl<'de> Visitor<'de> for VectorVisitor {
-            type Value = VectorOrText;
+impl_deserialize! {
+    VectorOrText by deserialize_any, EXPECTED_VECTOR;
 
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(EXPECTED_VECTOR)
-            }
+    fn visit_str<E: Error>(self, text: &str) -> Result<VectorOrText, E> {
+        Ok(VectorOrText::Text(text.to_owned()))
+    }
 
-            fn visit_str<E: Error>(self, text: &str) -> Result<VectorOrText, E> {
-                Ok(VectorOrText::Text(text.to_owned()))
-            }
+    fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<VectorOrText, A::Error> {
+        read_list(list).map(VectorJson::Vector).map(VectorOrText::Vector)
+    }
 
-            fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<VectorOrText, A::Error> {
-                read_list(list).map(VectorJson::Vector).map(VectorOrText::Vector)
-            }
-
-            fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<VectorOrText, A::Error> {
-                read_object(map).map(VectorOrText::Vector)
-            }
-        }
-        deserializer.deserialize_any(VectorVisitor)
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<VectorOrText, A::Error> {
+        read_object(map).map(VectorOrText::Vector)
     }
 }
 
@@ -164,33 +155,23 @@ enum FirstElement {
     List(Vec<f32>),
 }
 
-impl<'de> Deserialize<'de> for FirstElement {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<FirstElement, D::Error> {
-        struct ElementVisitor;
-        impl<'de> Visitor<'de> for ElementVisitor {
-            type Value = FirstElement;
+impl_deserialize! {
+    FirstElement by deserialize_any, "a number or a list of numbers";
 
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a number or a list of numbers")
-            }
+    fn visit_f64<E: Error>(self, number: f64) -> Result<FirstElement, E> {
+        Ok(FirstElement::Number(number as f32))
+    }
 
-            fn visit_f64<E: Error>(self, number: f64) -> Result<FirstElement, E> {
-                Ok(FirstElement::Number(number as f32))
-            }
+    fn visit_i64<E: Error>(self, number: i64) -> Result<FirstElement, E> {
+        Ok(FirstElement::Number(number as f32))
+    }
 
-            fn visit_i64<E: Error>(self, number: i64) -> Result<FirstElement, E> {
-                Ok(FirstElement::Number(number as f32))
-            }
+    fn visit_u64<E: Error>(self, number: u64) -> Result<FirstElement, E> {
+        Ok(FirstElement::Number(number as f32))
+    }
 
-            fn visit_u64<E: Error>(self, number: u64) -> Result<FirstElement, E> {
-                Ok(FirstElement::Number(number as f32))
-            }
-
-            fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<FirstElement, A::Error> {
-                Vec::deserialize(SeqAccessDeserializer::new(list)).map(FirstElement::List)
-            }
-        }
-        deserializer.deserialize_any(ElementVisitor)
+    fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<FirstElement, A::Error> {
+        Vec::deserialize(SeqAccessDeserializer::new(list)).map(FirstElement::List)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Reads the points of an upsert. Each point is checked and encoded when it is read, because the encoded
 //! points take much less memory than their parsed JSON values.
 
+use crate::visitor::impl_deserialize;
 use std::fmt;
 
 use flotilla_model::action::WriteMode;
@@ -295,32 +296,22 @@ fn check_length(column: &str, len: usize, count: usize) -> Result<(), String> {
     Err(format!("{INVALID_BODY}[batch.{column}: expected {count} elements, as in `ids`, got {len}]"))
 }
 
-impl<'de> Deserialize<'de> for VectorColumns {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<VectorColumns, D::Error> {
-        struct ColumnsVisitor;
-        impl<'de> Visitor<'de> for ColumnsVisitor {
-            type Value = VectorColumns;
+impl_deserialize! {
+    VectorColumns by deserialize_any, "a list of vectors, or an object with such lists by name";
 
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a list of vectors, or an object with such lists by name")
-            }
-
-            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<VectorColumns, A::Error> {
-                let mut vectors = Vec::new();
-                while let Some(vector) = list.next_element()? {
-                    vectors.push(vector);
-                }
-                Ok(VectorColumns::Unnamed(vectors))
-            }
-
-            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<VectorColumns, A::Error> {
-                let mut columns = Vec::new();
-                while let Some(column) = map.next_entry()? {
-                    columns.push(column);
-                }
-                Ok(VectorColumns::Named(columns))
-            }
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<VectorColumns, A::Error> {
+        let mut vectors = Vec::new();
+        while let Some(vector) = list.next_element()? {
+            vectors.push(vector);
         }
-        deserializer.deserialize_any(ColumnsVisitor)
+        Ok(VectorColumns::Unnamed(vectors))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<VectorColumns, A::Error> {
+        let mut columns = Vec::new();
+        while let Some(column) = map.next_entry()? {
+            columns.push(column);
+        }
+        Ok(VectorColumns::Named(columns))
     }
 }

@@ -1,11 +1,11 @@
 //! The member `query` of a query, and the vector of an older search.
 
-use std::fmt;
+use crate::visitor::impl_deserialize;
 
 use flotilla_model::record::Vector;
 use flotilla_proto::v1::RecommendStrategy;
 use serde::de::value::MapAccessDeserializer;
-use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
@@ -270,34 +270,24 @@ impl QueryObject {
     }
 }
 
-impl<'de> Deserialize<'de> for QueryInput {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<QueryInput, D::Error> {
-        struct QueryVisitor;
-        impl<'de> Visitor<'de> for QueryVisitor {
-            type Value = QueryInput;
+impl_deserialize! {
+    QueryInput by deserialize_any, "a vector, a point ID, or an object with a kind of query";
 
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a vector, a point ID, or an object with a kind of query")
-            }
+    fn visit_u64<E: Error>(self, number: u64) -> Result<QueryInput, E> {
+        Ok(QueryInput::Point(number.into()))
+    }
 
-            fn visit_u64<E: Error>(self, number: u64) -> Result<QueryInput, E> {
-                Ok(QueryInput::Point(number.into()))
-            }
+    fn visit_str<E: Error>(self, text: &str) -> Result<QueryInput, E> {
+        Ok(QueryInput::Point(PointId::from(text)))
+    }
 
-            fn visit_str<E: Error>(self, text: &str) -> Result<QueryInput, E> {
-                Ok(QueryInput::Point(PointId::from(text)))
-            }
+    fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<QueryInput, A::Error> {
+        read_list(list).map(QueryInput::Vector)
+    }
 
-            fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<QueryInput, A::Error> {
-                read_list(list).map(QueryInput::Vector)
-            }
-
-            fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<QueryInput, A::Error> {
-                let object = QueryObject::deserialize(MapAccessDeserializer::new(map))?;
-                object.query().map_err(A::Error::custom)
-            }
-        }
-        deserializer.deserialize_any(QueryVisitor)
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<QueryInput, A::Error> {
+        let object = QueryObject::deserialize(MapAccessDeserializer::new(map))?;
+        object.query().map_err(A::Error::custom)
     }
 }
 
@@ -308,33 +298,24 @@ pub(super) struct SearchedVector {
     pub(super) vector: Vector,
 }
 
-impl<'de> Deserialize<'de> for SearchedVector {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<SearchedVector, D::Error> {
-        #[derive(Deserialize)]
-        struct NamedVector {
-            name: String,
-            vector: Example,
-        }
-        struct SearchVisitor;
-        impl<'de> Visitor<'de> for SearchVisitor {
-            type Value = SearchedVector;
+#[derive(Deserialize)]
+struct NamedVector {
+    name: String,
+    vector: Example,
+}
 
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a vector, or an object with the members `name` and `vector`")
-            }
+impl_deserialize! {
+    SearchedVector by deserialize_any, "a vector, or an object with the members `name` and `vector`";
 
-            fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<SearchedVector, A::Error> {
-                Ok(SearchedVector { name: String::new(), vector: read_list(list)? })
-            }
+    fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<SearchedVector, A::Error> {
+        Ok(SearchedVector { name: String::new(), vector: read_list(list)? })
+    }
 
-            fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<SearchedVector, A::Error> {
-                let NamedVector { name, vector } = NamedVector::deserialize(MapAccessDeserializer::new(map))?;
-                let Example::Vector(vector) = vector else {
-                    return Err(A::Error::custom("expected a vector"));
-                };
-                Ok(SearchedVector { name, vector })
-            }
-        }
-        deserializer.deserialize_any(SearchVisitor)
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<SearchedVector, A::Error> {
+        let NamedVector { name, vector } = NamedVector::deserialize(MapAccessDeserializer::new(map))?;
+        let Example::Vector(vector) = vector else {
+            return Err(A::Error::custom("expected a vector"));
+        };
+        Ok(SearchedVector { name, vector })
     }
 }

@@ -1,5 +1,6 @@
 //! Reads the operands of tests that have several forms in JSON.
 
+use crate::visitor::impl_deserialize;
 use std::fmt;
 
 use flotilla_model::record::Value;
@@ -76,30 +77,21 @@ fn read_scalar<'de, D: Deserializer<'de>>(deserializer: D, has_booleans: bool) -
     deserializer.deserialize_any(ScalarVisitor(has_booleans))
 }
 
-impl<'de> Deserialize<'de> for Flag {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Flag, D::Error> {
-        #[derive(Deserialize)]
-        #[serde(deny_unknown_fields)]
-        struct KeyOnly {
-            key: JsonPath,
-        }
-        struct FlagVisitor;
-        impl<'de> Visitor<'de> for FlagVisitor {
-            type Value = Flag;
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct KeyOnly {
+    key: JsonPath,
+}
 
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a boolean or an object with the member `key`")
-            }
+impl_deserialize! {
+    Flag by deserialize_any, "a boolean or an object with the member `key`";
 
-            fn visit_bool<E: Error>(self, is: bool) -> Result<Flag, E> {
-                Ok(Flag::Is(is))
-            }
+    fn visit_bool<E: Error>(self, is: bool) -> Result<Flag, E> {
+        Ok(Flag::Is(is))
+    }
 
-            fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Flag, A::Error> {
-                let KeyOnly { key } = KeyOnly::deserialize(MapAccessDeserializer::new(map))?;
-                Ok(Flag::Of(key))
-            }
-        }
-        deserializer.deserialize_any(FlagVisitor)
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Flag, A::Error> {
+        let KeyOnly { key } = KeyOnly::deserialize(MapAccessDeserializer::new(map))?;
+        Ok(Flag::Of(key))
     }
 }
