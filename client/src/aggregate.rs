@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds};
 
 use flotilla_model::record::Value;
-use flotilla_proto::convert::{filter_to_wire, value_from_wire, value_to_wire};
+use flotilla_proto::convert::{value_from_wire, value_to_wire};
 use flotilla_proto::v1;
 pub use flotilla_proto::v1::aggregation::date_histogram::Unit;
 use flotilla_proto::v1::aggregation::{
@@ -13,7 +13,7 @@ use flotilla_proto::v1::aggregation::{
 };
 use flotilla_proto::v1::aggregation_result::{self, Kind as ResultKind};
 
-use crate::{Client, Error, Filter, ReadOptions, Result};
+use crate::{Client, Error, ReadOptions, Result};
 
 /// An aggregation request: named aggregations over the records that match a filter.
 ///
@@ -25,9 +25,8 @@ use crate::{Client, Error, Filter, ReadOptions, Result};
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct Aggregate {
-    filter: Option<v1::Filter>,
-    aggregations: BTreeMap<String, v1::Aggregation>,
-    read: ReadOptions,
+    pub(crate) wire: v1::AggregateRequest,
+    pub(crate) read: ReadOptions,
 }
 
 impl Aggregate {
@@ -36,21 +35,9 @@ impl Aggregate {
         Aggregate::default()
     }
 
-    /// Aggregates only records that match `filter`.
-    pub fn filter(mut self, filter: Filter) -> Aggregate {
-        self.filter = Some(filter_to_wire(&filter));
-        self
-    }
-
     /// Adds an aggregation under this name.
     pub fn with(mut self, name: &str, aggregation: Aggregation) -> Aggregate {
-        self.aggregations.insert(name.to_owned(), aggregation.0);
-        self
-    }
-
-    /// Sets read options; unset ones use the client's defaults.
-    pub fn read(mut self, read: ReadOptions) -> Aggregate {
-        self.read = read;
+        self.wire.aggregations.insert(name.to_owned(), aggregation.0);
         self
     }
 }
@@ -323,10 +310,9 @@ pub struct Bucket {
 impl Client {
     /// Computes aggregations over the records that match a filter.
     pub async fn aggregate(&self, collection: &str, request: Aggregate) -> Result<AggregateResult> {
-        let Aggregate { filter, aggregations, read } = request;
-        let read = self.resolve_read(collection, read);
+        let read = self.resolve_read(collection, request.read);
         let collection = collection.to_owned();
-        let message = v1::AggregateRequest { collection, filter, aggregations, read: Some(read.to_wire()) };
+        let message = v1::AggregateRequest { collection, read: Some(read.to_wire()), ..request.wire };
         let response = self.call_read(message, read.preference_or_default()).await?;
         Ok(AggregateResult {
             count: response.count,

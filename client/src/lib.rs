@@ -45,6 +45,7 @@ pub mod filter;
 mod aggregate;
 mod attempts;
 mod backups;
+mod builders;
 mod client;
 mod cluster;
 mod collections;

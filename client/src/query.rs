@@ -8,8 +8,7 @@ use flotilla_proto::v1::source::Kind as SourceKind;
 
 use crate::services::{self, rpc};
 use crate::{
-    Aggregation, Client, Filter, Highlight, Key, ReadOptions, RecommendQuery, RecordParts, Reranker, Result,
-    SearchResult, TextQuery, Value,
+    Client, Filter, Key, ReadOptions, RecommendQuery, Reranker, Result, SearchResult, TextQuery, Value,
 };
 
 /// A way to score and order records. A `vector_name` may be empty for the only vector of a collection, or for
@@ -217,8 +216,8 @@ fn to_wire(stages: impl IntoIterator<Item = Stage>) -> Vec<v1::QueryStage> {
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Query {
-    wire: v1::QueryRequest,
-    read: ReadOptions,
+    pub(crate) wire: v1::QueryRequest,
+    pub(crate) read: ReadOptions,
 }
 
 impl Query {
@@ -249,55 +248,6 @@ impl Query {
         };
         let grouping = v1::Grouping { field: field.to_owned(), size, offset, ..Default::default() };
         self.wire.page = Some(v1::query_request::Page::Group(grouping));
-        self
-    }
-
-    /// Selects the parts of the records that the hits contain.
-    pub fn with(mut self, parts: RecordParts) -> Query {
-        self.wire.with_payload = parts.payload;
-        self.wire.with_vectors = parts.vectors;
-        self
-    }
-
-    /// Limits the payload of the hits to these fields.
-    pub fn fields<S: Into<String>>(mut self, fields: impl IntoIterator<Item = S>) -> Query {
-        self.wire.fields = fields.into_iter().map(Into::into).collect();
-        self
-    }
-
-    /// Adds highlighted text fragments to the hits.
-    pub fn highlight(mut self, highlight: Highlight) -> Query {
-        self.wire.highlight = Some(highlight.wire);
-        self
-    }
-
-    /// Adds an aggregation over all matches; see [`SearchResult::results`].
-    pub fn aggregate(mut self, name: &str, aggregation: Aggregation) -> Query {
-        self.wire.aggregations.insert(name.to_owned(), aggregation.0);
-        self
-    }
-
-    /// Restricts the aggregations to the returned hits.
-    pub fn aggregate_only_hits(mut self) -> Query {
-        self.wire.aggregation_scope = v1::AggregationScope::Hits.into();
-        self
-    }
-
-    /// Counts all matches; see [`SearchResult::total`].
-    pub fn with_total(mut self) -> Query {
-        self.wire.with_total = true;
-        self
-    }
-
-    /// Adds the time of each stage to the response; see [`SearchResult::stages`].
-    pub fn explain(mut self) -> Query {
-        self.wire.explain = true;
-        self
-    }
-
-    /// Sets read options; unset ones use the client's defaults.
-    pub fn read(mut self, read: ReadOptions) -> Query {
-        self.read = read;
         self
     }
 }

@@ -35,20 +35,14 @@ impl RecordParts {
 /// A scan in key order.
 #[derive(Clone, Debug, Default)]
 pub struct Scan {
-    wire: v1::ScanRequest,
-    read: ReadOptions,
+    pub(crate) wire: v1::ScanRequest,
+    pub(crate) read: ReadOptions,
 }
 
 impl Scan {
     /// Scans all records. Returns only keys by default.
     pub fn new() -> Scan {
         Scan::default()
-    }
-
-    /// Limits the scan to records that match `filter`.
-    pub fn filter(mut self, filter: Filter) -> Scan {
-        self.wire.filter = Some(filter_to_wire(&filter));
-        self
     }
 
     /// Limits the scan to records with a key that starts with `prefix`, which must not be empty. Cannot be
@@ -63,12 +57,6 @@ impl Scan {
     /// field.
     pub fn starting_at(mut self, key: impl Into<Key>) -> Scan {
         self.wire.from_key = Some(key_to_wire(&key.into()));
-        self
-    }
-
-    /// Limits the payload to these fields.
-    pub fn fields<S: Into<String>>(mut self, fields: impl IntoIterator<Item = S>) -> Scan {
-        self.wire.fields = fields.into_iter().map(Into::into).collect();
         self
     }
 
@@ -113,19 +101,6 @@ impl Scan {
     /// Continues after the page that returned this token.
     pub fn after(mut self, next: impl Into<String>) -> Scan {
         self.wire.next = next.into();
-        self
-    }
-
-    /// Sets which parts of the records to return.
-    pub fn with(mut self, with: RecordParts) -> Scan {
-        self.wire.with_payload = with.payload;
-        self.wire.with_vectors = with.vectors;
-        self
-    }
-
-    /// Sets read options; unset ones use the client's defaults.
-    pub fn read(mut self, read: ReadOptions) -> Scan {
-        self.read = read;
         self
     }
 
@@ -174,33 +149,14 @@ impl ScanPage {
 /// A read by key.
 #[derive(Clone, Debug, Default)]
 pub struct Get {
-    wire: v1::GetRequest,
-    read: ReadOptions,
+    pub(crate) wire: v1::GetRequest,
+    pub(crate) read: ReadOptions,
 }
 
 impl Get {
     /// Reads the records with these keys, at most 1,000. Returns only keys by default.
     pub fn new<K: Into<Key>>(keys: impl IntoIterator<Item = K>) -> Get {
         Get { wire: v1::GetRequest { keys: keys_to_wire(keys), ..Default::default() }, ..Get::default() }
-    }
-
-    /// Limits the payload to these fields.
-    pub fn fields<S: Into<String>>(mut self, fields: impl IntoIterator<Item = S>) -> Get {
-        self.wire.fields = fields.into_iter().map(Into::into).collect();
-        self
-    }
-
-    /// Sets which parts of the records to return.
-    pub fn with(mut self, with: RecordParts) -> Get {
-        self.wire.with_payload = with.payload;
-        self.wire.with_vectors = with.vectors;
-        self
-    }
-
-    /// Sets read options; unset ones use the client's defaults.
-    pub fn read(mut self, read: ReadOptions) -> Get {
-        self.read = read;
-        self
     }
 }
 
@@ -217,7 +173,7 @@ pub struct GetResult {
 #[derive(Clone, Debug, Default)]
 pub struct Count {
     filter: Option<v1::Filter>,
-    read: ReadOptions,
+    pub(crate) read: ReadOptions,
 }
 
 impl Count {
@@ -229,12 +185,6 @@ impl Count {
     /// Counts only records that match `filter`.
     pub fn filter(mut self, filter: &Filter) -> Count {
         self.filter = Some(filter_to_wire(filter));
-        self
-    }
-
-    /// Sets read options; unset ones use the client's defaults.
-    pub fn read(mut self, read: ReadOptions) -> Count {
-        self.read = read;
         self
     }
 }

@@ -7,7 +7,7 @@ use flotilla_model::record::{Key, Record, Value, Vector};
 use flotilla_proto::convert::{filter_to_wire, key_to_wire, value_from_wire, vector_to_wire};
 use flotilla_proto::v1;
 
-use crate::aggregate::{Aggregation, AggregationResult, results_from_response};
+use crate::aggregate::{AggregationResult, results_from_response};
 use crate::records::record_from_response;
 use crate::{Client, Error, ReadOptions, ReadPreference, Result};
 
@@ -261,8 +261,8 @@ fn example(kind: v1::example::Kind) -> v1::Example {
 /// A search by vector, by examples, by words, or by a combination of both.
 #[derive(Clone, Debug, Default)]
 pub struct Search {
-    wire: v1::SearchRequest,
-    read: ReadOptions,
+    pub(crate) wire: v1::SearchRequest,
+    pub(crate) read: ReadOptions,
 }
 
 impl Search {
@@ -317,36 +317,6 @@ impl Search {
         self
     }
 
-    /// Adds an aggregation over all matches; see [`SearchResult::results`].
-    pub fn aggregate(mut self, name: &str, aggregation: Aggregation) -> Search {
-        self.wire.aggregations.insert(name.to_owned(), aggregation.0);
-        self
-    }
-
-    /// Restricts the aggregations to the returned hits.
-    pub fn aggregate_only_hits(mut self) -> Search {
-        self.wire.aggregation_scope = v1::AggregationScope::Hits.into();
-        self
-    }
-
-    /// Counts all matches; see [`SearchResult::total`].
-    pub fn with_total(mut self) -> Search {
-        self.wire.with_total = true;
-        self
-    }
-
-    /// Limits the payload of the hits to these fields.
-    pub fn fields<S: Into<String>>(mut self, fields: impl IntoIterator<Item = S>) -> Search {
-        self.wire.fields = fields.into_iter().map(Into::into).collect();
-        self
-    }
-
-    /// Adds highlighted text fragments to the hits; see [`Hit::highlights`].
-    pub fn highlight(mut self, highlight: Highlight) -> Search {
-        self.wire.highlight = Some(highlight.wire);
-        self
-    }
-
     /// Groups the hits by the value of `field`, with at most `size` hits each. The response then contains
     /// [`SearchResult::groups`] instead of [`SearchResult::hits`]. The limit and the offset count groups, and
     /// their sum times `size` may be at most 10,000.
@@ -359,12 +329,6 @@ impl Search {
     /// Name of the vector to search. Default: the only one, or `default`.
     pub fn vector_name(mut self, name: &str) -> Search {
         self.wire.vector_name = name.to_owned();
-        self
-    }
-
-    /// Searches only records that match `filter`.
-    pub fn filter(mut self, filter: Filter) -> Search {
-        self.wire.filter = Some(filter_to_wire(&filter));
         self
     }
 
@@ -430,18 +394,6 @@ impl Search {
     /// distance; BM25 for text search; the fused score for hybrid search.
     pub fn score_threshold(mut self, score: f32) -> Search {
         self.wire.score_threshold = Some(score);
-        self
-    }
-
-    /// Sets read options; unset ones use the client's defaults.
-    pub fn read(mut self, read: ReadOptions) -> Search {
-        self.read = read;
-        self
-    }
-
-    /// Adds execution statistics of each partition to the response; see [`SearchResult::plans`].
-    pub fn explain(mut self) -> Search {
-        self.wire.explain = true;
         self
     }
 }

@@ -1,0 +1,80 @@
+//! The builder methods that several kinds of requests share.
+
+use flotilla_proto::convert::filter_to_wire;
+use flotilla_proto::v1;
+
+use crate::{
+    Aggregate, Aggregation, Count, Filter, Get, Highlight, Query, ReadOptions, RecordParts, Scan, Search,
+};
+
+macro_rules! impl_for_each {
+    ($($($request:ident),+ $methods:tt)*) => { $($(impl $request $methods)+)* };
+}
+
+impl_for_each! {
+    Aggregate, Count, Get, Query, Scan, Search {
+        /// Sets read options; unset ones use the client's defaults.
+        pub fn read(mut self, read: ReadOptions) -> Self {
+            self.read = read;
+            self
+        }
+    }
+
+    Aggregate, Scan, Search {
+        /// Reads only records that match `filter`.
+        pub fn filter(mut self, filter: Filter) -> Self {
+            self.wire.filter = Some(filter_to_wire(&filter));
+            self
+        }
+    }
+
+    Get, Query, Scan, Search {
+        /// Limits the payload to these fields.
+        pub fn fields<S: Into<String>>(mut self, fields: impl IntoIterator<Item = S>) -> Self {
+            self.wire.fields = fields.into_iter().map(Into::into).collect();
+            self
+        }
+    }
+
+    Get, Query, Scan {
+        /// Sets which parts of the records to return.
+        pub fn with(mut self, with: RecordParts) -> Self {
+            self.wire.with_payload = with.payload;
+            self.wire.with_vectors = with.vectors;
+            self
+        }
+    }
+
+    Query, Search {
+        /// Adds highlighted text fragments to the hits; see [`crate::Hit::highlights`].
+        pub fn highlight(mut self, highlight: Highlight) -> Self {
+            self.wire.highlight = Some(highlight.wire);
+            self
+        }
+
+        /// Adds an aggregation over all matches; see [`crate::SearchResult::results`].
+        pub fn aggregate(mut self, name: &str, aggregation: Aggregation) -> Self {
+            self.wire.aggregations.insert(name.to_owned(), aggregation.0);
+            self
+        }
+
+        /// Restricts the aggregations to the returned hits.
+        pub fn aggregate_only_hits(mut self) -> Self {
+            self.wire.aggregation_scope = v1::AggregationScope::Hits.into();
+            self
+        }
+
+        /// Counts all matches; see [`crate::SearchResult::total`].
+        pub fn with_total(mut self) -> Self {
+            self.wire.with_total = true;
+            self
+        }
+
+        /// Adds execution statistics of each partition and stage; see [`crate::SearchResult::plans`] and
+        /// [`crate::SearchResult::stages`].
+        pub fn explain(mut self) -> Self {
+            self.wire.explain = true;
+            self
+        }
+    }
+}
