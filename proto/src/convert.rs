@@ -9,6 +9,7 @@ mod collection_change;
 mod embedding;
 mod encoded;
 mod encoder;
+mod enums;
 mod fast_decoder;
 mod fields;
 mod filter;
@@ -37,6 +38,7 @@ pub use encoded::{
     record_to_encoded, with_key,
 };
 pub use encoder::{FieldEncoder, ItemEncoder, ValueEncoder};
+pub use enums::WireEnum;
 pub use fields::{WireFields, fields_to_wire};
 pub use filter::{
     check_expression_bytes, expression_bytes, filter_from_wire, filter_to_wire, restricted_filter_to_wire,

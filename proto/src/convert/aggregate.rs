@@ -1,5 +1,6 @@
 //! Aggregations: converts requests and results.
 
+use super::enums::WireEnum as _;
 use std::collections::BTreeMap;
 
 use flotilla_model::Violation;
@@ -15,7 +16,7 @@ use flotilla_model::schema::{CollectionSpec, FieldType, check_max};
 
 use super::group_selection::with_group_selection;
 use super::record::{value_from_wire, value_to_wire};
-use crate::v1::aggregation::{DateHistogram, Histogram, Ranges, Terms, date_histogram, terms};
+use crate::v1::aggregation::{DateHistogram, Histogram, Ranges, Terms};
 use crate::v1::aggregation_result as result;
 use crate::{shard, v1};
 
@@ -147,10 +148,11 @@ fn kind_from_wire(
     let declared = declared.map_or_else(|| "undeclared".to_owned(), FieldType::name);
     Ok(match wire {
         None => return reject(location, "the kind of aggregation is missing".to_owned()),
-        Some(WireKind::Metric(metric)) => match metric_of(location, metric)? {
-            metric @ (Metric::Count | Metric::Stats) => AggregationKind::Metric(metric),
-            Metric::Sum if is_time => return reject(location, "datetimes have no sum".to_owned()),
-            metric if is_number || is_time => AggregationKind::Metric(metric),
+        Some(WireKind::Metric(metric)) => match Metric::from_wire(metric) {
+            None => return Err(Violation::range(format!("{location}.metric"), 1, 6, metric)),
+            Some(metric @ (Metric::Count | Metric::Stats)) => AggregationKind::Metric(metric),
+            Some(Metric::Sum) if is_time => return reject(location, "datetimes have no sum".to_owned()),
+            Some(metric) if is_number || is_time => AggregationKind::Metric(metric),
             _ => return reject(location, format!("it needs numbers, the field is declared as {declared}")),
         },
         Some(WireKind::Percentiles(_) | WireKind::Histogram(_)) if !is_number => {
@@ -196,21 +198,6 @@ fn with_empty(wire: &Option<v1::aggregation::Kind>) -> bool {
     }
 }
 
-fn metric_of(location: &str, metric: i32) -> Result<Metric, Violation> {
-    use v1::aggregation::Metric as WireMetric;
-    Ok(match WireMetric::try_from(metric) {
-        Ok(WireMetric::Count) => Metric::Count,
-        Ok(WireMetric::Sum) => Metric::Sum,
-        Ok(WireMetric::Avg) => Metric::Avg,
-        Ok(WireMetric::Min) => Metric::Min,
-        Ok(WireMetric::Max) => Metric::Max,
-        Ok(WireMetric::Stats) => Metric::Stats,
-        Ok(WireMetric::Unspecified) | Err(_) => {
-            return Err(Violation::range(format!("{location}.metric"), 1, 6, metric));
-        }
-    })
-}
-
 fn percents(location: &str, percents: Vec<f64>) -> Result<AggregationKind, Violation> {
     check_max(&format!("{location}.percents"), "percents", PERCENTS_MAX, percents.len())?;
     if let Some(invalid) = percents.iter().find(|percent| !(0.0..=100.0).contains(*percent)) {
@@ -225,11 +212,8 @@ fn terms(location: &str, options: Terms) -> Result<AggregationKind, Violation> {
         size @ 1..=TERMS_MAX => size,
         size => return Err(Violation::range(format!("{location}.size"), 1, TERMS_MAX, size)),
     };
-    let order = match terms::Order::try_from(options.order) {
-        Ok(terms::Order::Unspecified | terms::Order::Count) => Order::Count,
-        Ok(terms::Order::Value) => Order::Value,
-        Err(_) => return Err(Violation::range(format!("{location}.order"), 0, 2, options.order)),
-    };
+    let order = Order::from_wire(options.order)
+        .ok_or_else(|| Violation::range(format!("{location}.order"), 0, 2, options.order))?;
     let prefix = options.prefix_chars as usize;
     if prefix > GROUP_BYTES_MAX {
         return Err(Violation::range(format!("{location}.prefix_chars"), 0, GROUP_BYTES_MAX, prefix));
@@ -293,15 +277,10 @@ fn bound_text(value: &Value) -> String {
 }
 
 fn date_intervals(location: &str, options: DateHistogram) -> Result<AggregationKind, Violation> {
-    let unit = match date_histogram::Unit::try_from(options.unit) {
-        Ok(date_histogram::Unit::Unspecified) => None,
-        Ok(date_histogram::Unit::Day) => Some(Unit::Day),
-        Ok(date_histogram::Unit::Week) => Some(Unit::Week),
-        Ok(date_histogram::Unit::Month) => Some(Unit::Month),
-        Ok(date_histogram::Unit::Quarter) => Some(Unit::Quarter),
-        Ok(date_histogram::Unit::Year) => Some(Unit::Year),
-        Err(_) => return Err(Violation::range(format!("{location}.unit"), 0, 5, options.unit)),
-    };
+    let unit = Unit::from_wire(options.unit);
+    if unit.is_none() && options.unit != 0 {
+        return Err(Violation::range(format!("{location}.unit"), 0, 5, options.unit));
+    }
     let width = i64::try_from(options.interval_ms).ok().and_then(|millis| millis.checked_mul(1_000));
     let step = match (unit, width) {
         (Some(unit), Some(0)) => Ok(unit),

@@ -1,7 +1,8 @@
 //! Converts the schema of a collection in a backup.
 
+use super::enums::WireEnum as _;
 use flotilla_model::Violation;
-use flotilla_model::backup::{BaseState, Blob, BlobFile, BlobKind, PartitionContent};
+use flotilla_model::backup::{BaseState, Blob, BlobFile, PartitionContent};
 use flotilla_model::schema::{CollectionSpec, VectorSlot};
 
 use super::collection::{spec_from_wire, spec_to_wire, vector_from_wire, vector_to_wire};
@@ -83,14 +84,8 @@ pub fn content_to_wire(content: PartitionContent) -> v1::PartitionContent {
 }
 
 fn blob_to_wire(blob: Blob) -> v1::Blob {
-    let kind = match blob.kind {
-        BlobKind::Files => v1::blob::Kind::Files,
-        BlobKind::DeletedKeys => v1::blob::Kind::DeletedKeys,
-        BlobKind::WrittenRows => v1::blob::Kind::WrittenRows,
-        BlobKind::KeptKeys => v1::blob::Kind::KeptKeys,
-    };
     let files = blob.files.into_iter().map(blob_file_to_wire).collect();
-    v1::Blob { kind: kind.into(), fingerprint: blob.fingerprint, bytes: blob.bytes, files }
+    v1::Blob { kind: blob.kind.into_wire(), fingerprint: blob.fingerprint, bytes: blob.bytes, files }
 }
 
 /// Converts the name and the length of a file.

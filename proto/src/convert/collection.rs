@@ -1,5 +1,6 @@
 //! Collection descriptions.
 
+use super::enums::WireEnum as _;
 use std::collections::BTreeMap;
 
 use flotilla_model::Violation;
@@ -98,15 +99,9 @@ fn strategy_from_wire(strategy: i32, splits: Vec<Key>, delimiter: &str) -> Resul
 
 pub(super) fn vector_from_wire(name: &str, params: v1::VectorParams) -> Result<VectorSpec, Violation> {
     let form = form_from_wire(name, &params)?;
-    let distance = match v1::Distance::try_from(params.distance) {
-        Ok(v1::Distance::Unspecified) => form.distance(),
-        Ok(v1::Distance::Cosine) => Distance::Cosine,
-        Ok(v1::Distance::Dot) => Distance::Dot,
-        Ok(v1::Distance::Euclidean) => Distance::Euclidean,
-        Ok(v1::Distance::Manhattan) => Distance::Manhattan,
-        Ok(v1::Distance::Hamming) => Distance::Hamming,
-        Err(_) => return Err(unknown_option(name, "distance", "a distance", params.distance)),
-    };
+    let distance =
+        if params.distance == 0 { Some(form.distance()) } else { Distance::from_wire(params.distance) };
+    let distance = distance.ok_or_else(|| unknown_option(name, "distance", "a distance", params.distance))?;
     let index = match v1::IndexKind::try_from(params.index) {
         Ok(v1::IndexKind::Unspecified) if !matches!(form, VectorForm::Dense(_)) && params.hnsw.is_none() => {
             IndexKind::Flat
@@ -146,13 +141,8 @@ pub(super) fn vector_from_wire(name: &str, params: v1::VectorParams) -> Result<V
 }
 
 fn form_from_wire(name: &str, params: &v1::VectorParams) -> Result<VectorForm, Violation> {
-    let datatype = match v1::Datatype::try_from(params.datatype) {
-        Ok(v1::Datatype::F32 | v1::Datatype::Unspecified) => Datatype::F32,
-        Ok(v1::Datatype::F16) => Datatype::F16,
-        Ok(v1::Datatype::I8) => Datatype::I8,
-        Ok(v1::Datatype::Bit) => Datatype::Bit,
-        Err(_) => return Err(unknown_option(name, "datatype", "a datatype", params.datatype)),
-    };
+    let datatype = Datatype::from_wire(params.datatype)
+        .ok_or_else(|| unknown_option(name, "datatype", "a datatype", params.datatype))?;
     match v1::VectorKind::try_from(params.kind) {
         Ok(v1::VectorKind::Dense | v1::VectorKind::Unspecified) => Ok(VectorForm::Dense(datatype)),
         Ok(v1::VectorKind::Multi) => Ok(VectorForm::Multi(datatype)),
@@ -196,23 +186,10 @@ fn nonzero_or(given: u32, preset: u32) -> u32 {
 }
 
 pub(super) fn vector_to_wire(v: &VectorSpec) -> v1::VectorParams {
-    let distance = match v.distance {
-        Distance::Cosine => v1::Distance::Cosine,
-        Distance::Dot => v1::Distance::Dot,
-        Distance::Euclidean => v1::Distance::Euclidean,
-        Distance::Manhattan => v1::Distance::Manhattan,
-        Distance::Hamming => v1::Distance::Hamming,
-    };
     let kind = match v.form {
         VectorForm::Dense(_) => v1::VectorKind::Dense,
         VectorForm::Sparse => v1::VectorKind::Sparse,
         VectorForm::Multi(_) => v1::VectorKind::Multi,
-    };
-    let datatype = match v.form.datatype() {
-        Datatype::F32 => v1::Datatype::F32,
-        Datatype::F16 => v1::Datatype::F16,
-        Datatype::I8 => v1::Datatype::I8,
-        Datatype::Bit => v1::Datatype::Bit,
     };
     let (index, quantization) = match v.index {
         IndexKind::SERVER_DEFAULT => (v1::IndexKind::Unspecified, v1::Quantization::Unspecified),
@@ -236,11 +213,11 @@ pub(super) fn vector_to_wire(v: &VectorSpec) -> v1::VectorParams {
     v1::VectorParams {
         dims: v.dims,
         lsh,
-        distance: distance.into(),
+        distance: v.distance.into_wire(),
         index: index.into(),
         hnsw,
         quantization: quantization.into(),
-        datatype: datatype.into(),
+        datatype: v.form.datatype().into_wire(),
         kind: kind.into(),
         ..Default::default()
     }

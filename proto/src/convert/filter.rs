@@ -1,5 +1,6 @@
 //! Filters.
 
+use super::enums::WireEnum as _;
 use std::sync::Arc;
 
 use flotilla_model::Violation;
@@ -179,7 +180,7 @@ pub fn filter_to_wire(filter: &Filter) -> v1::Filter {
         Filter::ValueAt(selector, filter) => Kind::ValueAt(Box::new(wire::ValueAt {
             path: selector.path.clone(),
             filter: Some(Box::new(filter_to_wire(filter))),
-            types: selector.types.iter().map(|kind| value_type_to_wire(*kind).into()).collect(),
+            types: selector.types.iter().map(|kind| kind.into_wire()).collect(),
             enters_list: selector.enters_list,
         })),
         Filter::WithinPolygon(field, rings) => {
@@ -252,28 +253,7 @@ fn range_to_wire(field: &str, bounds: &Bounds) -> wire::Range {
 }
 
 fn value_type_from_wire(number: i32) -> Result<ValueType, Violation> {
-    Ok(match v1::ValueType::try_from(number) {
-        Ok(v1::ValueType::Bool) => ValueType::Bool,
-        Ok(v1::ValueType::Integer) => ValueType::Integer,
-        Ok(v1::ValueType::Float) => ValueType::Float,
-        Ok(v1::ValueType::Text) => ValueType::Text,
-        Ok(v1::ValueType::List) => ValueType::List,
-        Ok(v1::ValueType::Map) => ValueType::Map,
-        Ok(v1::ValueType::Unspecified) | Err(_) => {
-            return Err(Violation::new("filter.value_at.types", format!("must be 1 to 6, got {number}")));
-        }
-    })
-}
-
-fn value_type_to_wire(kind: ValueType) -> v1::ValueType {
-    match kind {
-        ValueType::Bool => v1::ValueType::Bool,
-        ValueType::Integer => v1::ValueType::Integer,
-        ValueType::Float => v1::ValueType::Float,
-        ValueType::Text => v1::ValueType::Text,
-        ValueType::List => v1::ValueType::List,
-        ValueType::Map => v1::ValueType::Map,
-    }
+    ValueType::from_wire(number).ok_or_else(|| Violation::range("filter.value_at.types", 1, 6, number))
 }
 
 #[cfg(test)]

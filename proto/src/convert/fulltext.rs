@@ -1,5 +1,6 @@
 //! Full-text queries.
 
+use super::enums::WireEnum as _;
 use flotilla_model::Violation;
 use flotilla_model::fulltext::{FieldCombination, MatchMode};
 use flotilla_model::limits::{FIELD_K1_MAX, FIELD_WEIGHT_RANGE, FUZZY_EDITS_MAX, TEXT_FIELDS_MAX};
@@ -126,11 +127,8 @@ fn listed_field<'a>(
 }
 
 pub(super) fn combination_from_wire(combination: i32) -> Result<FieldCombination, Violation> {
-    match v1::FieldCombination::try_from(combination) {
-        Ok(v1::FieldCombination::Unspecified | v1::FieldCombination::Bm25f) => Ok(FieldCombination::Bm25f),
-        Ok(v1::FieldCombination::BestField) => Ok(FieldCombination::BestField),
-        Err(_) => Err(Violation::range("text.combination", 0, 2, combination)),
-    }
+    FieldCombination::from_wire(combination)
+        .ok_or_else(|| Violation::range("text.combination", 0, 2, combination))
 }
 
 /// Also rejects NaN.

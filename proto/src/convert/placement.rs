@@ -1,5 +1,6 @@
 //! The placement map.
 
+use super::enums::WireEnum as _;
 use flotilla_model::Violation;
 use flotilla_model::copy_on_write::CopyOnWrite;
 use flotilla_model::ids::{Epoch, NodeId, PartitionId};
@@ -114,14 +115,8 @@ pub fn node_to_wire(n: &Node) -> v1::Node {
         weight: n.weight,
         peer_address: n.peer_address.clone(),
         zone: n.zone.clone(),
-        role: match n.role {
-            NodeKind::Shard => v1::NodeRole::Shard.into(),
-            NodeKind::Replica => v1::NodeRole::Replica.into(),
-        },
-        state: match n.state {
-            NodeState::Active => v1::NodeState::Active.into(),
-            NodeState::Draining => v1::NodeState::Draining.into(),
-        },
+        role: n.role.into_wire(),
+        state: n.state.into_wire(),
         ordinal: n.ordinal,
     }
 }
@@ -140,8 +135,8 @@ pub fn node_from_wire(n: v1::Node) -> Result<Node, Violation> {
         id: NodeId(n.id),
         uuid,
         weight: n.weight,
-        role: if n.role() == v1::NodeRole::Replica { NodeKind::Replica } else { NodeKind::Shard },
-        state: if n.state() == v1::NodeState::Draining { NodeState::Draining } else { NodeState::Active },
+        role: NodeKind::from_wire(n.role).unwrap_or(NodeKind::Shard),
+        state: NodeState::from_wire(n.state).unwrap_or(NodeState::Active),
         address: n.address,
         peer_address: n.peer_address,
         zone: n.zone,

@@ -1,5 +1,6 @@
 //! Tenancies and tenant limits.
 
+use super::enums::WireEnum as _;
 use flotilla_model::Violation;
 use flotilla_model::tenant::{Isolation, Limits, Tenancy, TenantClass, check_tenant};
 
@@ -27,15 +28,10 @@ pub fn limits_from_wire(limits: &v1::TenantLimits) -> Limits {
 
 /// Converts a tenancy to a message.
 pub fn tenancy_to_wire(tenancy: &Tenancy) -> v1::Tenancy {
-    let isolation = match tenancy.isolation {
-        Isolation::None => v1::TenantIsolation::None,
-        Isolation::Collection => v1::TenantIsolation::Collection,
-        Isolation::Storage => v1::TenantIsolation::Storage,
-    };
     v1::Tenancy {
         tenant: tenancy.tenant.clone(),
         class: tenancy.class.name().to_owned(),
-        isolation: isolation.into(),
+        isolation: tenancy.isolation.into_wire(),
         limits: Some(limits_to_wire(&tenancy.limits)),
         is_full: tenancy.is_full,
     }
@@ -45,11 +41,7 @@ pub fn tenancy_to_wire(tenancy: &Tenancy) -> v1::Tenancy {
 pub fn tenancy_from_wire(tenancy: v1::Tenancy) -> Result<Tenancy, Violation> {
     check_tenant("tenancy.tenant", &tenancy.tenant)?;
     let class = TenantClass::from_name("tenancy.class", &tenancy.class)?;
-    let isolation = match tenancy.isolation() {
-        v1::TenantIsolation::Unspecified | v1::TenantIsolation::None => Isolation::None,
-        v1::TenantIsolation::Collection => Isolation::Collection,
-        v1::TenantIsolation::Storage => Isolation::Storage,
-    };
+    let isolation = Isolation::from_wire(tenancy.isolation).unwrap_or(Isolation::None);
     let limits = tenancy.limits.as_ref().map_or_else(|| class.limits(), limits_from_wire);
     Ok(Tenancy { tenant: tenancy.tenant, class, isolation, limits, is_full: tenancy.is_full })
 }

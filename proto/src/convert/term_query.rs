@@ -1,9 +1,10 @@
 //! The analyzed full-text queries that routers send to nodes. A node checks their limits, like those of any
 //! other request.
 
+use super::enums::WireEnum as _;
 use flotilla_model::Violation;
 use flotilla_model::fulltext::{
-    Clause, FieldCombination, FieldTotals, Pattern, QueryField, Role, TermExpansion, TermQuery, Variant, Word,
+    Clause, FieldTotals, Pattern, QueryField, Role, TermExpansion, TermQuery, Variant, Word,
 };
 use flotilla_model::limits::{
     FIELD_K1_MAX, FIELD_WEIGHT_RANGE, TEXT_EXPANSIONS_MAX, TEXT_FIELDS_MAX, TEXT_QUERY_BYTES_MAX,
@@ -12,8 +13,8 @@ use flotilla_model::limits::{
 use flotilla_model::schema::{CollectionSpec, check_max};
 
 use super::fulltext::{checked_edits, checked_number, combination_from_wire};
+use crate::shard;
 use crate::shard::term_query as wire;
-use crate::{shard, v1};
 
 /// The typed words in each field, again for the completions of a phrase, and all words that a router adds.
 const WORDS_MAX: usize = 2 * TEXT_WORDS_MAX * TEXT_FIELDS_MAX + TEXT_SYNONYM_WORDS_MAX + TEXT_EXPANSIONS_MAX;
@@ -65,15 +66,9 @@ fn converted<W, T>(
 }
 
 fn clause_from_wire(clause: wire::Clause, field_count: usize) -> Result<Clause, Violation> {
-    let role = match wire::Role::try_from(clause.role) {
-        Ok(wire::Role::Optional) => Role::Optional,
-        Ok(wire::Role::Bonus) => Role::Bonus,
-        Ok(wire::Role::Required) => Role::Required,
-        Ok(wire::Role::Excluded) => Role::Excluded,
-        Err(_) => return Err(Violation::range("terms.role", 0, 3, clause.role)),
-    };
     Ok(Clause {
-        role,
+        role: Role::from_wire(clause.role)
+            .ok_or_else(|| Violation::range("terms.role", 0, 3, clause.role))?,
         boost: checked_number("terms.boost", clause.boost, (f64::EPSILON, FIELD_WEIGHT_RANGE.1))?,
         names_field: clause.names_field,
         variants: converted("terms.variants", clause.variants, WORDS_MAX, |variant| {
@@ -125,32 +120,22 @@ pub fn term_query_to_wire(query: &TermQuery) -> shard::TermQuery {
         records: field.totals.records,
         words: field.totals.words,
     });
-    let combination = match query.combination {
-        FieldCombination::Bm25f => v1::FieldCombination::Bm25f,
-        FieldCombination::BestField => v1::FieldCombination::BestField,
-    };
     shard::TermQuery {
         fields: fields.collect(),
         clauses: query.clauses.iter().map(clause_to_wire).collect(),
         matches_min: query.matches_min.into(),
-        combination: combination.into(),
+        combination: query.combination.into_wire(),
     }
 }
 
 fn clause_to_wire(clause: &Clause) -> wire::Clause {
-    let role = match clause.role {
-        Role::Optional => wire::Role::Optional,
-        Role::Bonus => wire::Role::Bonus,
-        Role::Required => wire::Role::Required,
-        Role::Excluded => wire::Role::Excluded,
-    };
     let variants = clause.variants.iter().map(|variant| wire::Variant {
         factor: variant.factor,
         is_substitute: variant.is_substitute,
         patterns: variant.patterns.iter().map(pattern_to_wire).collect(),
     });
     wire::Clause {
-        role: role.into(),
+        role: clause.role.into_wire(),
         boost: clause.boost,
         names_field: clause.names_field,
         variants: variants.collect(),

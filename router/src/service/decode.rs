@@ -12,8 +12,7 @@ use flotilla_model::schema::{check_key, check_max, check_ttl};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::content_hash::{ReplacementHash, hash_message};
 use flotilla_proto::convert::{
-    change_from_wire, edit_from_wire, key_from_wire, patch_from_wire, scan_order_from_wire,
-    write_mode_from_wire,
+    WireEnum as _, change_from_wire, edit_from_wire, key_from_wire, patch_from_wire, scan_order_from_wire,
 };
 use flotilla_proto::v1::{delete_request, patch_request};
 use flotilla_proto::{passed, v1};
@@ -94,12 +93,8 @@ impl Decode<Scan> for v1::ScanRequest {
 
 impl Decode<Write> for passed::UpsertRequest {
     fn decode(mut self, filters: &mut FilterDecoder) -> Result<RecordRequest<Write>, ApiError> {
-        let mode = match write_mode_from_wire(self.mode)? {
-            v1::WriteMode::Upsert => WriteMode::Upsert,
-            v1::WriteMode::InsertOnly => WriteMode::InsertOnly,
-            v1::WriteMode::UpdateOnly => WriteMode::UpdateOnly,
-            v1::WriteMode::IfVersion => WriteMode::IfVersion,
-        };
+        let mode =
+            WriteMode::from_wire(self.mode).ok_or_else(|| Violation::range("mode", 0, 3, self.mode))?;
         check_ttl(self.ttl_ms)?;
         let filter = filters.decode_for_hash(self.condition.as_mut())?;
         let sent_hash = self.condition.as_ref().map_or(0, hash_message);
