@@ -6,6 +6,7 @@
 
 mod automatic;
 
+use flotilla_model::schema::check_range;
 use std::collections::BTreeMap;
 
 use flotilla_meta::catalogue::moves::{Move, MoveControl, MoveKind, MoveState, PlannedMove};
@@ -379,9 +380,7 @@ fn epoch_after_abort(requested: u64, outcome: &Outcome) -> u64 {
 fn check_growth(placement: &CollectionPlacement, partitions: u32) -> Result<(), ApiError> {
     let current = placement.partitions.len() as u32;
     let max = flotilla_model::limits::PARTITIONS_MAX;
-    if partitions < current || partitions > max {
-        return Err(Violation::range("grow.partitions", current, max, partitions).into());
-    }
+    check_range("grow.partitions", current, max, partitions)?;
     Ok(())
 }
 

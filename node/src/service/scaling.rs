@@ -4,10 +4,10 @@ use flotilla_env::clock;
 use flotilla_meta::MetaGroup;
 use flotilla_meta::autoscale::ScaleInBlocker;
 use flotilla_meta::catalogue::scaling;
-use flotilla_model::Violation;
 use flotilla_model::limits::NODES_MAX;
 use flotilla_model::placement::{NodeKind, NodeState, PlacementMap};
 use flotilla_model::schema::check_max;
+use flotilla_model::schema::check_range;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1;
 use flotilla_proto::v1::operate_request::Metrics;
@@ -17,9 +17,7 @@ const NOTE_BYTES_MAX: usize = 1_024;
 
 /// Stores the request of an operator for the next surveys, and returns the current status.
 pub async fn operate(meta: &MetaGroup, request: v1::OperateRequest) -> Result<v1::StatusResponse, ApiError> {
-    if request.nodes_min == 0 || request.nodes_min > request.nodes_max {
-        return Err(Violation::range("nodes_min", 1, request.nodes_max, request.nodes_min).into());
-    }
+    check_range("nodes_min", 1, request.nodes_max, request.nodes_min)?;
     check_max("note", "bytes", NOTE_BYTES_MAX, request.note.len())?;
     match &request.metrics {
         Some(Metrics::Loads(loads)) => check_max("loads", "loads", NODES_MAX, loads.loads.len())?,

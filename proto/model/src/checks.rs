@@ -4,6 +4,7 @@
 use crate::Violation;
 use crate::limits::*;
 use crate::record::{Key, Payload, Value};
+use std::fmt::Display;
 
 /// Rejects a name that is empty, too long, starts with a dot, or contains characters other than
 /// `A-Z a-z 0-9 _ - .`.
@@ -57,6 +58,11 @@ pub fn check_key(field: &str, key: &Key) -> Result<(), Violation> {
         Key::Text(text) => check_max(field, "bytes", KEY_BYTES_MAX, text.len()),
         Key::Number(_) => Ok(()),
     }
+}
+
+/// Returns `value`, or rejects it if it is outside `min` to `max` or NaN.
+pub fn check_range<T: PartialOrd + Display>(field: &str, min: T, max: T, value: T) -> Result<T, Violation> {
+    if min <= value && value <= max { Ok(value) } else { Err(Violation::range(field, min, max, value)) }
 }
 
 /// Rejects a time to live above [`TTL_MS_MAX`]. 0 means that records do not expire.

@@ -28,7 +28,8 @@ pub use vector::{Datatype, VectorForm, VectorSpec, squared_length};
 
 use crate::checks::check_shape;
 pub use crate::checks::{
-    check_delimiter, check_key, check_key_prefix, check_max, check_name, check_path, check_ttl, check_values,
+    check_delimiter, check_key, check_key_prefix, check_max, check_name, check_path, check_range, check_ttl,
+    check_values,
 };
 use crate::limits::*;
 use crate::record::{Key, Payload, Record, Value, Vector};
@@ -321,9 +322,7 @@ impl Strategy {
         }
         let split_count = splits.len();
         let partition_count = partitions as usize;
-        if split_count >= SLOTS {
-            return Err(Violation::range("spec.split_points", 0, SLOTS - 1, split_count));
-        }
+        check_range("spec.split_points", 0, SLOTS - 1, split_count)?;
         if split_count + 1 < partition_count {
             let description = format!(
                 "{partition_count} partitions with strategy range need at least {} split points, got {split_count}. Without split \
@@ -361,9 +360,7 @@ impl CollectionSpec {
         check_collection("spec.name", &self.name)?;
         check_max("spec.vectors", "vectors", VECTORS_MAX, self.vectors.len())?;
         check_max("spec.fields", "fields", FIELDS_MAX, self.fields.len())?;
-        if self.partitions == 0 || self.partitions > PARTITIONS_MAX {
-            return Err(Violation::range("spec.partitions", 1, PARTITIONS_MAX, self.partitions));
-        }
+        check_range("spec.partitions", 1, PARTITIONS_MAX, self.partitions)?;
         if self.replication_factor != 0 && !REPLICATION_FACTORS.contains(&self.replication_factor) {
             let description =
                 format!("must be one of {REPLICATION_FACTORS:?}, got {}", self.replication_factor);

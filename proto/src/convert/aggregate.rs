@@ -1,6 +1,7 @@
 //! Aggregations: converts requests and results.
 
 use super::enums::WireEnum as _;
+use flotilla_model::schema::check_range;
 use std::collections::BTreeMap;
 
 use flotilla_model::Violation;
@@ -207,17 +208,12 @@ fn percents(location: &str, percents: Vec<f64>) -> Result<AggregationKind, Viola
 }
 
 fn terms(location: &str, options: Terms) -> Result<AggregationKind, Violation> {
-    let size = match options.size {
-        0 => TERMS_DEFAULT,
-        size @ 1..=TERMS_MAX => size,
-        size => return Err(Violation::range(format!("{location}.size"), 1, TERMS_MAX, size)),
-    };
+    let size = if options.size == 0 { TERMS_DEFAULT } else { options.size };
+    check_range(&format!("{location}.size"), 1, TERMS_MAX, size)?;
     let order = Order::from_wire(options.order)
         .ok_or_else(|| Violation::range(format!("{location}.order"), 0, 2, options.order))?;
     let prefix = options.prefix_chars as usize;
-    if prefix > GROUP_BYTES_MAX {
-        return Err(Violation::range(format!("{location}.prefix_chars"), 0, GROUP_BYTES_MAX, prefix));
-    }
+    check_range(&format!("{location}.prefix_chars"), 0, GROUP_BYTES_MAX, prefix)?;
     Ok(AggregationKind::Terms { size: size as usize, order, prefix })
 }
 
@@ -278,9 +274,7 @@ fn bound_text(value: &Value) -> String {
 
 fn date_intervals(location: &str, options: DateHistogram) -> Result<AggregationKind, Violation> {
     let unit = Unit::from_wire(options.unit);
-    if unit.is_none() && options.unit != 0 {
-        return Err(Violation::range(format!("{location}.unit"), 0, 5, options.unit));
-    }
+    check_range(&format!("{location}.unit"), 0, 5, options.unit)?;
     let width = i64::try_from(options.interval_ms).ok().and_then(|millis| millis.checked_mul(1_000));
     let step = match (unit, width) {
         (Some(unit), Some(0)) => Ok(unit),
@@ -296,10 +290,7 @@ fn date_intervals(location: &str, options: DateHistogram) -> Result<AggregationK
 
 fn zone(location: &str, options: &DateHistogram) -> Result<Zone, Violation> {
     let minutes = options.utc_offset_minutes;
-    if !(-UTC_OFFSET_MAX..=UTC_OFFSET_MAX).contains(&minutes) {
-        let location = format!("{location}.utc_offset_minutes");
-        return Err(Violation::range(location, -UTC_OFFSET_MAX, UTC_OFFSET_MAX, minutes));
-    }
+    check_range(&format!("{location}.utc_offset_minutes"), -UTC_OFFSET_MAX, UTC_OFFSET_MAX, minutes)?;
     let name = &options.time_zone;
     if name.is_empty() {
         return Ok(Zone::Fixed(i64::from(minutes) * 60_000_000));

@@ -5,6 +5,7 @@ use flotilla_model::Violation;
 use flotilla_model::fulltext::{FieldCombination, MatchMode};
 use flotilla_model::limits::{FIELD_K1_MAX, FIELD_WEIGHT_RANGE, FUZZY_EDITS_MAX, TEXT_FIELDS_MAX};
 use flotilla_model::query::text::{Fuzziness, SearchedField, TextOptions, TextQuery};
+use flotilla_model::schema::check_range;
 use flotilla_model::schema::{CollectionSpec, check_max};
 
 use crate::v1;
@@ -145,9 +146,7 @@ pub(super) fn checked_number(
 }
 
 pub(super) fn checked_edits(location: &str, edits: u32) -> Result<u8, Violation> {
-    if edits > FUZZY_EDITS_MAX {
-        return Err(Violation::range(location, 0, FUZZY_EDITS_MAX, edits));
-    }
+    check_range(location, 0, FUZZY_EDITS_MAX, edits)?;
     Ok(edits as u8)
 }
 

@@ -5,6 +5,7 @@ mod rerank;
 mod search;
 mod source;
 
+use flotilla_model::schema::check_range;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -382,10 +383,7 @@ fn without_examples(source: &Source) -> Option<Arc<Filter>> {
 }
 
 fn checked_limit(limit: u32) -> Result<usize, Violation> {
-    match limit {
-        1..=LIMIT_MAX => Ok(limit as usize),
-        _ => Err(Violation::range("limit", 1, LIMIT_MAX, limit)),
-    }
+    Ok(check_range("limit", 1, LIMIT_MAX, limit)? as usize)
 }
 
 fn check_threshold(threshold: Option<f32>) -> Result<(), Violation> {
@@ -397,9 +395,7 @@ fn check_threshold(threshold: Option<f32>) -> Result<(), Violation> {
 
 fn offset_page(offset: u32, limit: usize) -> Result<Page, Violation> {
     let end = u64::from(offset) + limit as u64;
-    if end > u64::from(LIMIT_MAX) {
-        return Err(Violation::range("offset + limit", 1, LIMIT_MAX, end));
-    }
+    check_range("offset + limit", 1, LIMIT_MAX.into(), end)?;
     Ok(Page::Offset(offset as usize))
 }
 
@@ -407,9 +403,7 @@ fn grouped_page(wire: &v1::Grouping, limit: usize, spec: &CollectionSpec) -> Res
     let by = GroupBy::new(&wire.field, spec)?;
     let size = group_size(wire.size, limit as u32)?;
     let hits = (u64::from(wire.offset) + limit as u64) * u64::from(size);
-    if hits > u64::from(LIMIT_MAX) {
-        return Err(Violation::range("(offset + limit) * group_size", 1, LIMIT_MAX, hits));
-    }
+    check_range("(offset + limit) * group_size", 1, LIMIT_MAX.into(), hits)?;
     Ok(Page::Groups(Grouping {
         field: wire.field.clone(),
         by,
@@ -475,9 +469,7 @@ fn formula_from_wire(
 fn diversity_from_wire(wire: &v1::Diversify, spec: &CollectionSpec) -> Result<Diversity, Violation> {
     let (name, vector) = spec.vector(stored_vector_name(&wire.vector_name, spec))?;
     let diversity = wire.diversity.unwrap_or(DIVERSITY_DEFAULT);
-    if !(0.0..=1.0).contains(&diversity) {
-        return Err(Violation::range("diversity", 0, 1, diversity));
-    }
+    check_range("diversity", 0.0, 1.0, diversity)?;
     Ok(Diversity {
         vector_name: name.to_owned(),
         distance: vector.distance,
@@ -487,9 +479,7 @@ fn diversity_from_wire(wire: &v1::Diversify, spec: &CollectionSpec) -> Result<Di
 }
 
 fn adapt_to_input(diversity: &mut Diversity, input: &Stage) -> Result<(), Violation> {
-    if input.limit > DIVERSIFIED_HITS_MAX {
-        return Err(Violation::range(format!("{}.limit", input.path), 1, DIVERSIFIED_HITS_MAX, input.limit));
-    }
+    check_range(&format!("{}.limit", input.path), 1, DIVERSIFIED_HITS_MAX, input.limit)?;
     let searched = input.source().and_then(Source::nearest_field);
     diversity.has_vector_scores = searched.is_some_and(|field| field.name == diversity.vector_name);
     Ok(())

@@ -2,6 +2,7 @@
 //! value is the part of BM25 that depends on the text alone; the modifier `idf` of the collection adds the
 //! rest during a search.
 
+use flotilla_model::schema::check_range;
 use std::collections::BTreeMap;
 
 use flotilla_meter as meter;
@@ -63,9 +64,7 @@ impl Bm25Model {
             return Err(Violation::new("options.k", format!("must be finite and at least 0, got {k}")));
         }
         let b = self.b.unwrap_or(0.75);
-        if !(0.0..=1.0).contains(&b) {
-            return Err(Violation::range("options.b", 0, 1, b));
-        }
+        check_range("options.b", 0.0, 1.0, b)?;
         let mean_length = self.avg_len.unwrap_or(256.0);
         if !mean_length.is_finite() || mean_length <= 0.0 {
             return Err(Violation::new(

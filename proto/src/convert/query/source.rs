@@ -5,6 +5,7 @@ use flotilla_model::limits::{EF_MAX, EXAMPLES_MAX, MODEL_QUERY_BYTES_MAX, OVERSA
 use flotilla_model::query::examples::{Example, Examples, Objective};
 use flotilla_model::query::{Effort, Source, VectorField};
 use flotilla_model::record::Vector;
+use flotilla_model::schema::check_range;
 use flotilla_model::schema::{
     CollectionSpec, Datatype, TargetRecall, VectorForm, VectorSpec, check_key, check_max,
 };
@@ -147,14 +148,9 @@ fn effort_from_wire(wire: Option<&v1::Effort>) -> Result<Effort, Violation> {
 }
 
 pub(super) fn checked_candidates(ef: u32, oversampling: Option<f32>) -> Result<Effort, Violation> {
-    if ef > EF_MAX {
-        return Err(Violation::range("ef", 0, EF_MAX, ef));
-    }
-    // The range does not contain NaN.
-    match oversampling.filter(|times| !(1.0..=OVERSAMPLING_MAX).contains(times)) {
-        Some(times) => Err(Violation::range("oversampling", 1, OVERSAMPLING_MAX, times)),
-        None => Ok(Effort::Candidates { ef, oversampling }),
-    }
+    check_range("ef", 0, EF_MAX, ef)?;
+    check_range("oversampling", 1.0, OVERSAMPLING_MAX, oversampling.unwrap_or(1.0))?;
+    Ok(Effort::Candidates { ef, oversampling })
 }
 
 pub(super) fn recommend_from_wire(wire: &v1::Recommend, spec: &VectorSpec) -> Result<Examples, Violation> {
