@@ -14,6 +14,7 @@ pub mod load;
 pub mod pressure_step;
 pub mod reserve_file;
 
+use smart_default::SmartDefault;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -38,11 +39,12 @@ const RESERVE_FILE_BYTES_MIN: u64 = 4 << 20;
 const RESERVE_FILE_SEGMENT_DIVISOR: u64 = 8;
 
 /// Memory and disk limits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, SmartDefault)]
 pub struct Options {
     /// Bytes of memory that the process may use. 0 uses the limit of the system (default).
     pub memory_bytes: u64,
     /// Free bytes of the disk below which writes are rejected (default 1 GiB), but at most 1/20 of the disk.
+    #[default(1 << 30)]
     pub reserve_bytes: u64,
 }
 
@@ -54,12 +56,6 @@ impl Options {
             0 => memory::limit().unwrap_or(0),
             limit => limit,
         }
-    }
-}
-
-impl Default for Options {
-    fn default() -> Options {
-        Options { memory_bytes: 0, reserve_bytes: 1 << 30 }
     }
 }
 

@@ -37,6 +37,7 @@ mod reclaim;
 pub mod slot_moves;
 mod write_pause;
 
+use smart_default::SmartDefault;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -77,29 +78,22 @@ const REST_MEMORY_DIVISOR: u64 = 2;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Options of the background workers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, SmartDefault)]
 pub struct Options {
     /// Interval at which a replica reads and checks its next sealed segment (default 300 s). Zero disables
     /// the checks.
+    #[default(Duration::from_secs(300))]
     pub verify_every: Duration,
     /// Pause before the retry of a job that failed for lack of disk space (default 5 s).
+    #[default(Duration::from_secs(5))]
     pub space_pause: Duration,
     /// Maximum time that a write waits for background work (default 2 s). Must be shorter than the timeouts
     /// of callers.
+    #[default(Duration::from_secs(2))]
     pub behind_max: Duration,
     /// Time without writes after which a replica frees the disk space of deleted data (default 10 s).
+    #[default(Duration::from_secs(10))]
     pub reclaim_after: Duration,
-}
-
-impl Default for Options {
-    fn default() -> Options {
-        Options {
-            verify_every: Duration::from_secs(300),
-            space_pause: Duration::from_secs(5),
-            behind_max: Duration::from_secs(2),
-            reclaim_after: Duration::from_secs(10),
-        }
-    }
 }
 
 /// Limits the number of background jobs that run at the same time on a node.

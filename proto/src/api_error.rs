@@ -24,15 +24,19 @@ const FAILED_PRECONDITION: &str = "FAILED_PRECONDITION";
 pub const PLACEMENT_TRAILER: &str = "flotilla-placement-bin";
 
 /// An error that crosses a process boundary.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, derive_more::Display, derive_more::From)]
 pub enum ApiError {
     /// The object does not exist: (kind, name).
+    #[display("{_0} `{_1}` does not exist")]
     NotFound(&'static str, String),
     /// The object already exists: (kind, name).
+    #[display("{_0} `{_1}` already exists")]
     AlreadyExists(&'static str, String),
     /// The request is invalid. The caller must fix it.
+    #[from]
     Invalid(Violation),
     /// The caller's placement map is older than the placement of the collection.
+    #[display("the request used placement epoch {seen}; the current epoch is {current}")]
     StaleEpoch {
         /// The epoch that the caller used.
         seen: u64,
@@ -42,6 +46,7 @@ pub enum ApiError {
         placement: Option<Box<v1::CollectionPlacement>>,
     },
     /// The replica on this node does not lead the partition.
+    #[display("partition {partition} {}", describe_leader(*leader))]
     NotLeader {
         /// Id of the partition.
         partition: u64,
@@ -60,6 +65,7 @@ pub enum ApiError {
     /// the nodes are back.
     QuorumLost(String),
     /// A resource is exhausted. The caller must wait before it retries.
+    #[display("{what}; try again in {} ms", retry_after.as_millis())]
     Exhausted {
         /// The resource and its limit.
         what: String,
@@ -67,6 +73,10 @@ pub enum ApiError {
         retry_after: Duration,
     },
     /// A limit of the tenant rejects the request for now. The caller must wait before it retries.
+    #[display(
+        "tenant `{tenant}` has reached the limit {} = {max}; try again in {} ms",
+        limit.name(), retry_after.as_millis()
+    )]
     TenantLimitReached {
         /// Name of the tenant.
         tenant: String,
@@ -79,6 +89,7 @@ pub enum ApiError {
     },
     /// The data of the tenant would exceed a limit. Waiting does not help, so the status contains no retry
     /// delay.
+    #[display("tenant `{tenant}` has reached the limit {} = {max}: {advice}", limit.name())]
     QuotaExceeded {
         /// Name of the tenant.
         tenant: String,
@@ -106,55 +117,11 @@ pub enum ApiError {
     Internal(String),
 }
 
-impl std::fmt::Display for ApiError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            ApiError::NotFound(kind, name) => write!(f, "{kind} `{name}` does not exist"),
-            ApiError::AlreadyExists(kind, name) => write!(f, "{kind} `{name}` already exists"),
-            ApiError::Invalid(violation) => violation.fmt(f),
-            ApiError::StaleEpoch { seen, current, .. } => {
-                write!(f, "the request used placement epoch {seen}; the current epoch is {current}")
-            }
-            ApiError::NotLeader { partition, leader: Some(node) } => {
-                write!(f, "partition {partition} is led by node {node}")
-            }
-            ApiError::NotLeader { partition, leader: None } => {
-                write!(f, "partition {partition} has no known leader")
-            }
-            ApiError::Exhausted { what, retry_after } => {
-                write!(f, "{what}; try again in {} ms", retry_after.as_millis())
-            }
-            ApiError::TenantLimitReached { tenant, limit, max, retry_after } => {
-                let limit = limit.name();
-                let millis = retry_after.as_millis();
-                write!(f, "tenant `{tenant}` has reached the limit {limit} = {max}; try again in {millis} ms")
-            }
-            ApiError::QuotaExceeded { tenant, limit, max, advice } => {
-                write!(f, "tenant `{tenant}` has reached the limit {} = {max}: {advice}", limit.name())
-            }
-            ApiError::Unauthenticated(reason)
-            | ApiError::LimitReached(reason)
-            | ApiError::FailedPrecondition(reason)
-            | ApiError::PermissionDenied(reason)
-            | ApiError::Unimplemented(reason)
-            | ApiError::Unavailable(reason)
-            | ApiError::QuorumLost(reason)
-            | ApiError::Aborted(reason)
-            | ApiError::DeadlineExceeded(reason)
-            | ApiError::Cancelled(reason)
-            | ApiError::DataLoss(reason)
-            | ApiError::Internal(reason) => reason.fmt(f),
-        }
-    }
+fn describe_leader(leader: Option<u64>) -> String {
+    leader.map_or("has no known leader".to_owned(), |node| format!("is led by node {node}"))
 }
 
 impl std::error::Error for ApiError {}
-
-impl From<Violation> for ApiError {
-    fn from(violation: Violation) -> ApiError {
-        ApiError::Invalid(violation)
-    }
-}
 
 impl ApiError {
     /// Returns the error for a write beyond `max_storage_bytes`.

@@ -53,6 +53,7 @@ mod segment;
 mod tests;
 mod writer;
 
+use smart_default::SmartDefault;
 use std::io;
 use std::path::PathBuf;
 
@@ -77,40 +78,33 @@ pub struct LogEntry {
 }
 
 /// Layout and limits of the lanes.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, SmartDefault)]
 pub struct Options {
     /// Lanes of a new folder (default 4, 1 to 256). An existing folder keeps its number.
+    #[default(4)]
     pub lanes: usize,
     /// Maximum size of a segment file in bytes (default 64 MiB, 4 KiB to 1 GiB). The first files of a lane
     /// are smaller. A longer record gets its own segment.
+    #[default(64 << 20)]
     pub segment_bytes: u64,
     /// Whether to sync (default true). If false, a power failure may lose acknowledged writes; use it for
     /// measurements only.
+    #[default(true)]
     pub sync: bool,
     /// Cache for the bodies of recent entries in bytes, over all lanes (default 64 MiB).
+    #[default(64 << 20)]
     pub cache_bytes: usize,
     /// Number of queued records per lane above which callers wait (default 8192).
+    #[default(8192)]
     pub queue_records: usize,
     /// Number of queued bytes per lane above which callers wait (default 32 MiB). An empty queue accepts a
     /// larger append.
+    #[default(32 << 20)]
     pub queue_bytes: usize,
     /// Size of a lane, in full segments, above which the lane copies live entries out of the oldest one
     /// (default 8).
+    #[default(8)]
     pub segments_max: usize,
-}
-
-impl Default for Options {
-    fn default() -> Options {
-        Options {
-            lanes: 4,
-            segment_bytes: 64 << 20,
-            sync: true,
-            cache_bytes: 64 << 20,
-            queue_records: 8192,
-            queue_bytes: 32 << 20,
-            segments_max: 8,
-        }
-    }
 }
 
 /// Index range and last purge of a group's log.

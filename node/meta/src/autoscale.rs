@@ -23,60 +23,54 @@
 #[cfg(test)]
 mod tests;
 
+use smart_default::SmartDefault;
 use std::time::Duration;
 
 use flotilla_model::limits::NODES_MAX;
 use flotilla_proto::v1;
 
 /// Thresholds of the recommendation.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, SmartDefault)]
 pub struct Options {
     /// How long a shortage must last before more nodes are recommended (default 3 min).
+    #[default(Duration::from_secs(180))]
     pub up_after: Duration,
     /// How long low load must last before fewer nodes are recommended (default 30 min).
+    #[default(Duration::from_secs(1_800))]
     pub down_after: Duration,
     /// CPU usage above which more nodes are recommended (0 to 1, default 0.7).
+    #[default(0.7)]
     pub cpu_up: f64,
     /// CPU usage below which fewer nodes are recommended (0 to 1, default 0.3).
+    #[default(0.3)]
     pub cpu_down: f64,
     /// Memory usage above which more nodes are recommended (0 to 1, default 0.8).
+    #[default(0.8)]
     pub memory_up: f64,
     /// Disk usage above which more nodes are recommended (0 to 1, default 0.8).
+    #[default(0.8)]
     pub disk_up: f64,
     /// Maximum memory and disk usage after the failure of one node (0 to 1, default 0.9).
+    #[default(0.9)]
     pub usage_after_failure_max: f64,
     /// Maximum p99 latency of searches on a node (default 50 ms).
+    #[default(Duration::from_millis(50))]
     pub p99: Duration,
     /// Maximum number of queued reads on a node (default 100).
+    #[default(100)]
     pub queue: u64,
     /// Growth in records per second that counts as a bulk load (default 5,000).
+    #[default(5_000)]
     pub bulk_per_second: u64,
     /// Maximum number of voting replicas per node (default 64).
+    #[default(64)]
     pub replicas_max: u64,
     /// Minimum number of nodes (default 1).
+    #[default(1)]
     pub nodes_min: u32,
     /// Maximum number of nodes (default 100).
+    #[default(100)]
     pub nodes_max: u32,
-}
-
-impl Default for Options {
-    fn default() -> Options {
-        Options {
-            up_after: Duration::from_secs(180),
-            down_after: Duration::from_secs(1_800),
-            cpu_up: 0.7,
-            cpu_down: 0.3,
-            memory_up: 0.8,
-            disk_up: 0.8,
-            usage_after_failure_max: 0.9,
-            p99: Duration::from_millis(50),
-            queue: 100,
-            bulk_per_second: 5_000,
-            replicas_max: 64,
-            nodes_min: 1,
-            nodes_max: 100,
-        }
-    }
 }
 
 /// Load report of a shard node.

@@ -21,6 +21,7 @@ pub mod restore;
 pub mod scaling;
 mod tenants;
 
+use smart_default::SmartDefault;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -267,7 +268,7 @@ impl From<ChangeError> for ApiError {
 }
 
 /// State of the catalogue.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, SmartDefault)]
 pub struct Catalogue {
     /// The placement map, as the rest of the cluster sees it.
     pub map: CopyOnWrite<PlacementMap>,
@@ -277,24 +278,12 @@ pub struct Catalogue {
     pub classes: ClassLimits,
     /// The requested number of shard nodes.
     pub scaling: ScaleTarget,
+    #[default(1)]
     next_partition: u64,
+    #[default(1)]
     next_node: u64,
     /// Identities of removed nodes, which cannot join again.
     removed_nodes: BTreeMap<Uuid, NodeId>,
-}
-
-impl Default for Catalogue {
-    fn default() -> Catalogue {
-        Catalogue {
-            map: CopyOnWrite::default(),
-            moves: MoveList::default(),
-            classes: ClassLimits::default(),
-            scaling: ScaleTarget::default(),
-            next_partition: 1,
-            next_node: 1,
-            removed_nodes: BTreeMap::new(),
-        }
-    }
 }
 
 impl Change {

@@ -10,6 +10,7 @@
 //! balancing. So all its bytes count there, and the number of partitions doubles when they reach the
 //! threshold on average. Pure functions.
 
+use smart_default::SmartDefault;
 use std::collections::BTreeMap;
 
 use flotilla_model::ids::PartitionId;
@@ -17,21 +18,18 @@ use flotilla_model::limits::PARTITIONS_MAX;
 use flotilla_model::placement::PlacementMap;
 
 /// Size thresholds for growth.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, SmartDefault)]
 pub struct GrowthThresholds {
     /// Stored bytes of a collection above which it gets [`GrowthThresholds::partitions`] partitions; 0
     /// disables this.
+    #[default(10 << 30)]
     pub grow_bytes: u64,
     /// Stored bytes of all collections above which a cluster is recommended; 0 disables this.
+    #[default(100 << 30)]
     pub advise_bytes: u64,
     /// Number of partitions of a collection after growth.
+    #[default(10)]
     pub partitions: u32,
-}
-
-impl Default for GrowthThresholds {
-    fn default() -> GrowthThresholds {
-        GrowthThresholds { grow_bytes: 10 << 30, advise_bytes: 100 << 30, partitions: 10 }
-    }
 }
 
 /// Recommended actions.

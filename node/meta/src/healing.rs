@@ -3,6 +3,7 @@
 //! Healing only plans moves, which add a replica before they remove one, and which need a quorum. It never
 //! forces a membership.
 
+use smart_default::SmartDefault;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -20,20 +21,16 @@ const STOPPED_AFTER: Duration = Duration::from_secs(30);
 const SILENT_DIVISOR: usize = 3;
 
 /// Settings of healing and balancing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, SmartDefault)]
 pub struct Options {
     /// Silence after which the replicas of a shard node are rebuilt elsewhere, and a read replica is removed
     /// (default 5 min). Zero disables both.
+    #[default(Duration::from_secs(300))]
     pub heal_after: Duration,
     /// How long the same nodes must have answered before the cluster moves replicas and leaders to even them
     /// out (default 10 s). `None` disables this.
+    #[default(Some(Duration::from_secs(10)))]
     pub balance_after: Option<Duration>,
-}
-
-impl Default for Options {
-    fn default() -> Options {
-        Options { heal_after: Duration::from_secs(300), balance_after: Some(Duration::from_secs(10)) }
-    }
 }
 
 /// The next steps of healing.

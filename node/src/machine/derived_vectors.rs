@@ -1,5 +1,6 @@
 //! Keeps derived vectors consistent with their texts when a patch applies.
 
+use smart_default::SmartDefault;
 use std::collections::BTreeMap;
 
 use flotilla_model::record::Payload;
@@ -8,21 +9,16 @@ use flotilla_storage::row::StoredVector;
 use serde::{Deserialize, Serialize};
 
 /// The derived vectors that the leader knew when it proposed a patch. Empty for most collections.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, SmartDefault)]
 pub struct DerivedVectors {
     /// The text fields of each derived vector, by ordinal.
     pub fields: BTreeMap<u16, Vec<String>>,
     /// Number of all vectors, including dropped ones. The maximum if the command does not contain it.
+    #[default(usize::MAX)]
     pub slots: usize,
     /// The [`text_hash`] of each vector that a router has computed, by the position of its patch and its
     /// ordinal.
     pub text_hashes: BTreeMap<(usize, u16), u64>,
-}
-
-impl Default for DerivedVectors {
-    fn default() -> DerivedVectors {
-        DerivedVectors { fields: BTreeMap::new(), slots: usize::MAX, text_hashes: BTreeMap::new() }
-    }
 }
 
 impl DerivedVectors {

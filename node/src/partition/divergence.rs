@@ -20,6 +20,7 @@
 //! **Consequences.** The leader sends the majority's digest to the divergent replica, which then quarantines
 //! itself. A metric counts the event, and the leader of the meta group starts a rebuild.
 
+use smart_default::SmartDefault;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,16 +48,11 @@ const DIGEST_TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 
 /// Settings of the background comparison.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, SmartDefault)]
 pub struct Options {
     /// Interval between the comparisons of a partition (default 60 s). Zero disables them.
+    #[default(Duration::from_secs(60))]
     pub every: Duration,
-}
-
-impl Default for Options {
-    fn default() -> Options {
-        Options { every: Duration::from_secs(60) }
-    }
 }
 
 /// A request for the digest of a replica.

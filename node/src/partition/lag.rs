@@ -11,6 +11,7 @@
 //! [`Lag`] does the bookkeeping without I/O, [`ReplicaLag`] adds notifications, and [`measure_lag`] sends the
 //! requests.
 
+use smart_default::SmartDefault;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,18 +42,14 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_AFTER: Duration = Duration::from_secs(10);
 
 /// Settings of the lag measurement.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, SmartDefault)]
 pub struct Options {
     /// Milliseconds between two requests. Default 100, at least 10.
+    #[default(100)]
     pub sync_interval_ms: u64,
     /// Maximum lag in milliseconds for bounded reads that do not specify one. Default 5,000, at least 1.
+    #[default(LAG_MS_DEFAULT)]
     pub max_lag_ms: u64,
-}
-
-impl Default for Options {
-    fn default() -> Options {
-        Options { sync_interval_ms: 100, max_lag_ms: LAG_MS_DEFAULT }
-    }
 }
 
 /// The lag of one replica.

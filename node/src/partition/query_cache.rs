@@ -17,6 +17,7 @@ mod stripe;
 #[cfg(test)]
 mod tests;
 
+use smart_default::SmartDefault;
 use std::mem::size_of;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -43,21 +44,18 @@ const MEMORY_LIMIT_DIVISOR: u64 = 8;
 const KEY_BYTES_MAX: u64 = 2 << 20;
 
 /// Options of the query cache.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, SmartDefault)]
 pub struct Options {
     /// Whether the cache is enabled (default true).
+    #[default(true)]
     pub is_enabled: bool,
     /// Maximum size in bytes (default 512 MiB), and never more than 1/8 of the process's memory limit. 0
     /// disables the cache.
+    #[default(512 << 20)]
     pub bytes_max: u64,
     /// Lifetime of an entry (default 300 s).
+    #[default(Duration::from_secs(300))]
     pub ttl: Duration,
-}
-
-impl Default for Options {
-    fn default() -> Options {
-        Options { is_enabled: true, bytes_max: 512 << 20, ttl: Duration::from_secs(300) }
-    }
 }
 
 /// A search request: everything that determines its result, except for the state.

@@ -1,5 +1,6 @@
 //! gRPC service of the meta group: collections, plans, scaling, rate limits and the placement map.
 
+use smart_default::SmartDefault;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +41,7 @@ pub(crate) struct MetaService {
 }
 
 /// Settings of new collections that do not specify them.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, SmartDefault)]
 pub struct CollectionDefaults {
     /// Number of partitions; 0: one per shard node, so one on a single node.
     pub partitions: u32,
@@ -51,23 +52,11 @@ pub struct CollectionDefaults {
     /// Index for vectors without one.
     pub index: IndexKind,
     /// Quantization for HNSW indexes that do not specify it; `None`: full vectors only.
+    #[default(Some(Quantization::default()))]
     pub quantization: Option<Quantization>,
     /// Target recall of approximate indexes that do not specify it; `None`: the target follows the size of
     /// the collection.
     pub target_recall: Option<TargetRecall>,
-}
-
-impl Default for CollectionDefaults {
-    fn default() -> CollectionDefaults {
-        CollectionDefaults {
-            partitions: 0,
-            replication_factor: 0,
-            is_range: false,
-            index: IndexKind::default(),
-            quantization: Some(Quantization::default()),
-            target_recall: None,
-        }
-    }
 }
 
 impl CollectionDefaults {

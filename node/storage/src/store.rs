@@ -33,6 +33,7 @@ mod usage;
 #[cfg(test)]
 mod tests;
 
+use smart_default::SmartDefault;
 use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -63,60 +64,52 @@ use super::{Compression, Digest, Fault, OwnershipDiff};
 const IDLE_SEAL_ROWS_MIN: u32 = 128;
 
 /// Configuration of a store. The defaults suit a node; tests use smaller limits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, SmartDefault)]
 pub struct Options {
     /// Number of rows at which the growing segment is sealed.
+    #[default(10_000)]
     pub seal_rows: usize,
     /// Number of rows of a staged segment. It is high, because they are not merged, and each lookup of a key
     /// visits all of them.
+    #[default(160_000)]
     pub stage_rows: usize,
     /// Size in bytes at which the growing segment is sealed, and size of a staged segment.
+    #[default(32 << 20)]
     pub seal_bytes: usize,
     /// Minimum number of vectors in a segment for a graph; smaller segments are scanned.
+    #[default(1_000)]
     pub graph_rows_min: usize,
     /// Maximum number of vectors in the collection for which new indexes are graphs. Larger collections get
     /// clusters.
+    #[default(200_000)]
     pub graph_vectors_max: u64,
     /// Number of threads for one index build.
+    #[default(2)]
     pub index_threads: usize,
     /// Number of segments of similar size that are merged into one.
+    #[default(4)]
     pub fan_in: usize,
     /// Target for the maximum number of sealed segments.
+    #[default(12)]
     pub segments_max: usize,
     /// Maximum number of rows in a merged segment. A segment with clusters may have 16 times as many.
+    #[default(1_000_000)]
     pub segment_rows_max: usize,
     /// Maximum size of a merged segment, in bytes, without vectors that have clusters. A merge needs as much
     /// free disk space, and writes that much again. The default is the size from which a single node adds
     /// partitions to a collection, so such a partition has one graph.
+    #[default(10 << 30)]
     pub segment_bytes_max: u64,
     /// Maximum number of vectors that wait for a graph before writers have to wait. Searches scan these
     /// vectors. A bulk load builds an index when a quarter of them wait.
+    #[default(1_000_000)]
     pub backlog_max: usize,
     /// Minimum size of a vector file that a merge links instead of copying it, in bytes. New files have up to
     /// 12 times this size.
+    #[default(PART_BYTES_MIN)]
     pub part_bytes_min: u64,
     /// Compression of the payloads in new segments.
     pub compression: Compression,
-}
-
-impl Default for Options {
-    fn default() -> Options {
-        Options {
-            seal_rows: 10_000,
-            stage_rows: 160_000,
-            seal_bytes: 32 << 20,
-            graph_rows_min: 1_000,
-            graph_vectors_max: 200_000,
-            index_threads: 2,
-            fan_in: 4,
-            segments_max: 12,
-            segment_rows_max: 1_000_000,
-            segment_bytes_max: 10 << 30,
-            backlog_max: 1_000_000,
-            part_bytes_min: PART_BYTES_MIN,
-            compression: Compression::default(),
-        }
-    }
 }
 
 impl Options {

@@ -10,6 +10,7 @@
 //! unique number for each open file, so it needs no invalidation: vectors of closed files are no longer used,
 //! and are evicted first.
 
+use smart_default::SmartDefault;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -22,18 +23,13 @@ const ENTRY_OVERHEAD_BYTES: usize = 96;
 static SHARED: OnceLock<VectorCache> = OnceLock::new();
 
 /// Configuration of the cache.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, SmartDefault)]
 pub struct Options {
     /// Maximum size in bytes (default: 2 GiB). Zero disables the cache.
+    #[default(2 << 30)]
     pub bytes_max: u64,
     /// Eviction policy (default: least recently used).
     pub eviction: Eviction,
-}
-
-impl Default for Options {
-    fn default() -> Options {
-        Options { bytes_max: 2 << 30, eviction: Eviction::default() }
-    }
 }
 
 /// Eviction policy.

@@ -3,6 +3,7 @@
 //! The voters add up all routers. A summary therefore shows the same traffic through every router behind a
 //! load balancer, also after the restart of a router or the loss of a node. An idle router sends nothing.
 
+use smart_default::SmartDefault;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -22,16 +23,12 @@ use crate::nodes::pool::{Pool, is_simulated};
 pub(crate) const DELIVERY_MS: u64 = 1_000;
 
 /// The finished requests of one class in the current step.
-#[derive(Debug)]
+#[derive(Debug, SmartDefault)]
 pub(crate) struct RequestCounter {
+    #[default([const { AtomicU64::new(0) }; BUCKETS])]
     by_latency: [AtomicU64; BUCKETS],
+    #[default(AtomicU64::new(0))]
     errors: AtomicU64,
-}
-
-impl Default for RequestCounter {
-    fn default() -> RequestCounter {
-        RequestCounter { by_latency: [const { AtomicU64::new(0) }; BUCKETS], errors: AtomicU64::new(0) }
-    }
 }
 
 impl RequestCounter {
