@@ -25,4 +25,27 @@ macro_rules! impl_deserialize {
     };
 }
 
-pub(crate) use impl_deserialize;
+/// Like [`impl_deserialize`], for a seed that is its own visitor.
+macro_rules! impl_seed {
+    ($seed:ty => $value:ty, by $method:ident, $expected:expr; $($visit:item)+) => {
+        impl<'de> serde::de::DeserializeSeed<'de> for $seed {
+            type Value = $value;
+
+            fn deserialize<D: serde::Deserializer<'de>>(self, deserializer: D) -> Result<$value, D::Error> {
+                deserializer.$method(self)
+            }
+        }
+
+        impl<'de> serde::de::Visitor<'de> for $seed {
+            type Value = $value;
+
+            fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.write_str($expected)
+            }
+
+            $($visit)+
+        }
+    };
+}
+
+pub(crate) use {impl_deserialize, impl_seed};

@@ -2,13 +2,13 @@
 //! points take much less memory than their parsed JSON values.
 
 use crate::visitor::impl_deserialize;
-use std::fmt;
+use crate::visitor::impl_seed;
 
 use flotilla_model::action::WriteMode;
 use flotilla_model::parse_memory::{take_memory, with_temporary_memory};
 use flotilla_model::record::Record;
 use flotilla_proto::convert::{record_from_encoded, record_to_encoded};
-use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess};
 use serde::{Deserialize, Deserializer};
 
 use crate::call::NoShardKey;
@@ -79,20 +79,9 @@ enum UpdateMode {
 /// Reads an upsert. The inner error is that of the first invalid point.
 pub(super) struct UpsertSeed(pub(super) TargetCollection);
 
-impl<'de> DeserializeSeed<'de> for UpsertSeed {
-    type Value = Result<PointWrite, Failure>;
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
-        deserializer.deserialize_map(self)
-    }
-}
-
-impl<'de> Visitor<'de> for UpsertSeed {
-    type Value = Result<PointWrite, Failure>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object with the member `points` or `batch`")
-    }
+impl_seed! {
+    UpsertSeed => Result<PointWrite, Failure>, by deserialize_map,
+    "an object with the member `points` or `batch`";
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
         let mut encoder = PointEncoder {
@@ -154,20 +143,8 @@ struct PointEncoder {
     failure: Option<Failure>,
 }
 
-impl<'de> DeserializeSeed<'de> for &mut PointEncoder {
-    type Value = ();
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
-        deserializer.deserialize_seq(self)
-    }
-}
-
-impl<'de> Visitor<'de> for &mut PointEncoder {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a list of points")
-    }
+impl_seed! {
+    &mut PointEncoder => (), by deserialize_seq, "a list of points";
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
         while self.failure.is_none() {

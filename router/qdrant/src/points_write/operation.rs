@@ -1,6 +1,6 @@
 //! Changes of points in JSON, alone or in a list of operations.
 
-use std::fmt;
+use crate::visitor::impl_seed;
 
 use flotilla_meter as meter;
 use flotilla_model::parse_memory::with_temporary_copies;
@@ -9,7 +9,7 @@ use flotilla_model::payload_change::PayloadChange;
 use flotilla_model::record::{Payload, Value, Vector};
 use flotilla_model::schema::FieldType;
 use flotilla_port::decoded_size::PATCH_COPIES;
-use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{Error, IgnoredAny, MapAccess, SeqAccess};
 use serde::{Deserialize, Deserializer};
 
 use super::encoder::UpsertSeed;
@@ -202,20 +202,8 @@ pub(super) struct OperationsSeed(pub(super) TargetCollection);
 /// The checked operations, or the first error.
 type Operations = Result<Vec<PointWrite>, Failure>;
 
-impl<'de> DeserializeSeed<'de> for OperationsSeed {
-    type Value = Operations;
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Operations, D::Error> {
-        deserializer.deserialize_map(self)
-    }
-}
-
-impl<'de> Visitor<'de> for OperationsSeed {
-    type Value = Operations;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object with the member `operations`")
-    }
+impl_seed! {
+    OperationsSeed => Operations, by deserialize_map, "an object with the member `operations`";
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Operations, A::Error> {
         let mut operations = None;
@@ -233,20 +221,8 @@ impl<'de> Visitor<'de> for OperationsSeed {
 
 struct OperationList<'a>(&'a TargetCollection);
 
-impl<'de> DeserializeSeed<'de> for OperationList<'_> {
-    type Value = Operations;
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Operations, D::Error> {
-        deserializer.deserialize_seq(self)
-    }
-}
-
-impl<'de> Visitor<'de> for OperationList<'_> {
-    type Value = Operations;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a list of operations")
-    }
+impl_seed! {
+    OperationList<'_> => Operations, by deserialize_seq, "a list of operations";
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Operations, A::Error> {
         let mut operations: Operations = Ok(Vec::new());
@@ -263,20 +239,8 @@ impl<'de> Visitor<'de> for OperationList<'_> {
 /// Reads one operation: an object with a single member, which has the name of its kind.
 struct OperationSeed<'a>(&'a TargetCollection);
 
-impl<'de> DeserializeSeed<'de> for OperationSeed<'_> {
-    type Value = Result<PointWrite, Failure>;
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
-        deserializer.deserialize_map(self)
-    }
-}
-
-impl<'de> Visitor<'de> for OperationSeed<'_> {
-    type Value = Result<PointWrite, Failure>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an operation")
-    }
+impl_seed! {
+    OperationSeed<'_> => Result<PointWrite, Failure>, by deserialize_map, "an operation";
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
         let collection = self.0;
