@@ -20,7 +20,7 @@ use self::arguments::{parse_delimiter, parse_ef_search, parse_target_recall, par
 use self::compact::CompactArgs;
 use self::list::list;
 use self::text_settings::TextSettingsArgs;
-use self::vector_format::{distance_name, format_vector, quantization_name};
+use self::vector_format::{format_vector, quantization_name};
 use crate::collection_name::CollectionName;
 use crate::field_arg::{self, parse_declaration};
 use crate::import::SERVER_DEFAULT_PARTITIONS;
@@ -465,8 +465,8 @@ fn spec_json(spec: &CollectionSpec, replicas: u32) -> serde_json::Value {
             }),
         };
         let mut json = json!({
-            "dims": vector.dims, "distance": distance_name(vector.distance), "index": index,
-            "kind": vector.form.name(), "datatype": vector.form.datatype().name(),
+            "dims": vector.dims, "distance": vector.distance.to_string(), "index": index,
+            "kind": vector.form.name(), "datatype": vector.form.datatype().to_string(),
             "target_recall": spec.target_recalls.get(name).map(|target| vector_status::share_json((*target).into())),
         });
         if let Some(embedding) = spec.embeddings.get(name) {

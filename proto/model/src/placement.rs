@@ -41,7 +41,8 @@ pub struct Node {
 }
 
 /// The kind of replicas that a node holds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub enum NodeKind {
     /// Voting replicas.
     #[default]

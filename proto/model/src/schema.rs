@@ -38,7 +38,8 @@ use crate::tenant::check_collection;
 use crate::{Violation, geo, similar_names};
 
 /// A distance function. Indexes use distances (smaller is nearer), the API uses scores (larger is better).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub enum Distance {
     /// 1 - cosine similarity. The score is the similarity.
     Cosine,
@@ -154,7 +155,8 @@ pub struct Lsh {
 }
 
 /// How a graph index compresses vectors. Searches re-rank the best candidates with the full vectors.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub enum Quantization {
     /// 8 bits per component, plus 1-bit sketches of the neighbours for a first selection.
     #[default]

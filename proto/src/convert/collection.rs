@@ -149,7 +149,7 @@ fn form_from_wire(name: &str, params: &v1::VectorParams) -> Result<VectorForm, V
         Ok(v1::VectorKind::Sparse) if datatype == Datatype::F32 => Ok(VectorForm::Sparse),
         Ok(v1::VectorKind::Sparse) => Err(Violation::new(
             format!("spec.vectors[{name}].datatype"),
-            format!("is {}; sparse vectors require datatype f32", datatype.name()),
+            format!("is {datatype}; sparse vectors require datatype f32"),
         )),
         Err(_) => Err(unknown_option(name, "kind", "a kind of vector", params.kind)),
     }

@@ -15,7 +15,8 @@ use serde::de::Error;
 use serde::{Serialize, Serializer};
 
 /// The id of a point.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::From)]
+#[from(u64, &str)]
 pub(crate) struct PointId(pub(crate) Key);
 
 impl PointId {
@@ -27,18 +28,6 @@ impl PointId {
     /// Returns the entry of this point among records by their stored keys.
     pub(crate) fn find_in<'a, T>(&self, records: &'a BTreeMap<Key, T>) -> Option<&'a T> {
         self.0.notations().iter().find_map(|key| records.get(key))
-    }
-}
-
-impl From<u64> for PointId {
-    fn from(number: u64) -> PointId {
-        PointId(number.into())
-    }
-}
-
-impl From<&str> for PointId {
-    fn from(text: &str) -> PointId {
-        PointId(text.into())
     }
 }
 

@@ -78,18 +78,13 @@ const CONCURRENT_CALLS_MAX: usize = 64;
 const LEADERS_MAX: usize = 1 << 16;
 
 /// Why a call failed.
-#[derive(Debug)]
+#[derive(Debug, derive_more::From)]
 pub enum CallError {
     /// The placement is stale: restart the request with a newer one.
     StalePlacement,
     /// Return this status to the caller.
+    #[from]
     Failed(Status),
-}
-
-impl From<Status> for CallError {
-    fn from(status: Status) -> CallError {
-        CallError::Failed(status)
-    }
 }
 
 /// Returns `None` if the request must restart with a newer placement.

@@ -1,6 +1,6 @@
 //! Parses the definitions of vectors and fields on the command line.
 
-use flotilla_model::schema::{Datatype, VectorForm};
+use flotilla_model::schema::VectorForm;
 use itertools::Itertools as _;
 
 use super::*;
@@ -44,7 +44,7 @@ fn parse_vector_form(word: &str) -> Result<(u32, VectorForm), String> {
         return Ok((0, VectorForm::Sparse));
     }
     let (word, is_multi) = word.strip_suffix("/multi").map_or((word, false), |word| (word, true));
-    let (dims, datatype) = word.split_once('/').unwrap_or((word, Datatype::F32.name()));
+    let (dims, datatype) = word.split_once('/').unwrap_or((word, "f32"));
     let datatype = parse_option::<DatatypeArg>("datatype", datatype)?.into();
     let dims = dims
         .parse()

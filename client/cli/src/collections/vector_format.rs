@@ -1,6 +1,6 @@
 //! Formats the declaration of a vector for `flotilla collections list` and `describe`.
 
-use flotilla_model::schema::{Distance, IndexKind, Quantization, VectorForm, VectorSpec};
+use flotilla_model::schema::{IndexKind, VectorForm, VectorSpec};
 
 pub(super) fn format_dims(vector: &VectorSpec) -> String {
     match vector.form {
@@ -12,11 +12,11 @@ pub(super) fn format_dims(vector: &VectorSpec) -> String {
 
 pub(super) fn format_vector(vector: &VectorSpec) -> String {
     let values = match vector.form {
-        VectorForm::Dense(datatype) => format!("{} dims of {}", vector.dims, datatype.name()),
+        VectorForm::Dense(datatype) => format!("{} dims of {datatype}", vector.dims),
         VectorForm::Sparse => return "sparse, dot, inverted index".to_owned(),
-        VectorForm::Multi(datatype) => format!("multi-vector of {} dims of {}", vector.dims, datatype.name()),
+        VectorForm::Multi(datatype) => format!("multi-vector of {} dims of {datatype}", vector.dims),
     };
-    let distance = distance_name(vector.distance);
+    let distance = vector.distance;
     match vector.index {
         IndexKind::Flat => format!("{values}, {distance}, flat"),
         IndexKind::Lsh(lsh) => format!("{values}, {distance}, lsh coarse {} fine {}", lsh.coarse, lsh.fine),
@@ -30,21 +30,6 @@ pub(super) fn format_vector(vector: &VectorSpec) -> String {
     }
 }
 
-pub(super) fn quantization_name(index: &IndexKind) -> &'static str {
-    match index.quantization() {
-        Some(Quantization::Scalar) => "scalar",
-        Some(Quantization::Binary) => "binary",
-        Some(Quantization::Product) => "product",
-        None => "none",
-    }
-}
-
-pub(super) fn distance_name(distance: Distance) -> &'static str {
-    match distance {
-        Distance::Cosine => "cosine",
-        Distance::Dot => "dot",
-        Distance::Euclidean => "euclidean",
-        Distance::Manhattan => "manhattan",
-        Distance::Hamming => "hamming",
-    }
+pub(super) fn quantization_name(index: &IndexKind) -> String {
+    index.quantization().map_or("none".to_owned(), |quantization| quantization.to_string())
 }

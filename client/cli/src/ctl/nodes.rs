@@ -57,7 +57,7 @@ fn leader_warning(partitions: &[u64]) -> Option<String> {
 fn table(map: &PlacementMap, report: &v1::NodesResponse) -> String {
     ItemTable::new(&with_status(map, report))
         .right("node", 8, |(node, _)| node.id)
-        .left("role", 8, |(node, _)| role_name(node.role))
+        .left("role", 8, |(node, _)| node.role)
         .left("state", 10, |(node, status)| state_name(node, status))
         .right("last contact", 12, |(_, status)| format_last_contact(status))
         .right("replicas", 8, |(node, _)| replica_count(map, node))
@@ -74,7 +74,7 @@ fn table(map: &PlacementMap, report: &v1::NodesResponse) -> String {
 fn as_json(map: &PlacementMap, report: &v1::NodesResponse) -> Value {
     let nodes = with_status(map, report).into_iter().map(|(node, status)| {
         json!({
-            "node": node.id.0, "role": role_name(node.role), "state": state_name(node, &status),
+            "node": node.id.0, "role": node.role.to_string(), "state": state_name(node, &status),
             "draining": node.state == NodeState::Draining, "last_contact_ms": status.last_contact_ms,
             "replicas": replica_count(map, node), "replicas_behind": status.replicas_behind, "leaders": status.leaders,
             "stop_blocked_by": status.stop_blocked_by,
@@ -90,13 +90,6 @@ fn as_json(map: &PlacementMap, report: &v1::NodesResponse) -> Value {
 
 fn replica_count(map: &PlacementMap, node: &Node) -> usize {
     map.partitions().filter(|(_, p)| p.replica_nodes().any(|holder| holder == node.id)).count()
-}
-
-fn role_name(role: NodeKind) -> &'static str {
-    match role {
-        NodeKind::Shard => "shard",
-        NodeKind::Replica => "replica",
-    }
 }
 
 fn state_name(node: &Node, status: &v1::NodeStatus) -> &'static str {

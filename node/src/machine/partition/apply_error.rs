@@ -5,21 +5,10 @@ use flotilla_storage::Fault;
 
 pub(super) type ApplyResult<T = Reply> = Result<T, ApplyError>;
 
+#[derive(derive_more::From)]
 pub(super) enum ApplyError {
     /// All replicas reject the command. This is a normal reply.
     Rejected(Rejection),
     /// This replica has failed, and stops.
     Fault(Fault),
-}
-
-impl From<Rejection> for ApplyError {
-    fn from(rejection: Rejection) -> ApplyError {
-        ApplyError::Rejected(rejection)
-    }
-}
-
-impl From<Fault> for ApplyError {
-    fn from(fault: Fault) -> ApplyError {
-        ApplyError::Fault(fault)
-    }
 }

@@ -22,7 +22,7 @@ const SINGLE_PART_FORMAT: FileFormat = FileFormat { version: 7, ..FORMAT };
 
 /// Name of a file with values of a vector. Parts are numbered from 0, and each vector has at least one.
 pub(super) fn part_name(ordinal: usize, shape: &VectorShape, part: usize) -> String {
-    let datatype = shape.spec.form.datatype().name();
+    let datatype = shape.spec.form.datatype();
     match part {
         0 => format!("vectors.{ordinal}.{datatype}"),
         _ => format!("vectors.{ordinal}.{datatype}.{part}"),

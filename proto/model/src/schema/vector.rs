@@ -9,7 +9,8 @@ use crate::limits::*;
 use crate::record::Vector;
 
 /// The storage type of a component.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub enum Datatype {
     /// 32 bits.
     #[default]
@@ -23,16 +24,6 @@ pub enum Datatype {
 }
 
 impl Datatype {
-    /// Returns the name used in messages and files.
-    pub fn name(self) -> &'static str {
-        match self {
-            Datatype::F32 => "f32",
-            Datatype::F16 => "f16",
-            Datatype::I8 => "i8",
-            Datatype::Bit => "bit",
-        }
-    }
-
     /// Rejects a component that is not finite or outside the range of the type.
     fn check(self, field: &str, index: usize, value: f32) -> Result<(), Violation> {
         let reject =
@@ -293,9 +284,8 @@ impl VectorSpec {
             && squared > 0.0
             && values.iter().all(|v| v.abs() <= datatype.largest_rounded_to_zero())
         {
-            let name = datatype.name();
             let description =
-                format!("rounded to {name} it is zero and has no direction, and the distance is cosine");
+                format!("rounded to {datatype} it is zero and has no direction, and the distance is cosine");
             return Err(Violation::new(field, description));
         }
         if !(squared as f32).is_finite() {

@@ -14,7 +14,7 @@ use crate::nodes::node_client::{CallContext, NodeClient};
 use crate::request::read_context::ReadContext;
 
 /// Why an attempt of a query ended without a result.
-#[derive(Debug)]
+#[derive(Debug, derive_more::From)]
 pub(crate) enum Interruption {
     /// Repeat the query with a newer placement map.
     StalePlacement,
@@ -23,13 +23,8 @@ pub(crate) enum Interruption {
     /// A node needs the [older form](legacy_text) of a request: repeat the query with it.
     OlderNode,
     /// Return this status to the caller.
+    #[from]
     Failed(Status),
-}
-
-impl From<Status> for Interruption {
-    fn from(status: Status) -> Interruption {
-        Interruption::Failed(status)
-    }
 }
 
 impl From<Violation> for Interruption {

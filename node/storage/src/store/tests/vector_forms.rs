@@ -348,7 +348,7 @@ fn narrow_components_use_less_disk() {
         store.publish(1);
         assert!(store.freeze(1, Vec::new()));
         store.seal().unwrap();
-        let name = format!("vectors.0.{}", datatype.name());
+        let name = format!("vectors.0.{datatype}");
         let folders = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());
         let files = folders.map(|folder| folder.join(&name)).filter(|file| file.exists());
         files.map(|file| file.metadata().unwrap().len()).sum::<u64>()
