@@ -23,7 +23,7 @@ pub struct Credentials {
 #[derive(Debug)]
 pub(crate) struct LoadedCredentials {
     key: Option<Secret>,
-    dialer: Option<TlsClient>,
+    pub(crate) dialer: Option<TlsClient>,
 }
 
 impl Credentials {
@@ -51,10 +51,6 @@ fn invalid(reason: impl std::fmt::Display) -> Error {
 }
 
 impl LoadedCredentials {
-    pub(crate) fn has_ca(&self) -> bool {
-        self.dialer.is_some()
-    }
-
     /// Returns the TLS connector for this address, or `None` for `http://`.
     pub(crate) fn dialer(&self, url: &str) -> Result<Option<TlsClient>> {
         let is_encrypted = url.to_ascii_lowercase().starts_with("https:");

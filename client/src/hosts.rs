@@ -79,7 +79,7 @@ impl HostChannels {
         let urls = urls.chain(hosts.replicas.iter().map(|url| (url, false)));
         let mut endpoints = Vec::new();
         for (url, is_master) in urls {
-            let url = complete_url(url, credentials.has_ca())?;
+            let url = complete_url(url, credentials.dialer.is_some())?;
             let endpoint = endpoint(&url)?;
             let dialer = credentials.dialer(&url)?;
             endpoints.push((url, endpoint, dialer, is_master));

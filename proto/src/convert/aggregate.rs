@@ -259,10 +259,7 @@ fn bound_from_wire(
 }
 
 fn bound_label(bound: &Option<(Scalar, Value)>) -> String {
-    bound.as_ref().map_or("*".to_owned(), |b| bound_text(&b.1))
-}
-
-fn bound_text(value: &Value) -> String {
+    let Some((_, value)) = bound else { return "*".to_owned() };
     match value {
         Value::Int(int) => int.to_string(),
         Value::Unsigned(int) => int.to_string(),
@@ -408,15 +405,12 @@ fn bucket_value(aggregation: &Aggregation, group: &Group, kind: Option<&FieldTyp
             let GroupName::Whole(index) = group.name else { return Value::Null };
             intervals.start(index, kind)
         }
-        AggregationKind::DateHistogram(intervals) => start_value(group, &intervals.zone),
+        AggregationKind::DateHistogram(intervals) => {
+            let GroupName::Time(start) = group.name else { return Value::Null };
+            intervals.zone.time_value(start)
+        }
         _ => group.name.value(kind),
     }
-}
-
-/// Returns the start of a group of a date histogram.
-fn start_value(group: &Group, zone: &Zone) -> Value {
-    let GroupName::Time(start) = group.name else { return Value::Null };
-    zone.time_value(start)
 }
 
 #[cfg(test)]

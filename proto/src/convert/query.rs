@@ -19,7 +19,6 @@ use flotilla_model::limits::{
 use flotilla_model::query::diversify::{DIVERSITY_DEFAULT, Diversity};
 use flotilla_model::query::formula::Formula;
 use flotilla_model::query::fuse::{Fusion, FusionMethod, RANK_CONSTANT_DEFAULT};
-use flotilla_model::query::text::TextQuery;
 use flotilla_model::query::{Grouping, Operation, Page, Query, Source, Stage, Text};
 use flotilla_model::schema::{CollectionSpec, check_max};
 use flotilla_model::{Violation, formula};
@@ -162,7 +161,7 @@ impl<'a> QueryReader<'a> {
             }
             Some(Some(text)) => {
                 self.texts.clear();
-                self.text(text).map_err(within("highlight"))?;
+                self.text(text, false).map_err(within("highlight"))?;
             }
         }
         if let Page::Groups(grouping) = &page {
@@ -264,7 +263,7 @@ impl<'a> QueryReader<'a> {
     ) -> Result<Operation, Violation> {
         Ok(match kind {
             Kind::Source(v1::Source { kind: Some(v1::source::Kind::Text(text)) }) if ancestors.count > 0 => {
-                return self.text_input(text).map(Operation::Source).map_err(within("source"));
+                return self.text(text, true).map(Operation::Source).map_err(within("source"));
             }
             Kind::Source(source) => Operation::Source(self.source(Some(source), path, "source")?),
             Kind::Rescore(rescore) => {
@@ -293,7 +292,7 @@ impl<'a> QueryReader<'a> {
         let source = match wire.and_then(|wire| wire.kind.as_ref()) {
             None => Err(Violation::new("", "is empty: set nearest, text, scan, sample or examples")),
             Some(Kind::Nearest(nearest)) => nearest_from_wire(nearest, self.spec).map_err(within("nearest")),
-            Some(Kind::Text(text)) => self.text(text),
+            Some(Kind::Text(text)) => self.text(text, false),
             Some(Kind::Scan(scan)) => scan_from_wire(scan, self.spec).map_err(within("scan")),
             Some(Kind::Sample(sample)) => Ok(Source::Sample(sample.seed)),
             Some(Kind::Examples(examples)) => {
@@ -342,27 +341,21 @@ impl<'a> QueryReader<'a> {
     }
 
     /// Converts a full-text query, and adds warnings about the words that it ignores.
-    fn text(&mut self, wire: &v1::TextQuery) -> Result<Source, Violation> {
-        Ok(self.add_text(text_query_from_wire(wire, self.spec, false)?))
-    }
-
-    /// Like [`QueryReader::text`], for an input of another stage. A text without words finds no records
-    /// instead of failing the query, because it is usually the input of a user.
-    fn text_input(&mut self, wire: &v1::TextQuery) -> Result<Source, Violation> {
-        Ok(self.add_text(text_query_from_wire(wire, self.spec, true)?))
-    }
-
-    fn add_text(&mut self, query: TextQuery) -> Source {
+    ///
+    /// In an input of another stage, a text without words finds no records instead of failing the query,
+    /// because it is usually the input of a user.
+    fn text(&mut self, wire: &v1::TextQuery, is_input: bool) -> Result<Source, Violation> {
+        let query = text_query_from_wire(wire, self.spec, is_input)?;
         self.has_text = true;
         self.warnings.extend(query.warnings.iter().map(ToString::to_string));
         if !query.has_words() {
-            return Source::Nothing;
+            return Ok(Source::Nothing);
         }
         let text = Text { query: Arc::new(query), statistics_filter: None };
         if !self.texts.contains(&text) {
             self.texts.push(text.clone());
         }
-        Source::Text(text)
+        Ok(Source::Text(text))
     }
 }
 

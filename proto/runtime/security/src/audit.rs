@@ -71,7 +71,7 @@ impl AuditLog {
     fn enqueue(&self, line: String, metrics: &SecurityMetrics) {
         let is_queued = self.queue.lock().as_ref().is_some_and(|queue| queue.try_send(line).is_ok());
         if !is_queued {
-            metrics.audit_lost();
+            metrics.audit_lost.inc();
         }
     }
 }
@@ -105,12 +105,12 @@ fn write(mut log: LogFile, lines: &Receiver<String>, must_reopen: &AtomicBool, m
             }
             if let Err(error) = log.add(&line) {
                 tracing::error!(%error, "writing a line of the audit log failed");
-                metrics.audit_lost();
+                metrics.audit_lost.inc();
             }
         }
         if let Err(error) = log.file.flush() {
             tracing::error!(%error, "writing the audit log failed");
-            metrics.audit_lost();
+            metrics.audit_lost.inc();
         }
     }
 }
@@ -185,7 +185,7 @@ impl AuditRecorder {
                 line.push('\n');
                 audit.enqueue(line, &self.metrics);
             }
-            Err(_) => self.metrics.audit_lost(),
+            Err(_) => self.metrics.audit_lost.inc(),
         }
     }
 }

@@ -9,8 +9,8 @@ use prometheus::{IntCounter, IntCounterVec, Opts};
 pub struct SecurityMetrics {
     reloads_failed: IntCounterVec,
     rejected: IntCounterVec,
-    handshakes_failed: IntCounter,
-    audit_lost: IntCounter,
+    pub(crate) handshakes_failed: IntCounter,
+    pub(crate) audit_lost: IntCounter,
 }
 
 impl SecurityMetrics {
@@ -54,14 +54,6 @@ impl SecurityMetrics {
 
     pub(crate) fn rejected(&self, is_authenticated: bool) {
         self.rejected.with_label_values(&[if is_authenticated { "denied" } else { "unauthenticated" }]).inc();
-    }
-
-    pub(crate) fn handshake_failed(&self) {
-        self.handshakes_failed.inc();
-    }
-
-    pub(crate) fn audit_lost(&self) {
-        self.audit_lost.inc();
     }
 
     /// Returns the number of failed reloads for a label value.

@@ -157,7 +157,7 @@ impl TlsServer {
             .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
             .map(|_| first_byte == [TLS_HANDSHAKE]);
         if !matches!(is_tls, Ok(true)) {
-            self.metrics.handshake_failed();
+            self.metrics.handshakes_failed.inc();
         }
         is_tls
     }
@@ -167,7 +167,7 @@ impl TlsServer {
         let accepted = tokio::time::timeout(HANDSHAKE_MAX, acceptor.accept(socket)).await;
         accepted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map(Stream::tls).inspect_err(
             |error| {
-                self.metrics.handshake_failed();
+                self.metrics.handshakes_failed.inc();
                 tracing::debug!(%error, "a TLS handshake failed");
             },
         )

@@ -56,7 +56,7 @@ pub(super) fn query_from_search(
             let limit = candidates_of(fusion, request.offset + limit as u32)?;
             let by_vector = vector_source(request, effort, spec)?;
             let text_filters = filters.iter().cloned().chain(without_examples(&by_vector)).collect();
-            for (source, filters) in [(by_vector, filters.clone()), (reader.text_input(text)?, text_filters)]
+            for (source, filters) in [(by_vector, filters.clone()), (reader.text(text, true)?, text_filters)]
             {
                 inputs.push(unnamed_stage(Operation::Source(source), filters, limit));
             }
@@ -65,7 +65,7 @@ pub(super) fn query_from_search(
         (_, Some(_), _) => {
             return Err(Violation::new("fusion", "requires text and also vector, near_text or recommend"));
         }
-        (_, None, Some(text)) => Operation::Source(reader.text(text)?),
+        (_, None, Some(text)) => Operation::Source(reader.text(text, false)?),
         (Some(seed), None, None) => Operation::Source(Source::Sample(seed)),
         (None, None, None) => Operation::Source(vector_source(request, effort, spec)?),
     };
