@@ -14,7 +14,6 @@ pub mod load;
 pub mod pressure_step;
 pub mod reserve_file;
 
-use smart_default::SmartDefault;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -22,6 +21,7 @@ pub use flotilla_env::usage::{self, MemoryPurpose, MemoryUsage};
 use flotilla_env::{clock, memory};
 use flotilla_proto::api_error::ApiError;
 use parking_lot::Mutex;
+use smart_default::SmartDefault;
 use tokio::sync::watch;
 
 use self::load::NodeLoadStats;

@@ -37,7 +37,6 @@ mod reclaim;
 pub mod slot_moves;
 mod write_pause;
 
-use smart_default::SmartDefault;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -52,6 +51,7 @@ use flotilla_raft::Group;
 use flotilla_storage::store::{RestBudget, RestOutcome, Store, WorkConditions, Workload, WriteStall};
 use flotilla_storage::{Fault, Quarantine};
 use parking_lot::Mutex;
+use smart_default::SmartDefault;
 use tokio::sync::{Notify, watch};
 use xxhash_rust::xxh3::xxh3_64;
 

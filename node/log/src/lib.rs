@@ -53,13 +53,13 @@ mod segment;
 mod tests;
 mod writer;
 
-use smart_default::SmartDefault;
 use std::io;
 use std::path::PathBuf;
 
 use bytes::Bytes;
 pub use lanes::{GroupLog, Lanes};
 pub use record::BODY_BYTES_MAX;
+use smart_default::SmartDefault;
 
 /// Number of a group. The group writes to lane `id % lanes`.
 pub type GroupId = u64;

@@ -23,11 +23,11 @@
 #[cfg(test)]
 mod tests;
 
-use smart_default::SmartDefault;
 use std::time::Duration;
 
 use flotilla_model::limits::NODES_MAX;
 use flotilla_proto::v1;
+use smart_default::SmartDefault;
 
 /// Thresholds of the recommendation.
 #[derive(Clone, Copy, Debug, PartialEq, SmartDefault)]

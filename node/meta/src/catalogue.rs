@@ -21,7 +21,6 @@ pub mod restore;
 pub mod scaling;
 mod tenants;
 
-use smart_default::SmartDefault;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -35,6 +34,7 @@ use flotilla_model::schema::{CollectionChange, CollectionSpec};
 use flotilla_model::tenant::{ClassLimits, Isolation, Tenancy, TenantClass, TenantLimit};
 use flotilla_proto::api_error::ApiError;
 use serde::{Deserialize, Serialize};
+use smart_default::SmartDefault;
 use uuid::Uuid;
 
 use self::moves::{MoveControl, MoveList, PlannedMove};

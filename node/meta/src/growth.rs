@@ -10,12 +10,12 @@
 //! balancing. So all its bytes count there, and the number of partitions doubles when they reach the
 //! threshold on average. Pure functions.
 
-use smart_default::SmartDefault;
 use std::collections::BTreeMap;
 
 use flotilla_model::ids::PartitionId;
 use flotilla_model::limits::PARTITIONS_MAX;
 use flotilla_model::placement::PlacementMap;
+use smart_default::SmartDefault;
 
 /// Size thresholds for growth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, SmartDefault)]

@@ -3,12 +3,12 @@
 //! Healing only plans moves, which add a replica before they remove one, and which need a quorum. It never
 //! forces a membership.
 
-use smart_default::SmartDefault;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flotilla_model::ids::NodeId;
 use flotilla_model::placement::{Node, NodeKind, NodeState, PlacementMap};
+use smart_default::SmartDefault;
 
 use super::catalogue::scaling;
 

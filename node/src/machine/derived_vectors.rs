@@ -1,12 +1,12 @@
 //! Keeps derived vectors consistent with their texts when a patch applies.
 
-use smart_default::SmartDefault;
 use std::collections::BTreeMap;
 
 use flotilla_model::record::Payload;
 use flotilla_model::schema::{CollectionSpec, joined_text, text_hash};
 use flotilla_storage::row::StoredVector;
 use serde::{Deserialize, Serialize};
+use smart_default::SmartDefault;
 
 /// The derived vectors that the leader knew when it proposed a patch. Empty for most collections.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, SmartDefault)]

@@ -20,7 +20,6 @@
 //! **Consequences.** The leader sends the majority's digest to the divergent replica, which then quarantines
 //! itself. A metric counts the event, and the leader of the meta group starts a rebuild.
 
-use smart_default::SmartDefault;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +33,7 @@ use flotilla_storage::Fault;
 use flotilla_storage::digest::{DeepDigestScan, Digest};
 use parking_lot::Mutex;
 use prometheus::{IntCounterVec, Opts};
+use smart_default::SmartDefault;
 
 use super::Replica;
 use super::registry::Registry;

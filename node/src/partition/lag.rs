@@ -11,7 +11,6 @@
 //! [`Lag`] does the bookkeeping without I/O, [`ReplicaLag`] adds notifications, and [`measure_lag`] sends the
 //! requests.
 
-use smart_default::SmartDefault;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +24,7 @@ use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
+use smart_default::SmartDefault;
 use tokio::sync::watch;
 
 use super::Replica;

@@ -17,7 +17,6 @@ mod stripe;
 #[cfg(test)]
 mod tests;
 
-use smart_default::SmartDefault;
 use std::mem::size_of;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,6 +27,7 @@ use flotilla_model::record::Key;
 use flotilla_model::schema::CollectionSpec;
 use flotilla_query::{KeyMask, PartialHit, PartitionSearch, SearchResult};
 use parking_lot::Mutex;
+use smart_default::SmartDefault;
 use tokio::sync::oneshot;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

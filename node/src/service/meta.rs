@@ -1,6 +1,5 @@
 //! gRPC service of the meta group: collections, plans, scaling, rate limits and the placement map.
 
-use smart_default::SmartDefault;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +18,7 @@ use flotilla_proto::convert::{
 use flotilla_proto::shard::{self, meta_server};
 use flotilla_proto::v1;
 use futures::{Stream, StreamExt as _};
+use smart_default::SmartDefault;
 use tokio_stream::wrappers::WatchStream;
 use tonic::{Request, Response, Status};
 

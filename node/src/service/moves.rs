@@ -6,7 +6,6 @@
 
 mod automatic;
 
-use flotilla_model::schema::check_range;
 use std::collections::BTreeMap;
 
 use flotilla_meta::catalogue::moves::{Move, MoveControl, MoveKind, MoveState, PlannedMove};
@@ -17,7 +16,7 @@ use flotilla_meta::plan::{Goal, Plan, PlanInput};
 use flotilla_model::Violation;
 use flotilla_model::ids::{CollectionId, Epoch, NodeId, PartitionId};
 use flotilla_model::placement::{CollectionPlacement, Partition, PlacementMap};
-use flotilla_model::schema::Strategy;
+use flotilla_model::schema::{Strategy, check_range};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::v1;
 use flotilla_proto::v1::plan_request::Goal as WireGoal;

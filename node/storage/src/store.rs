@@ -33,7 +33,6 @@ mod usage;
 #[cfg(test)]
 mod tests;
 
-use smart_default::SmartDefault;
 use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -44,6 +43,7 @@ use flotilla_env::fs;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::schema::{CollectionSpec, FieldType, VectorForm};
 use parking_lot::Mutex;
+use smart_default::SmartDefault;
 
 pub use self::apply::WriteCount;
 pub use self::indexing::{WorkConditions, Workload};

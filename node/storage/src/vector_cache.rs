@@ -10,12 +10,12 @@
 //! unique number for each open file, so it needs no invalidation: vectors of closed files are no longer used,
 //! and are evicted first.
 
-use smart_default::SmartDefault;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use moka::policy::EvictionPolicy;
 use moka::sync::Cache;
+use smart_default::SmartDefault;
 
 /// Memory per cached vector in addition to its values, in bytes.
 const ENTRY_OVERHEAD_BYTES: usize = 96;

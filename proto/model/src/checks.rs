@@ -1,10 +1,11 @@
 //! Checks of names, paths, keys and payload values that do not depend on a collection. [`crate::schema`]
 //! re-exports them.
 
+use std::fmt::Display;
+
 use crate::Violation;
 use crate::limits::*;
 use crate::record::{Key, Payload, Value};
-use std::fmt::Display;
 
 /// Rejects a name that is empty, too long, starts with a dot, or contains characters other than
 /// `A-Z a-z 0-9 _ - .`.

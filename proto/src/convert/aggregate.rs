@@ -1,7 +1,5 @@
 //! Aggregations: converts requests and results.
 
-use super::enums::WireEnum as _;
-use flotilla_model::schema::check_range;
 use std::collections::BTreeMap;
 
 use flotilla_model::Violation;
@@ -13,8 +11,9 @@ use flotilla_model::aggregate::{
 use flotilla_model::filter::Scalar;
 use flotilla_model::limits::*;
 use flotilla_model::record::Value;
-use flotilla_model::schema::{CollectionSpec, FieldType, check_max};
+use flotilla_model::schema::{CollectionSpec, FieldType, check_max, check_range};
 
+use super::enums::WireEnum as _;
 use super::group_selection::with_group_selection;
 use super::record::{value_from_wire, value_to_wire};
 use crate::v1::aggregation::{DateHistogram, Histogram, Ranges, Terms};

@@ -1,11 +1,11 @@
 //! Converts the schema of a collection in a backup.
 
-use super::enums::WireEnum as _;
 use flotilla_model::Violation;
 use flotilla_model::backup::{BaseState, Blob, BlobFile, PartitionContent};
 use flotilla_model::schema::{CollectionSpec, VectorSlot};
 
 use super::collection::{spec_from_wire, spec_to_wire, vector_from_wire, vector_to_wire};
+use super::enums::WireEnum as _;
 use crate::v1;
 
 /// Converts the vectors that a collection has or had.

@@ -1,6 +1,5 @@
 //! Collection descriptions.
 
-use super::enums::WireEnum as _;
 use std::collections::BTreeMap;
 
 use flotilla_model::Violation;
@@ -13,6 +12,7 @@ use flotilla_model::schema::{
 };
 
 use super::embedding::{embedding_to_wire, embeddings_from_wire};
+use super::enums::WireEnum as _;
 use super::fields::{
     WireFields, fields_from_wire, fields_to_wire, text_settings_from_wire, text_settings_to_wire,
 };

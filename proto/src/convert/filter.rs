@@ -1,6 +1,5 @@
 //! Filters.
 
-use super::enums::WireEnum as _;
 use std::sync::Arc;
 
 use flotilla_model::Violation;
@@ -9,6 +8,7 @@ use flotilla_model::limits::{FILTER_DEPTH_MAX, FILTER_TEXT_BYTES_MAX, FILTER_VAL
 use flotilla_model::record::{Key, Value};
 use flotilla_model::schema::check_max;
 
+use super::enums::WireEnum as _;
 use super::record::{key_from_wire, key_to_wire, value_from_wire, value_to_wire};
 use crate::v1;
 use crate::v1::filter::{self as wire, Kind};

@@ -1,13 +1,12 @@
 //! Full-text queries.
 
-use super::enums::WireEnum as _;
 use flotilla_model::Violation;
 use flotilla_model::fulltext::{FieldCombination, MatchMode};
 use flotilla_model::limits::{FIELD_K1_MAX, FIELD_WEIGHT_RANGE, FUZZY_EDITS_MAX, TEXT_FIELDS_MAX};
 use flotilla_model::query::text::{Fuzziness, SearchedField, TextOptions, TextQuery};
-use flotilla_model::schema::check_range;
-use flotilla_model::schema::{CollectionSpec, check_max};
+use flotilla_model::schema::{CollectionSpec, check_max, check_range};
 
+use super::enums::WireEnum as _;
 use crate::v1;
 
 /// Converts and checks a query. With `allows_no_words`, a text without words is valid and finds no records.

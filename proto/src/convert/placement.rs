@@ -1,6 +1,5 @@
 //! The placement map.
 
-use super::enums::WireEnum as _;
 use flotilla_model::Violation;
 use flotilla_model::copy_on_write::CopyOnWrite;
 use flotilla_model::ids::{Epoch, NodeId, PartitionId};
@@ -11,6 +10,7 @@ use flotilla_model::placement::{
 use flotilla_model::schema::VectorSlot;
 
 use super::collection::{collection_from_wire, collection_to_wire, vector_from_wire, vector_to_wire};
+use super::enums::WireEnum as _;
 use super::tenant::{tenancy_from_wire, tenancy_to_wire};
 use crate::v1;
 

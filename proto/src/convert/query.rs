@@ -5,7 +5,6 @@ mod rerank;
 mod search;
 mod source;
 
-use flotilla_model::schema::check_range;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -20,7 +19,7 @@ use flotilla_model::query::diversify::{DIVERSITY_DEFAULT, Diversity};
 use flotilla_model::query::formula::Formula;
 use flotilla_model::query::fuse::{Fusion, FusionMethod, RANK_CONSTANT_DEFAULT};
 use flotilla_model::query::{Grouping, Operation, Page, Query, Source, Stage, Text};
-use flotilla_model::schema::{CollectionSpec, check_max};
+use flotilla_model::schema::{CollectionSpec, check_max, check_range};
 use flotilla_model::{Violation, formula};
 use prost::Message as _;
 

@@ -1,9 +1,9 @@
 //! Tenancies and tenant limits.
 
-use super::enums::WireEnum as _;
 use flotilla_model::Violation;
 use flotilla_model::tenant::{Isolation, Limits, Tenancy, TenantClass, check_tenant};
 
+use super::enums::WireEnum as _;
 use crate::v1;
 
 /// Converts limits to a message.

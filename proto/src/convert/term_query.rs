@@ -1,7 +1,6 @@
 //! The analyzed full-text queries that routers send to nodes. A node checks their limits, like those of any
 //! other request.
 
-use super::enums::WireEnum as _;
 use flotilla_model::Violation;
 use flotilla_model::fulltext::{
     Clause, FieldTotals, Pattern, QueryField, Role, TermExpansion, TermQuery, Variant, Word,
@@ -12,6 +11,7 @@ use flotilla_model::limits::{
 };
 use flotilla_model::schema::{CollectionSpec, check_max};
 
+use super::enums::WireEnum as _;
 use super::fulltext::{checked_edits, checked_number, combination_from_wire};
 use crate::shard;
 use crate::shard::term_query as wire;

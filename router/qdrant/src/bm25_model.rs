@@ -2,7 +2,6 @@
 //! value is the part of BM25 that depends on the text alone; the modifier `idf` of the collection adds the
 //! rest during a search.
 
-use flotilla_model::schema::check_range;
 use std::collections::BTreeMap;
 
 use flotilla_meter as meter;
@@ -11,7 +10,7 @@ use flotilla_model::fulltext::QdrantTokenizer;
 use flotilla_model::limits::{PAYLOAD_BYTES_MAX, SPARSE_PAIRS_MAX};
 use flotilla_model::parse_memory::take_memory;
 use flotilla_model::record::Vector;
-use flotilla_model::schema::check_max;
+use flotilla_model::schema::{check_max, check_range};
 use murmurhash32::murmurhash3_with_seed;
 use serde::Deserialize;
 use serde::de::IgnoredAny;

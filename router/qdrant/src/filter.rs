@@ -14,8 +14,6 @@ mod exact_path;
 mod field_condition;
 mod indexed_paths;
 
-use crate::body_value::BodyValue;
-use crate::visitor::impl_deserialize;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
@@ -35,11 +33,13 @@ pub(crate) use self::field_condition::index_need::IndexNeed;
 use self::field_condition::{Flag, GeoBox, GeoPolygon, GeoRadius, Match, Range, ValuesCount};
 pub(crate) use self::indexed_paths::IndexedPaths;
 use self::indexed_paths::declared_path;
+use crate::body_value::BodyValue;
 use crate::failure::{Failure, at_least, in_range};
 use crate::ids::PointId;
 use crate::json_path::JsonPath;
 use crate::metered::{MemberName, Metered, MeteredBox, converted_bytes, read_elements};
 use crate::names::stored_vector;
+use crate::visitor::impl_deserialize;
 
 /// A filter in JSON. All members hold.
 #[derive(Debug, Default, Deserialize)]

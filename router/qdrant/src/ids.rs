@@ -4,7 +4,6 @@
 //! An id keeps the notation of the request. The router converts it to the key of the stored record, as in
 //! Flotilla's own API.
 
-use crate::visitor::impl_deserialize;
 use std::collections::BTreeMap;
 
 use flotilla_model::record::Key;
@@ -13,6 +12,8 @@ use flotilla_proto::convert::key_to_wire;
 use flotilla_proto::v1;
 use serde::de::Error;
 use serde::{Serialize, Serializer};
+
+use crate::visitor::impl_deserialize;
 
 /// The id of a point.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::From)]

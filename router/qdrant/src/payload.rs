@@ -1,6 +1,5 @@
 //! Payloads in JSON.
 
-use crate::visitor::impl_deserialize;
 use std::cell::Cell;
 use std::fmt;
 
@@ -9,6 +8,8 @@ use flotilla_model::limits::PAYLOAD_BYTES_MAX;
 use flotilla_model::record::{Payload, Value};
 use serde::de::{DeserializeSeed, Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserializer, Serialize, Serializer};
+
+use crate::visitor::impl_deserialize;
 
 /// A payload in a request. Its size is limited while it is read, because a short JSON text can take much
 /// memory.

@@ -1,11 +1,6 @@
 //! The parts of points that a response contains: `with_payload` and `with_vector`.
 
-use crate::payload::ShownValue;
-use crate::settings;
 use flotilla_meter as meter;
-
-use crate::visitor::impl_deserialize;
-use flotilla_proto::passed;
 use std::cmp::Ordering;
 
 use flotilla_model::filter::Scalar;
@@ -14,6 +9,7 @@ use flotilla_model::record::{Record, Value, Vector, visit_values};
 use flotilla_model::schema::{CollectionSpec, Datatype, Distance, FieldType, datetime_text_micros};
 use flotilla_port::budget::RequestAccount;
 use flotilla_proto::convert::record_from_encoded;
+use flotilla_proto::passed;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, SeqAccess};
 use serde::ser::SerializeMap as _;
@@ -26,8 +22,10 @@ use crate::ids::ShownId;
 use crate::json_path::{JsonPath, keep_only};
 use crate::metered::read_elements;
 use crate::names::{shown_vector, stored_vector};
-use crate::payload::ShownPayload;
+use crate::payload::{ShownPayload, ShownValue};
+use crate::settings;
 use crate::vectors::{NamedVectors, ShownVectors};
+use crate::visitor::impl_deserialize;
 
 /// A component of a vector usually takes this number of bytes more in JSON than in a record.
 const NUMBER_TEXT_BYTES: usize = 8;

@@ -1,10 +1,10 @@
 //! Members that have a text as their short form. An untagged enum would copy the object, and hide the reason
 //! why it is invalid.
 
-use crate::visitor::impl_deserialize;
-
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess};
+
+use crate::visitor::impl_deserialize;
 
 #[derive(Debug)]
 pub(crate) enum TextOrObject<T> {

@@ -1,7 +1,6 @@
 //! Vectors in JSON: a list of numbers, a list of such lists, or an object with `indices` and `values`. In a
 //! request, also a text with its model. A point has one vector, or an object with vectors by name.
 
-use crate::visitor::impl_deserialize;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -19,6 +18,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::bm25_model::{Bm25Model, TextRole, is_bm25};
 use crate::failure::INVALID_BODY;
 use crate::names::shown_vector;
+use crate::visitor::impl_deserialize;
 
 const EXPECTED_VECTOR: &str =
     "a vector: a list of numbers, a list of such lists, or an object with indices and values";

@@ -3,7 +3,6 @@
 //! The voters add up all routers. A summary therefore shows the same traffic through every router behind a
 //! load balancer, also after the restart of a router or the loss of a node. An idle router sends nothing.
 
-use smart_default::SmartDefault;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -13,6 +12,7 @@ use flotilla_proto::traffic::{BUCKETS, SLOW_QUERIES_MAX, STEP_MS, bucket_of};
 use flotilla_proto::v1;
 use futures::future::join_all;
 use parking_lot::Mutex;
+use smart_default::SmartDefault;
 use tonic::Status;
 
 use crate::nodes::deadline::{Deadline, now_ms};

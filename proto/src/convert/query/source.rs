@@ -5,9 +5,8 @@ use flotilla_model::limits::{EF_MAX, EXAMPLES_MAX, MODEL_QUERY_BYTES_MAX, OVERSA
 use flotilla_model::query::examples::{Example, Examples, Objective};
 use flotilla_model::query::{Effort, Source, VectorField};
 use flotilla_model::record::Vector;
-use flotilla_model::schema::check_range;
 use flotilla_model::schema::{
-    CollectionSpec, Datatype, TargetRecall, VectorForm, VectorSpec, check_key, check_max,
+    CollectionSpec, Datatype, TargetRecall, VectorForm, VectorSpec, check_key, check_max, check_range,
 };
 
 use super::within;

@@ -3,7 +3,6 @@
 pub(super) mod index_need;
 mod operands;
 
-use crate::metered::MeteredBox;
 use std::cmp::Ordering;
 
 use flotilla_model::aggregate::time_value;
@@ -19,6 +18,7 @@ use super::exact_path::ExactPath;
 use super::{Condition, ConditionScope, OneOrMany, all, any, has_several, not};
 use crate::failure::Failure;
 use crate::json_path::JsonPath;
+use crate::metered::MeteredBox;
 
 /// The types that `match` compares. A float never equals an integer.
 const LITERAL_TYPES: &[ValueType] = &[ValueType::Bool, ValueType::Integer, ValueType::Text];

@@ -1,9 +1,6 @@
 //! Reads the points of an upsert. Each point is checked and encoded when it is read, because the encoded
 //! points take much less memory than their parsed JSON values.
 
-use crate::visitor::impl_deserialize;
-use crate::visitor::impl_seed;
-
 use flotilla_model::action::WriteMode;
 use flotilla_model::parse_memory::{take_memory, with_temporary_memory};
 use flotilla_model::record::Record;
@@ -19,6 +16,7 @@ use crate::metered::MemberName;
 use crate::payload::PayloadJson;
 use crate::target::TargetCollection;
 use crate::vectors::{Document, VectorInputs, VectorJson};
+use crate::visitor::{impl_deserialize, impl_seed};
 use crate::write::{PointDocument, PointWrite, RecordBatch};
 
 #[derive(Debug, Deserialize)]

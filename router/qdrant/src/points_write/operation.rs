@@ -1,7 +1,5 @@
 //! Changes of points in JSON, alone or in a list of operations.
 
-use crate::visitor::impl_seed;
-
 use flotilla_meter as meter;
 use flotilla_model::parse_memory::with_temporary_copies;
 use flotilla_model::patch::Patch;
@@ -22,6 +20,7 @@ use crate::metered::MemberName;
 use crate::payload::PayloadJson;
 use crate::target::TargetCollection;
 use crate::vectors::{VectorInputs, VectorJson};
+use crate::visitor::impl_seed;
 use crate::write::{PointDocument, PointWrite, Target};
 
 /// The points to change: a list of ids, or a filter.

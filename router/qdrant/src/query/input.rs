@@ -1,7 +1,5 @@
 //! The member `query` of a query, and the vector of an older search.
 
-use crate::visitor::impl_deserialize;
-
 use flotilla_model::record::Vector;
 use flotilla_proto::v1::RecommendStrategy;
 use serde::de::value::MapAccessDeserializer;
@@ -21,6 +19,7 @@ use crate::payload::PayloadJson;
 use crate::scroll::OrderBy;
 use crate::text_or_object::TextOrObject;
 use crate::vectors::{Document, VectorJson, read_list, sparse_vector};
+use crate::visitor::impl_deserialize;
 
 /// The parameter `k` of reciprocal rank fusion if the request has none.
 const RANK_CONSTANT_DEFAULT: u32 = 2;

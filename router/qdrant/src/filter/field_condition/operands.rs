@@ -1,6 +1,5 @@
 //! Reads the operands of tests that have several forms in JSON.
 
-use crate::visitor::impl_deserialize;
 use std::fmt;
 
 use flotilla_model::record::Value;
@@ -11,6 +10,7 @@ use serde::{Deserialize, Deserializer};
 
 use super::{Bound, Flag, Literal};
 use crate::json_path::JsonPath;
+use crate::visitor::impl_deserialize;
 
 impl<'de> Deserialize<'de> for Literal {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Literal, D::Error> {
