@@ -1,7 +1,8 @@
 //! Countermeasures against memory pressure, in steps. Contains only pure functions.
 
 /// A set of countermeasures. Each step includes all earlier ones.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display(rename_all = "snake_case")]
 #[repr(u8)]
 pub enum PressureStep {
     /// No countermeasures.
@@ -42,18 +43,6 @@ impl PressureStep {
             PressureStep::StopBuilds => 0.85,
             PressureStep::DropCaches => 0.9,
             PressureStep::FromDisk => 0.95,
-        }
-    }
-
-    /// Returns the name of the step, for logs and metrics.
-    pub fn label(self) -> &'static str {
-        match self {
-            PressureStep::Normal => "normal",
-            PressureStep::SealEarly => "seal_early",
-            PressureStep::RefuseWrites => "refuse_writes",
-            PressureStep::StopBuilds => "stop_builds",
-            PressureStep::DropCaches => "drop_caches",
-            PressureStep::FromDisk => "from_disk",
         }
     }
 

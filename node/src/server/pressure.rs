@@ -64,7 +64,7 @@ impl PressureController {
 
     fn log_change(&self, before: PressureStep, now: PressureStep) {
         let (used, limit) = self.resources.memory();
-        let step = now.label();
+        let step = now.to_string();
         if now > before {
             tracing::warn!(used, limit, step, "memory usage is high: freeing memory");
         } else if now < before {

@@ -168,18 +168,6 @@ pub enum Isolation {
 }
 
 impl Isolation {
-    /// All levels.
-    pub const ALL: [Isolation; 3] = [Isolation::None, Isolation::Collection, Isolation::Storage];
-
-    /// Returns the name used in configuration.
-    pub fn name(self) -> &'static str {
-        match self {
-            Isolation::None => "none",
-            Isolation::Collection => "collection",
-            Isolation::Storage => "storage",
-        }
-    }
-
     /// Returns whether each tenant has its own namespace.
     pub fn has_namespaces(self) -> bool {
         self != Isolation::None

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flotilla_client::Client;
-use flotilla_model::placement::{Node, NodeKind, NodeState, PlacementMap};
+use flotilla_model::placement::{Node, NodeState, PlacementMap};
 use flotilla_proto::v1;
 use itertools::Itertools as _;
 use serde_json::{Value, json};

@@ -15,7 +15,10 @@ const PATH_BYTES_MAX: usize = 4 * NAME_BYTES_MAX;
 /// The type of a value other than null.
 ///
 /// Stored as the index of the variant: add new ones at the end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Display,
+)]
+#[display(rename_all = "lowercase")]
 pub enum ValueType {
     /// A boolean.
     Bool,
@@ -34,18 +37,6 @@ pub enum ValueType {
 impl ValueType {
     pub(super) const ALL: [ValueType; 6] =
         [Self::Bool, Self::Integer, Self::Float, Self::Text, Self::List, Self::Map];
-
-    /// Returns the name in the text form of a filter.
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            ValueType::Bool => "bool",
-            ValueType::Integer => "integer",
-            ValueType::Float => "float",
-            ValueType::Text => "text",
-            ValueType::List => "list",
-            ValueType::Map => "map",
-        }
-    }
 
     fn of(value: &Value) -> Option<ValueType> {
         match value {

@@ -8,7 +8,7 @@ use crate::Violation;
 use crate::limits::*;
 use crate::record::Vector;
 
-/// The storage type of a component.
+/// The storage type of a component. The names of files contain its displayed form.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[display(rename_all = "lowercase")]
 pub enum Datatype {

@@ -88,7 +88,7 @@ fn write(text: &mut String, filter: &Filter, parent: Parent) -> fmt::Result {
         }
         Filter::ValueAt(selector, filter) => {
             let name = if selector.enters_list { "item_at" } else { "value_at" };
-            let types = list(&selector.types, |kind| kind.name().to_owned());
+            let types = list(&selector.types, ToString::to_string);
             write!(text, "{name}({}, {types}, {})", quoted(&selector.path), print(filter))
         }
         Filter::AtLeast(count, parts) => {

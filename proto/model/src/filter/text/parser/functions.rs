@@ -90,7 +90,7 @@ impl Parser<'_> {
     }
 
     fn parse_value_type(&mut self) -> Result<ValueType, ParseError> {
-        let kind = ValueType::ALL.into_iter().find(|kind| kind.name() == self.token.text);
+        let kind = ValueType::ALL.into_iter().find(|kind| kind.to_string() == self.token.text);
         let kind = kind.ok_or_else(|| self.expected("bool, integer, float, text, list or map"))?;
         self.advance()?;
         Ok(kind)
