@@ -41,6 +41,9 @@ use crate::metered::{MemberName, Metered, MeteredBox, converted_bytes, read_elem
 use crate::names::stored_vector;
 use crate::visitor::impl_deserialize;
 
+/// The work to convert or to inspect one condition, without its lists of values.
+const CONDITION_WORK: usize = 1_000;
+
 /// A filter in JSON. All members hold.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -226,6 +229,7 @@ impl Condition {
     }
 
     fn convert(self, scope: ConditionScope<'_>) -> Result<Filter, Failure> {
+        meter::charge(CONDITION_WORK);
         // All kinds but one would be ignored.
         if has_several(&self.kinds()) {
             let reason = "an object in a filter has one kind of condition: use one object for each of them";

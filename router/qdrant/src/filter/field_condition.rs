@@ -5,6 +5,7 @@ mod operands;
 
 use std::cmp::Ordering;
 
+use flotilla_meter as meter;
 use flotilla_model::aggregate::time_value;
 use flotilla_model::filter::{Bounds, Filter, Scalar, ValueType};
 use flotilla_model::fulltext::{MatchMode, query_words};
@@ -304,6 +305,7 @@ impl TestedField<'_> {
 
     /// Whether the field can contain this value.
     fn fits(&self, Literal(value): &Literal) -> bool {
+        meter::charge(50);
         match (self.kind, value) {
             (None, _) => true,
             (Some(FieldType::Integer | FieldType::Float), value) => value.integer().is_some(),

@@ -249,6 +249,12 @@ fn copies_of_the_path_of_a_list_are_limited() {
 }
 
 #[test]
+fn conversion_of_many_conditions_can_stop() {
+    let filter = json!({"should": vec![json!({"is_null": {"key": "a"}}); 1_000]});
+    assert!(flotilla_meter::within(100_000, || convert(&filter, &spec(&[]))).is_none());
+}
+
+#[test]
 fn selectors_take_no_level() {
     let spec = spec(&[]);
     for (levels, is_valid) in [(FILTER_DEPTH_MAX, true), (FILTER_DEPTH_MAX + 1, false)] {

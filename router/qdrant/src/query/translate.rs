@@ -4,6 +4,7 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
+use flotilla_meter as meter;
 use flotilla_model::filter::Filter;
 use flotilla_model::limits::{
     DIVERSIFIED_HITS_MAX, EF_MAX, FUSION_WEIGHT_MAX, LIMIT_MAX, OVERSAMPLING_MAX, QUERY_DEPTH_MAX,
@@ -118,6 +119,7 @@ impl<'a> Translator<'a> {
         inherited_bytes: usize,
         selection: &mut Selection,
     ) -> Result<Stage<'a>, Failure> {
+        meter::charge(2_000);
         request.check()?;
         let QueryRequest { query, prefetch, using, lookup_from, params, score_threshold: threshold, .. } =
             request;

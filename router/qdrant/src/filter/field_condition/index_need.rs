@@ -1,10 +1,11 @@
 //! The conditions of a filter as the strict mode counts them, and the payload indexes that they need.
 
+use flotilla_meter as meter;
 use flotilla_model::limits::NAME_BYTES_MAX;
 use flotilla_model::record::{Value, parse_uuid};
 use flotilla_model::schema::{CollectionSpec, FieldType};
 
-use super::super::{Condition, FilterJson};
+use super::super::{CONDITION_WORK, Condition, FilterJson};
 use super::{Flag, Literal, Match};
 use crate::json_path::JsonPath;
 use crate::settings;
@@ -78,6 +79,7 @@ impl FilterJson {
 impl FilterProfile {
     /// Within `nested`, `list` is the dotted path of the list.
     fn add(&mut self, condition: &Condition, spec: &CollectionSpec, list: Option<&str>) {
+        meter::charge(CONDITION_WORK);
         if let Some(nested) = &condition.nested {
             let mut list = whole_path(list, &nested.key);
             // No declared field has a longer path, and each condition would copy it.
