@@ -8,11 +8,11 @@ use crate::{
 };
 
 macro_rules! impl_for_each {
-    ($($($request:ident),+ $methods:tt)*) => { $($(impl $request $methods)+)* };
+    ($($($request:ident),+ => $methods:tt)*) => { $($(impl $request $methods)+)* };
 }
 
 impl_for_each! {
-    Aggregate, Count, Get, Query, Scan, Search {
+    Aggregate, Count, Get, Query, Scan, Search => {
         /// Sets read options; unset ones use the client's defaults.
         pub fn read(mut self, read: ReadOptions) -> Self {
             self.read = read;
@@ -20,7 +20,7 @@ impl_for_each! {
         }
     }
 
-    Aggregate, Scan, Search {
+    Aggregate, Scan, Search => {
         /// Reads only records that match `filter`.
         pub fn filter(mut self, filter: Filter) -> Self {
             self.wire.filter = Some(filter_to_wire(&filter));
@@ -28,7 +28,7 @@ impl_for_each! {
         }
     }
 
-    Get, Query, Scan, Search {
+    Get, Query, Scan, Search => {
         /// Limits the payload to these fields.
         pub fn fields<S: Into<String>>(mut self, fields: impl IntoIterator<Item = S>) -> Self {
             self.wire.fields = fields.into_iter().map(Into::into).collect();
@@ -36,7 +36,7 @@ impl_for_each! {
         }
     }
 
-    Get, Query, Scan {
+    Get, Query, Scan => {
         /// Sets which parts of the records to return.
         pub fn with(mut self, with: RecordParts) -> Self {
             self.wire.with_payload = with.payload;
@@ -45,7 +45,7 @@ impl_for_each! {
         }
     }
 
-    Query, Search {
+    Query, Search => {
         /// Adds highlighted text fragments to the hits; see [`crate::Hit::highlights`].
         pub fn highlight(mut self, highlight: Highlight) -> Self {
             self.wire.highlight = Some(highlight.wire);
