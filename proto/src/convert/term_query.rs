@@ -190,6 +190,7 @@ mod tests {
 
     use super::*;
     use crate::convert::text_query_from_wire;
+    use crate::v1;
 
     #[test]
     fn query_survives_conversion_and_invalid_parts_are_rejected() {
