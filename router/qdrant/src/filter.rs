@@ -162,7 +162,7 @@ fn convert_all(
     conditions: Option<OneOrMany<Condition>>,
 ) -> Result<Vec<Filter>, Failure> {
     let conditions = conditions.map_or_else(Vec::new, |conditions| conditions.0);
-    conditions.into_iter().inspect(|_| meter::charge(100)).map(|condition| condition.convert(scope)).collect()
+    conditions.into_iter().map(|condition| condition.convert(scope)).collect()
 }
 
 impl_deserialize! {
