@@ -10,7 +10,6 @@ use std::time::Duration;
 use flotilla_env::clock;
 use flotilla_model::tenant::{TenantLimit, TokenBucket};
 use parking_lot::Mutex;
-use smart_default::SmartDefault;
 
 /// Maximum number of tenants; beyond it, the least recently active one is dropped.
 const TENANTS_MAX: usize = 10_000;
