@@ -40,6 +40,8 @@ const CODED_VERTEX: u64 = 800;
 const DISTANCES_PER_CANDIDATE: u64 = 8;
 /// Cost of each of these vectors.
 const GRAPH_VECTOR: u64 = 200;
+/// The cost of a vertex includes the insertions into a sorted list of up to this many candidates.
+const SHORT_BEAM: u64 = 1_024;
 /// Cost of a vector in a scan.
 const SCANNED_VECTOR: u64 = 100;
 
@@ -169,11 +171,14 @@ impl PlanInput {
             return scanned * LISTED_SKETCH + CODES_BASE;
         }
         let vertices = (self.width() as u64).saturating_mul(rows) / accepted;
-        if self.has_codes {
+        let reads = if self.has_codes {
             vertices.min(self.rows).saturating_mul(CODED_VERTEX)
         } else {
             vertices.saturating_mul(DISTANCES_PER_CANDIDATE).min(self.rows).saturating_mul(GRAPH_VECTOR)
-        }
+        };
+        // Each insertion moves a part of the list. A filtered search uses heaps instead.
+        let moved = if self.is_filtered { 0 } else { (self.width() as u64).saturating_sub(SHORT_BEAM) };
+        reads.saturating_add(moved.saturating_mul(moved) / 8)
     }
 
     /// Returns the cheapest method without a graph, and its cost.
@@ -337,6 +342,7 @@ mod tests {
     fn graph_search_keeps_at_least_limit() {
         let many = PlanInput { limit: 3_000, ..plain(1_000_000, 1_000_000, false) };
         assert_eq!(choose(&many), SegmentPlan::Graph { ef: 3_000 });
+        assert_eq!(choose(&PlanInput { ef: 40_000, ..many }), SegmentPlan::Exact, "insertions are quadratic");
         let all = PlanInput { limit: usize::MAX, ..many };
         assert_eq!(choose(&all), SegmentPlan::Exact);
     }
