@@ -4,7 +4,7 @@
 //! rows are in one group. Each row is passed with the number of its parent group. Texts are counted by
 //! number; the texts themselves are read once at the end.
 
-use std::collections::hash_map::Entry;
+use std::collections::hash_map::{Entry, HashMap};
 
 use flotilla_index::metered;
 use flotilla_meter as meter;
@@ -14,6 +14,7 @@ use flotilla_model::aggregate::{
 };
 use flotilla_model::limits::GROUPS_MAX;
 use flotilla_storage::{ColumnValue, Fault};
+use foldhash::fast::RandomState;
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::field_reader::{FieldReader, FieldReaders, datum};
@@ -58,7 +59,7 @@ pub(super) struct GroupTable {
     pub(super) list: Vec<(u32, GroupValue, u64)>,
     /// For each parent group, the number of its records that belong to no group.
     pub(super) missing: Vec<u64>,
-    numbers: FxHashMap<(u32, GroupValue), u32>,
+    numbers: HashMap<(u32, GroupValue), u32, RandomState>,
     /// Group number + 1, indexed by term, for parent group 0. This avoids hashing in the most common case.
     dense: Vec<u32>,
     /// The prefixes by which texts are grouped, if requested.
@@ -432,7 +433,7 @@ impl GroupTable {
 /// Returns the number of a group; appends it to the list if it is new.
 fn group_number(
     list: &mut Vec<(u32, GroupValue, u64)>,
-    numbers: &mut FxHashMap<(u32, GroupValue), u32>,
+    numbers: &mut HashMap<(u32, GroupValue), u32, RandomState>,
     parent: u32,
     value: GroupValue,
 ) -> u32 {

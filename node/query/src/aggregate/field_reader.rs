@@ -1,12 +1,14 @@
 //! Reads the values (cells) of each field used in an aggregation, for one block of rows at a time.
 
+use std::collections::HashMap;
+
 use flotilla_index::metered;
 use flotilla_meter as meter;
 use flotilla_model::aggregate::{Datum, Field, NamedAggregation};
 use flotilla_model::record::{Payload, visit_values};
 use flotilla_model::schema::uuid_text;
 use flotilla_storage::{ColumnBuffers, ColumnValue, Fault, FieldColumn, SegmentView, TermPrefixes};
-use rustc_hash::FxHashMap;
+use foldhash::fast::RandomState;
 
 /// If there is less than one cell for this many rows, iterate over the cells instead of the rows.
 const SPARSE: usize = 8;
@@ -28,7 +30,7 @@ pub(super) struct FieldReader<'a> {
     terms: u64,
     /// Texts that exist only in payloads. Their numbers follow those of the column's terms.
     texts: Vec<String>,
-    numbers: FxHashMap<String, u64>,
+    numbers: HashMap<String, u64, RandomState>,
     /// The start of each row's cells, and the end of the last one.
     starts: Vec<u32>,
     cells: Vec<ColumnValue>,
@@ -57,7 +59,7 @@ impl<'a> FieldReaders<'a> {
                     column,
                     terms,
                     texts: Vec::new(),
-                    numbers: FxHashMap::default(),
+                    numbers: HashMap::default(),
                     starts: Vec::new(),
                     cells: Vec::new(),
                     is_single: false,

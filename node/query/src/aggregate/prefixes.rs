@@ -6,10 +6,12 @@
 //! L1 cache; a table with an entry for each term would not. For 400,000 terms with 40 prefixes, it takes 8 KB
 //! instead of 1.6 MB.
 
+use std::collections::HashMap;
+
 use flotilla_index::metered;
 use flotilla_model::aggregate::truncate_chars;
 use flotilla_storage::Fault;
-use rustc_hash::FxHashMap;
+use foldhash::fast::RandomState;
 
 use super::field_reader::FieldReader;
 
@@ -22,7 +24,7 @@ pub(super) struct Prefixes {
     chars: usize,
     pub(super) texts: Vec<String>,
     ranges: PrefixRanges,
-    numbers: FxHashMap<String, u32>,
+    numbers: HashMap<String, u32, RandomState>,
 }
 
 impl Prefixes {

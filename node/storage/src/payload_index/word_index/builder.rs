@@ -1,13 +1,15 @@
 //! Inverts texts in memory. Each word costs one lookup in a hash table, and each different word is stemmed
 //! once.
 
+use std::collections::HashMap;
+
 use flotilla_index::metered;
 use flotilla_meter as meter;
 use flotilla_model::filter::FieldCondition;
 use flotilla_model::fulltext::{Analyzer, Tokenizer, hides_parts};
 use flotilla_model::record::{Payload, Value, visit_values};
 use flotilla_model::schema::FieldType;
-use rustc_hash::FxHashMap;
+use foldhash::fast::RandomState;
 
 use super::sections::{ByteSink, SectionWriter};
 use crate::Fault;
@@ -43,7 +45,7 @@ pub(crate) struct WordIndexBuilder {
     analyzer: Analyzer,
     tokenizer: Tokenizer,
     /// Forms are numbered by their first occurrence.
-    numbers: FxHashMap<Box<str>, u32>,
+    numbers: HashMap<Box<str>, u32, RandomState>,
     form_bytes: usize,
     /// The number of the form and the position of each word.
     occurrences: Vec<[u32; 2]>,
@@ -60,7 +62,7 @@ impl WordIndexBuilder {
             path: field.name.split('.').map(str::to_owned).collect(),
             analyzer: field.analyzer.clone(),
             tokenizer: Tokenizer::new(&field.analyzer),
-            numbers: FxHashMap::default(),
+            numbers: HashMap::default(),
             form_bytes: 0,
             occurrences: Vec::new(),
             lengths: Vec::new(),
@@ -117,10 +119,12 @@ impl WordIndexBuilder {
             sections.end_marks();
         }
         let (inverted, starts) = self.invert();
-        let forms = self.numbers.iter().map(|(form, &number)| {
-            (&**form, &inverted[starts[number as usize]..starts[number as usize + 1]])
-        });
-        let mut forms: Vec<(&str, &[[u32; 2]])> = forms.collect();
+        // In the order of their numbers, so that the work of the sort does not depend on the seed.
+        let mut forms: Vec<(&str, &[[u32; 2]])> = vec![Default::default(); self.numbers.len()];
+        for (form, &number) in &self.numbers {
+            let number = number as usize;
+            forms[number] = (&**form, &inverted[starts[number]..starts[number + 1]]);
+        }
         forms.sort_unstable_by(|(a, _), (b, _)| metered::compare(a, b));
         for (form, occurrences) in &forms {
             meter::charge(3 * occurrences.len());
