@@ -296,7 +296,7 @@ fn bytes_of(result: &SearchResult) -> u64 {
     hits + groups + result.plan.steps.len() as u64 * 16 + RESULT_OVERHEAD_BYTES
 }
 
-fn hit_bytes(hit: &PartialHit) -> u64 {
+pub(super) fn hit_bytes(hit: &PartialHit) -> u64 {
     let key = match &hit.key {
         Key::Number(_) => 0,
         Key::Text(text) => text.len(),

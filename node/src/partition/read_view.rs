@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use flotilla_env::task;
 use flotilla_model::ids::LogIndex;
 use flotilla_proto::api_error::ApiError;
 use flotilla_query::KeyMask;
@@ -34,7 +35,16 @@ pub(super) struct ReadView {
     pub ownership_filter: Option<Arc<KeyMask>>,
 }
 
+/// Any read of a view with at most this number of rows is first tried on the calling task.
+const TINY_ROWS_MAX: u64 = 2_000;
+
 impl ReadView {
+    /// Whether a pass over all rows is probably short. In the simulator, it must take time.
+    pub(super) fn is_tiny(&self) -> bool {
+        let rows: u64 = self.view.segments().map(|segment| u64::from(segment.rows())).sum();
+        rows <= TINY_ROWS_MAX && !task::is_simulated()
+    }
+
     /// Calls `work` with the segments, without the hidden rows.
     pub fn with_segments<T>(
         &self,
@@ -53,15 +63,15 @@ impl Replica {
         Ok(ReadView { view, ownership_filter })
     }
 
-    /// Runs `work` on a blocking thread, with the rows that the caller may see. Also returns their log index.
+    /// Runs `work` on a suitable thread, with the rows that the caller may see. Also returns their log index.
     pub(crate) async fn read_segments<T: Send + 'static>(
         &self,
         read_terms: ReadTerms<'_>,
-        work: impl FnOnce(&[&dyn SegmentView]) -> Result<T, Fault> + Send + 'static,
+        work: impl Fn(&[&dyn SegmentView]) -> Result<T, Fault> + Send + 'static,
     ) -> Result<(T, LogIndex), ApiError> {
         let read = self.read_view(read_terms).await?;
         let log_index = read.view.at;
-        let result = self.compute(move || read.with_segments(work));
+        let result = self.compute_unless_cheap(read.is_tiny(), move || read.with_segments(&work));
         Ok((result.await?, log_index))
     }
 

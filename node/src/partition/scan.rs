@@ -95,7 +95,8 @@ impl PageReader {
     fn runs_inline(&self) -> bool {
         let ScanQuery { filter, start, limit, .. } = &self.scan;
         match (&self.read.ownership_filter, start, filter) {
-            (Some(_), ..) | (None, ScanStart::Field(..), _) => false,
+            (Some(_), ..) => false,
+            (None, ScanStart::Field(..), _) => self.read.is_tiny(),
             (None, ScanStart::Key(_), None) => *limit <= INLINE_ROWS_MAX,
             (None, ScanStart::Key(range), Some(filter)) => {
                 range.prefix.is_none() && is_cheap(&self.read.view, filter)

@@ -20,14 +20,14 @@ use flotilla_env::task;
 use flotilla_index::Device;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_model::schema::CollectionSpec;
-use flotilla_port::budget::Reservation;
+use flotilla_port::budget::{RequestAccount, Reservation};
 use flotilla_port::schedule;
 use flotilla_proto::api_error::ApiError;
 use flotilla_query::{PartitionSearch, RecallGoal, SearchResult};
 use flotilla_storage::{Fault, SegmentView, View};
 
 use super::compute::on_own_thread;
-use super::query_cache::{CacheKey, CacheLookup, CachedState};
+use super::query_cache::{CacheKey, CacheLookup, CachedState, hit_bytes};
 use super::read_view::ReadView;
 use super::record_encoder::encode_rows;
 use super::scan::INLINE_ROWS_MAX;
@@ -40,6 +40,8 @@ const COLD_SEARCH_MICROS: u64 = 5_000;
 /// Once the records have this size in bytes, [`Replica::hit_records`] omits the others. The rest of the
 /// message is reserved for the last record, which can exceed this size, and for the hits.
 const HIT_RECORDS_BYTES: usize = MESSAGE_BYTES_MAX / 4;
+/// Hits up to this size need no reservation, so that the steps of a long batch do not add up.
+const UNRESERVED_HIT_BYTES_MAX: u64 = 8 << 10;
 
 /// Interval at which a measurement of the recall checks whether its replica was closed.
 const RECALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -86,7 +88,7 @@ impl Replica {
                 CacheLookup::Miss(in_flight) => break in_flight,
             };
             if let Some(result) = result {
-                return Ok(self.finish_search(view_search, result, started, true));
+                return self.finish_search(view_search, result, started, true);
             }
         };
         let device = self.device_for(&view_search.read, &view_search.spec, [&*view_search.search]);
@@ -108,7 +110,7 @@ impl Replica {
         if is_short {
             self.is_cold.store(result.plan.micros > COLD_SEARCH_MICROS, Ordering::Relaxed);
         }
-        Ok(self.finish_search(view_search, result, started, false))
+        self.finish_search(view_search, result, started, false)
     }
 
     /// Returns the GPU if it is faster for these searches. They then wait for it, so they need a CPU thread.
@@ -128,14 +130,20 @@ impl Replica {
         self.shared.query_cache.is_active() && cache_key.is_small() && cache_key.uses_spec(&view_search.spec)
     }
 
-    /// Records the duration and the recall of a search.
+    /// Records the duration and the recall of a search. Reserves its hits, because the router keeps those of
+    /// all partitions.
     fn finish_search(
         &self,
         view_search: Arc<ViewSearch>,
         answer: Arc<SearchResult>,
         started: Instant,
         is_cached: bool,
-    ) -> PartitionSearchResult {
+    ) -> Result<PartitionSearchResult, ApiError> {
+        let hits = answer.hits.iter().chain(answer.groups.iter().flat_map(|group| &group.hits));
+        let bytes: u64 = hits.map(hit_bytes).sum();
+        if bytes > UNRESERVED_HIT_BYTES_MAX {
+            RequestAccount::reserve_for_response(bytes as usize)?;
+        }
         let view = view_search.read.view.clone();
         let duration = started.elapsed();
         self.shared.resources.load().record_search(duration);
@@ -144,7 +152,7 @@ impl Replica {
             self.worker.report_damaged_index();
         }
         self.sample_recall(view_search, &answer);
-        PartitionSearchResult { answer, view, cache_duration: is_cached.then_some(duration) }
+        Ok(PartitionSearchResult { answer, view, cache_duration: is_cached.then_some(duration) })
     }
 
     /// Returns the encoded records of the hits from `offset` on, in the searched state and in the order of

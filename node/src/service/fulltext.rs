@@ -4,7 +4,7 @@ use flotilla_model::Violation;
 use flotilla_model::limits::{TEXT_FIELDS_MAX, TEXT_PARTITION_EXPANSIONS_MAX};
 use flotilla_model::record::Vector;
 use flotilla_model::schema::{CollectionSpec, check_max};
-use flotilla_port::budget::Reservation;
+use flotilla_port::budget::{RequestAccount, Reservation};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::{expansions_from_wire, words_from_wire};
 use flotilla_proto::{legacy_text, shard};
@@ -38,7 +38,7 @@ pub(super) async fn term_stats(
         let column = spec.column_name(name).to_owned();
         let indices = indices.clone();
         let read = replica.read_segments(read_terms, move |segments| {
-            flotilla_query::sparse_stats(segments, &column, indices, filter.as_ref())
+            flotilla_query::sparse_stats(segments, &column, indices.clone(), filter.as_ref())
         });
         let (stats, log_index) = read.await?;
         let stats =
@@ -53,6 +53,9 @@ pub(super) async fn term_stats(
         let (stats, log_index) = read.await?;
         (stats.into_iter().map(field_stats_to_wire).collect(), log_index)
     };
+    // The router keeps the words of all partitions.
+    let terms = sources.iter().flat_map(|source| &source.expansions).flat_map(|terms| &terms.words);
+    RequestAccount::reserve_for_response(terms.map(|term| size_of_val(term) + term.word.len()).sum())?;
     let mut response = shard::TextStatsResponse { log_index, sources, ..Default::default() };
     if is_legacy {
         legacy_text::downgrade_stats_response(&request.clauses, &mut response);

@@ -81,7 +81,7 @@ impl Replica {
                     return Box::pin(self.search_view(view_search, Some(cache_key), started)).await;
                 }
             };
-            Ok(self.finish_search(view_search, answer, started, is_cached))
+            self.finish_search(view_search, answer, started, is_cached)
         });
         try_join_all(results).await
     }
