@@ -1,5 +1,6 @@
 //! Polls the future or the response body of a request: at once, after a pause, or on another thread.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -82,7 +83,9 @@ impl<S: Send + 'static, T: Send + 'static> Scheduled<S, T> {
         let mut source = self.source.take().ok_or_else(unfinished)?;
         let mut poll = Poll::Pending;
         let supervisor = Supervisor::new(self.account.clone(), self.place, None);
-        let has_long_work = supervisor.run(&mut || poll = (self.poll_source)(&mut source, context))?;
+        let run = || supervisor.run(&mut || poll = (self.poll_source)(&mut source, context));
+        // After a panic, the caller receives the same error as from another thread.
+        let has_long_work = catch_unwind(AssertUnwindSafe(run)).map_err(|_| unfinished())??;
         self.source = Some(source);
         self.is_pending = poll.is_pending();
         // The announcement has woken this task, so its next poll waits for the thread.

@@ -122,9 +122,9 @@ async fn unannounced_work_releases_the_runtime() {
 
 #[cfg(debug_assertions)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-#[should_panic = "without yielding"]
 async fn long_poll_fails_a_test() {
-    let _ = run(request(&Arc::default()), async { meter::charge(101 * MILLISECOND) }).await;
+    let result = run(request(&Arc::default()), async { meter::charge(101 * MILLISECOND) }).await;
+    assert!(matches!(result, Err(ApiError::Internal(reason)) if reason.contains("panicked")));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
