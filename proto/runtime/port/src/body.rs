@@ -22,6 +22,7 @@ use tokio::time::{Instant, Sleep};
 
 use crate::budget::{Backlog, ConnectionAccount, RequestAccount, Reservation};
 use crate::connection_state::ConnectionState;
+use crate::data_frames::{FRAME_HEADER_BYTES, FRAME_OVERHEAD_BYTES};
 use crate::schedule::Scheduled;
 
 /// Maximum number of bytes, and maximum time, to read from a gRPC call after its response is ready.
@@ -33,8 +34,6 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// The public methods that continue their work after the headers of the response.
 const STREAM_METHODS: [&str; 3] =
     ["/flotilla.v1.Records/Pipeline", "/flotilla.v1.Records/ScanStream", "/flotilla.v1.Cluster/Verify"];
-/// Size of the header of an HTTP/2 frame.
-const FRAME_HEADER_BYTES: usize = 9;
 
 /// The unread part of a request after its response is ready. If the response is sent before the request has
 /// ended, HTTP/2 resets the call, and HTTP/1 closes the connection. A client that is still sending then loses
@@ -87,7 +86,8 @@ impl SharedBody {
         }
         match &frame {
             Poll::Ready(Some(Ok(frame))) if frame.is_data() => {
-                connection.remove_received(FRAME_HEADER_BYTES + frame.data_ref().map_or(0, Bytes::len))
+                let len = frame.data_ref().map_or(0, Bytes::len);
+                connection.remove_received(FRAME_OVERHEAD_BYTES + FRAME_HEADER_BYTES + len);
             }
             _ => self.backlog = None,
         }

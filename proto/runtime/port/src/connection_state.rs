@@ -18,10 +18,9 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::budget::{ConnectionAccount, MemoryBudget};
+use crate::data_frames::{DataFrameCounter, FRAME_OVERHEAD_BYTES, PREFACE_BYTES};
 use crate::schedule;
 
-/// Length of the HTTP/2 connection preface, in bytes.
-const PREFACE_BYTES: usize = 24;
 /// The time of a read, without one nanosecond for each byte.
 const READ_NANOS: u64 = 5_000;
 
@@ -152,11 +151,12 @@ pub(crate) struct TrackedIo<IO> {
     connection: Arc<ConnectionState>,
     /// Ends when the runtime has served other callers.
     pause: Option<JoinHandle<()>>,
+    frames: DataFrameCounter,
 }
 
 impl<IO> TrackedIo<IO> {
     pub(crate) fn new(io: IO, connection: Arc<ConnectionState>) -> TrackedIo<IO> {
-        TrackedIo { io, connection, pause: None }
+        TrackedIo { io, connection, pause: None, frames: DataFrameCounter::new() }
     }
 }
 
@@ -166,7 +166,7 @@ impl<IO: AsyncRead + Unpin> AsyncRead for TrackedIo<IO> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let TrackedIo { io, connection, pause } = &mut *self;
+        let TrackedIo { io, connection, pause, frames } = &mut *self;
         let share =
             ready!(connection.account.as_ref().map_or(Poll::Ready(None), |account| account.poll_room(cx)));
         if pause.is_none() {
@@ -184,9 +184,10 @@ impl<IO: AsyncRead + Unpin> AsyncRead for TrackedIo<IO> {
             connection.bytes_read.fetch_add(bytes, Ordering::Relaxed);
         }
         if let Some(account) = connection.account.as_ref().filter(|_| bytes > 0) {
-            account.add_received(bytes);
+            let overhead = frames.count(&buf.filled()[filled_before..]) * FRAME_OVERHEAD_BYTES;
+            account.add_received(bytes, overhead);
             if let Some(share) = share {
-                share.record_poll(Duration::from_nanos(READ_NANOS + bytes as u64), false);
+                share.record_poll(Duration::from_nanos(READ_NANOS + (bytes + overhead) as u64), false);
             }
         }
         outcome

@@ -32,6 +32,7 @@ mod body;
 mod browser_policy;
 pub mod budget;
 mod connection_state;
+mod data_frames;
 pub mod decoded_size;
 pub mod json_error;
 mod limits;

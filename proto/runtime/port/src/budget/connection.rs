@@ -168,11 +168,22 @@ impl ConnectionAccount {
         self.update(|buffers| buffers.reader.as_ref().map_or(Duration::ZERO, |(_, since)| since.elapsed()))
     }
 
-    pub(crate) fn add_received(&self, bytes: usize) {
+    pub(crate) fn add_received(&self, bytes: usize, overhead: usize) {
         self.update(|buffers| {
-            buffers.received_bytes += bytes;
+            buffers.received_bytes += bytes + overhead;
             buffers.is_receiving = true;
         });
+        if overhead > INCLUDED_BYTES {
+            self.close_if_exhausted();
+        }
+    }
+
+    /// For memory that a pause cannot bound, because a single read has caused it.
+    fn close_if_exhausted(&self) {
+        let (owned, free) = self.owned_and_free_bytes();
+        if free == 0 && owned > self.budget.limit() / BUFFERS_DIVISOR / 4 {
+            self.close_signal.notify_one();
+        }
     }
 
     /// Records that each received request has its [`Backlog`].
@@ -263,11 +274,8 @@ impl UnownedRequest {
             buffers.unowned_bytes += bytes;
             buffers.unowned_bytes - bytes
         });
-        if earlier_bytes > INCLUDED_BYTES
-            && let (owned, 0) = self.connection.owned_and_free_bytes()
-            && owned > self.connection.budget.limit() / BUFFERS_DIVISOR / 4
-        {
-            self.connection.close_signal.notify_one();
+        if earlier_bytes > INCLUDED_BYTES {
+            self.connection.close_if_exhausted();
         }
     }
 
