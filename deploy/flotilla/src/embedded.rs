@@ -244,6 +244,7 @@ impl Embedded {
             server_files: options.router.server_files.clone(),
             models: options.router.models.clone(),
             hub: options.router.hub.clone(),
+            memory_bytes,
             fill_records_per_second: options.router.fill_records_per_second,
             ..Default::default()
         };

@@ -304,6 +304,7 @@ async fn serve(
         server_files,
         models,
         hub: config.hub.settings(),
+        memory_bytes: config.memory_limit(),
         fill_records_per_second: config.models.fill_records_per_second,
         ..Default::default()
     };
