@@ -19,6 +19,7 @@ use std::time::Duration;
 
 pub use flotilla_env::usage::{self, MemoryPurpose, MemoryUsage};
 use flotilla_env::{clock, memory};
+use flotilla_port::budget::RequestAccount;
 use flotilla_proto::api_error::ApiError;
 use parking_lot::Mutex;
 use smart_default::SmartDefault;
@@ -37,6 +38,11 @@ const RESERVE_HYSTERESIS_DIVISOR: u64 = 4;
 const RESERVE_FILE_BYTES_MIN: u64 = 4 << 20;
 /// The reserve file is large enough to rewrite the largest segment if 1/8 of it is live.
 const RESERVE_FILE_SEGMENT_DIVISOR: u64 = 8;
+
+tokio::task_local! {
+    /// The account of a router's stream of small writes, which have none of their own.
+    pub(crate) static WRITE_STREAM: Option<RequestAccount>;
+}
 
 /// Memory and disk limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, SmartDefault)]
@@ -304,7 +310,7 @@ impl ResourceLimits {
     /// # Errors
     /// [`ApiError::Exhausted`]. Nothing was written, and deletes are still accepted.
     pub fn check_write_capacity(&self) -> Result<(), ApiError> {
-        if self.pressure_step() >= PressureStep::RefuseWrites {
+        if self.pressure_step() >= PressureStep::RefuseWrites && !self.is_pressure_from_others() {
             let (used, limit) = self.memory();
             let what = format!(
                 "the node is short of memory: it uses {} of {} MiB, and rejects writes from {:.0} % on; delete records, or add \
@@ -316,6 +322,16 @@ impl ResourceLimits {
             return Err(ApiError::Exhausted { what, retry_after: RETRY_AFTER });
         }
         self.check_disk_space()
+    }
+
+    /// Whether there would be no pressure without the requests of other callers, and some memory is left.
+    fn is_pressure_from_others(&self) -> bool {
+        let account = WRITE_STREAM.try_with(Option::clone).unwrap_or_else(|_| RequestAccount::current());
+        let share = account.as_ref().map_or(0, RequestAccount::memory_of_others) as f64
+            / self.memory().1.max(1) as f64;
+        let pressure = self.pressure();
+        pressure < PressureStep::FromDisk.threshold()
+            && pressure - share < PressureStep::SealEarly.threshold()
     }
 
     /// Rejects a write if the free disk space is below the reserve.
@@ -347,6 +363,10 @@ impl ResourceLimits {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use flotilla_port::budget::{MemoryBudget, Owner};
+
     use super::*;
 
     const MIB: u64 = 1 << 20;
@@ -393,6 +413,28 @@ mod tests {
             (0.0, PressureStep::Normal),
             "the limit is unknown"
         );
+    }
+
+    #[test]
+    fn requests_of_one_tenant_do_not_stop_small_writes_of_another() {
+        let limits = ResourceLimits::default();
+        let budget = Arc::new(MemoryBudget::default());
+        let request = |owner: &str| {
+            let account = RequestAccount::new(budget.clone(), RETRY_AFTER);
+            account.clone().enter(|| RequestAccount::open(Owner::Forwarded(owner))).unwrap();
+            account
+        };
+        let may_write = |used: u64| {
+            limits.apply_memory_sample(used * MIB, 100 * MIB);
+            ["tenant:a", "tenant:b"]
+                .map(|owner| request(owner).enter(|| limits.check_write_capacity().is_ok()))
+        };
+        assert_eq!(may_write(85), [false, false]);
+        let large = request("tenant:a");
+        large.clone().enter(|| RequestAccount::reserve_for_request(40 << 20)).unwrap();
+        assert_eq!([may_write(85), may_write(96)], [[false, true], [false, false]]);
+        drop(large);
+        assert_eq!(may_write(85), [false, true], "the sample can be older");
     }
 
     #[test]

@@ -38,7 +38,7 @@ const FEW_CONNECTIONS: usize = 16;
 #[derive(Debug, Default)]
 pub(super) struct ConnectionTotals {
     with_owner: AtomicUsize,
-    buffered_bytes: AtomicUsize,
+    pub(super) buffered_bytes: AtomicUsize,
 }
 
 impl MemoryBudget {
