@@ -119,6 +119,11 @@ impl WorkPermits {
 
 #[cfg(test)]
 impl WorkPermits {
+    /// Waits for a turn to seal, like a collection without a tenant.
+    pub(crate) async fn hold_seal(&self) -> schedule::Turn {
+        self.sealing.acquire().await
+    }
+
     /// Prevents graph builds and merges without a tenant while the returned turns are held.
     pub(crate) async fn hold_builds(&self) -> [schedule::Turn; 2] {
         [self.building.acquire().await, self.building.acquire().await]

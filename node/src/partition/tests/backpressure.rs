@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use flotilla_model::tenant::qualified_name;
 use flotilla_tests::wait::eventually;
 
 use super::super::test_node::*;
@@ -65,5 +66,30 @@ async fn writes_wait_for_index_backlog() {
     assert_eq!(replica.indexing_progress(&complete).1, Some(Duration::ZERO));
     assert_eq!(replica.indexing_progress(&StoreStatus { stale_records: 1, ..complete }).1, None);
     drop(replica);
+    node.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tenant_seals_during_a_foreign_backlog() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = ReplicaTestNode::empty(dir.path(), worker::Options::default());
+    let running = [node.permits.hold_seal().await, node.permits.hold_seal().await];
+    let mut waiting = Box::pin(node.permits.hold_seal());
+    assert!(futures::poll!(&mut waiting).is_pending());
+
+    let mut map = placement(1);
+    map.collections[0].spec.name = qualified_name("acme", "c");
+    node.registry.mark_map_current();
+    node.registry.reconcile(&map, true).await;
+    let replica = node.replica(1).await.unwrap();
+    replica.group.wait_ready(TEST_TIMEOUT).await.unwrap();
+    upsert(&replica, 0..3 * BATCH).await.unwrap();
+    // Only a sealed segment gets a graph.
+    let indexed = eventually("rows are sealed", TEST_TIMEOUT, async || {
+        (replica.status().unindexed_vectors < 3 * BATCH).then_some(())
+    });
+    indexed.await.unwrap();
+    assert!(futures::poll!(&mut waiting).is_pending());
+    drop((waiting, running, replica));
     node.close().await;
 }
