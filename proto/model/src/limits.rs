@@ -109,8 +109,7 @@ pub const FILTER_VALUES_MAX: usize = 10_000;
 /// Maximum number of undeclared fields per request that the partitions search for, to warn about misspelled
 /// names.
 pub const UNKNOWN_FIELDS_MAX: usize = 16;
-/// Maximum size of a pattern in a filter, in bytes. In the worst case, each character is compared with the
-/// whole value.
+/// Maximum size of a pattern in a filter, in bytes. The state of the matcher has one bit for each character.
 pub const GLOB_BYTES_MAX: usize = 256;
 /// Maximum size of a full-text query, in bytes.
 pub const TEXT_QUERY_BYTES_MAX: usize = 4_096;

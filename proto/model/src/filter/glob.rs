@@ -6,14 +6,19 @@
 //! that ignores case compares single characters, so `?` keeps its meaning: `ß` equals `ẞ`, but not `ss`.
 //!
 //! To reject most texts quickly, the matcher first searches for the longest literal part of the pattern. It
-//! backtracks only to the latest `*`. In the worst case it compares each character of the text with each
-//! character of the pattern, so the length of patterns is limited ([`crate::limits::GLOB_BYTES_MAX`]).
+//! then finds the parts between the `*`s from left to right. The first occurrence of a part leaves the most
+//! text for the others, so the matcher never backtracks, and its time is linear in the text.
 
-use std::str::Chars;
+use std::collections::BTreeMap;
 
 use caseless::Caseless as _;
-use memchr::memmem::Finder;
+use flotilla_meter as meter;
+use memchr::memmem::{self, Finder};
 use unicode_normalization::UnicodeNormalization as _;
+
+/// One bit for each step of a part. Sufficient for [`crate::limits::GLOB_BYTES_MAX`].
+type StepBits = [u128; 2];
+const WORD_BITS: usize = u128::BITS as usize;
 
 /// A compiled pattern.
 #[derive(Clone, Debug)]
@@ -43,6 +48,16 @@ enum Step {
     Char(char),
 }
 
+impl Step {
+    fn literal(&self) -> Option<char> {
+        if let Step::Char(char) = self { Some(*char) } else { None }
+    }
+
+    fn accepts(&self, char: Option<char>) -> bool {
+        char.is_some_and(|char| self.literal().is_none_or(|wanted| wanted == char))
+    }
+}
+
 /// The pattern ends in a backslash without a character to escape.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the pattern ends in a lone backslash; write a backslash as two backslashes")]
@@ -54,6 +69,7 @@ impl Glob {
         let mut steps = Vec::new();
         let mut chars = text.chars();
         while let Some(char) = chars.next() {
+            meter::charge(10);
             match char {
                 '*' if steps.last() == Some(&Step::AnyText) => {}
                 '*' => steps.push(Step::AnyText),
@@ -82,6 +98,7 @@ impl Glob {
 
     /// Returns whether the pattern matches the whole text.
     pub fn matches(&self, text: &str) -> bool {
+        meter::charge(20 + self.steps.len() + text.len() / 2);
         if !self.ignores_case {
             self.matches_exactly(text)
         } else if text.is_ascii() {
@@ -95,37 +112,10 @@ impl Glob {
         if self.literal.find(text.as_bytes()).is_none() {
             return false;
         }
-        let mut index = 0;
-        let mut rest = text.chars();
-        // The step after the latest run, and the text that remains after the run.
-        let mut latest: Option<(usize, Chars<'_>)> = None;
-        loop {
-            if self.steps.get(index) == Some(&Step::AnyText) {
-                index += 1;
-                if index == self.steps.len() {
-                    return true;
-                }
-                latest = Some((index, rest.clone()));
-                continue;
-            }
-            let is_match = match (self.steps.get(index), rest.next()) {
-                (None, None) => return true,
-                // A longer run would leave even less text.
-                (Some(_), None) => return false,
-                (None, Some(_)) => false,
-                (Some(Step::Char(wanted)), Some(char)) => *wanted == char,
-                (Some(Step::AnyChar | Step::AnyText), Some(_)) => true,
-            };
-            match &mut latest {
-                _ if is_match => index += 1,
-                None => return false,
-                Some((step, from)) => {
-                    from.next();
-                    index = *step;
-                    rest = from.clone();
-                }
-            }
-        }
+        let mut parts = self.steps.split(|step| *step == Step::AnyText);
+        let Some(rest) = strip_start(text, parts.next().unwrap_or_default()) else { return false };
+        let Some(last) = parts.next_back() else { return rest.is_empty() };
+        strip_end(rest, last).and_then(|middle| parts.try_fold(middle, after_first)).is_some()
     }
 
     /// Returns a text that every match starts with.
@@ -151,12 +141,67 @@ impl Glob {
     }
 }
 
+fn strip_start<'a>(text: &'a str, part: &[Step]) -> Option<&'a str> {
+    let mut chars = text.chars();
+    part.iter().all(|step| step.accepts(chars.next())).then_some(chars.as_str())
+}
+
+fn strip_end<'a>(text: &'a str, part: &[Step]) -> Option<&'a str> {
+    let mut chars = text.chars();
+    part.iter().rev().all(|step| step.accepts(chars.next_back())).then_some(chars.as_str())
+}
+
+/// Returns the text after the first occurrence of a part without `*`.
+fn after_first<'a>(text: &'a str, part: &[Step]) -> Option<&'a str> {
+    meter::charge(100);
+    match part.iter().map(Step::literal).collect::<Option<String>>() {
+        Some(literal) => text.get(memmem::find(text.as_bytes(), literal.as_bytes())? + literal.len()..),
+        None => after_first_with_wildcards(text, part),
+    }
+}
+
+/// Uses Shift-And, like [`phrase_ends`](crate::fulltext::phrase_ends). The tables take 4 KiB and a filter can
+/// have 65,000 patterns, so they only exist during the search.
+fn after_first_with_wildcards<'a>(text: &'a str, part: &[Step]) -> Option<&'a str> {
+    let (head, tail) = part.split_at(part.len().min(2 * WORD_BITS));
+    let mut wildcards = StepBits::default();
+    let mut ascii = [StepBits::default(); 128];
+    let mut others: BTreeMap<char, StepBits> = BTreeMap::new();
+    for (index, step) in head.iter().enumerate() {
+        let bits = match step.literal() {
+            None => &mut wildcards,
+            Some(char) if char.is_ascii() => &mut ascii[char as usize],
+            Some(char) => others.entry(char).or_default(),
+        };
+        bits[index / WORD_BITS] |= 1 << (index % WORD_BITS);
+    }
+    let last = head.len().checked_sub(1)?;
+    let mut last_bit = StepBits::default();
+    last_bit[last / WORD_BITS] = 1 << (last % WORD_BITS);
+    // Bit `n` is set if the first `n + 1` steps end at the current character.
+    let [mut low, mut high] = StepBits::default();
+    let mut chars = text.chars();
+    while let Some(char) = chars.next() {
+        meter::charge(5);
+        let bits = ascii.get(char as usize).or_else(|| others.get(&char)).unwrap_or(&[0; 2]);
+        high = ((high << 1) | (low >> (WORD_BITS - 1))) & (bits[1] | wildcards[1]);
+        low = ((low << 1) | 1) & (bits[0] | wildcards[0]);
+        if (low & last_bit[0]) | (high & last_bit[1]) != 0
+            && let Some(rest) = strip_start(chars.as_str(), tail)
+        {
+            return Some(rest);
+        }
+    }
+    None
+}
+
 /// Returns the same character for all cases of a character: the simple case folding of Unicode. It never
 /// changes for existing characters, so all replicas agree.
 fn fold_char(char: char) -> char {
     if char.is_ascii() {
         return char.to_ascii_lowercase();
     }
+    meter::charge(50);
     let folded = single(std::iter::once(char).default_case_fold());
     folded.or_else(|| single(char.to_lowercase())).unwrap_or(char)
 }
@@ -312,6 +357,21 @@ mod tests {
         let text = "a".repeat(1 << 16);
         assert!(!matches(&format!("{}b", "*a".repeat(100)), &text));
         assert!(!matches(&format!("*{}b", "a".repeat(200)), &text));
+    }
+
+    #[test]
+    fn long_parts_with_wildcards_take_linear_work() {
+        let text = format!("b{}b.", "ä".repeat(10_000));
+        for pairs in [1, 63, 64, 65, 127, 128, 140] {
+            let part = "ä?".repeat(pairs);
+            for (end, expected) in [("b*", true), ("b*.", true), ("b?*.", false), ("bä*", false)] {
+                let result = meter::within(10 * text.len(), || matches(&format!("*{part}{end}"), &text));
+                assert_eq!(result, Some(expected), "{pairs} pairs and {end}");
+            }
+            let pattern = format!("*{part}b*");
+            assert!(matches(&pattern, &format!("{}b", "äx".repeat(pairs))));
+            assert!(!matches(&pattern, &format!("äxx{}b", "äx".repeat(pairs - 1))));
+        }
     }
 
     #[test]
