@@ -20,6 +20,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use caseless::Caseless as _;
+use flotilla_meter as meter;
 use serde::{Deserialize, Serialize};
 use smart_default::SmartDefault;
 use unicode_normalization::char::canonical_combining_class;
@@ -163,6 +164,7 @@ impl NativeRules {
             term.make_ascii_lowercase();
             return;
         }
+        meter::charge(20 * word.len());
         // Most words are normalized already, and checking this is faster than normalizing them again.
         match is_nfkc_quick(word.chars()) {
             IsNormalized::Yes => fold_case(word.chars(), is_turkish, term),

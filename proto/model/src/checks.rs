@@ -3,6 +3,8 @@
 
 use std::fmt::Display;
 
+use flotilla_meter as meter;
+
 use crate::Violation;
 use crate::limits::*;
 use crate::record::{Key, Payload, Value};
@@ -85,6 +87,7 @@ pub fn check_values(location: &str, values: &Payload) -> Result<usize, Violation
 
 /// Like [`check_values`]. The paths in errors start at `fields`.
 pub(crate) fn check_shape(fields: &Payload, depth: usize) -> Result<usize, Violation> {
+    meter::charge(10 * fields.len());
     check_max("", "levels", PAYLOAD_DEPTH_MAX, depth)?;
     let mut bytes = 1;
     for (name, value) in fields {
@@ -95,7 +98,7 @@ pub(crate) fn check_shape(fields: &Payload, depth: usize) -> Result<usize, Viola
     Ok(bytes)
 }
 
-fn check_value(value: &Value, depth: usize) -> Result<usize, Violation> {
+pub(crate) fn check_value(value: &Value, depth: usize) -> Result<usize, Violation> {
     Ok(match value {
         Value::Null | Value::Bool(_) => 2,
         Value::Float(f) if !f.is_finite() => {
@@ -105,6 +108,7 @@ fn check_value(value: &Value, depth: usize) -> Result<usize, Violation> {
         Value::Text(text) => text.len() + 2,
         Value::List(items) => {
             check_max("", "levels", PAYLOAD_DEPTH_MAX, depth + 1)?;
+            meter::charge(5 * items.len());
             let mut bytes = 2;
             for item in items {
                 bytes += check_value(item, depth + 1)?;

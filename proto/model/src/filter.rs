@@ -36,6 +36,7 @@ pub mod text;
 mod traversal;
 mod value_list;
 
+use flotilla_meter as meter;
 use serde::{Deserialize, Serialize};
 
 pub use self::glob::{Glob, LoneBackslash};
@@ -49,10 +50,10 @@ use self::value_list::{any_value, except};
 use crate::fulltext::{MatchMode, query_runs, query_words};
 use crate::geo::{BadArgument, Region, Ring};
 use crate::limits::*;
-use crate::record::{Key, Payload, Value};
+use crate::record::{Key, PathRoot, Payload, Value};
 pub use crate::scalar::{Scalar, range_bound};
 use crate::schema::{CollectionSpec, FieldType, check_key, check_max, check_path};
-use crate::{Violation, similar_names};
+use crate::{Violation, charged_sort, similar_names};
 
 /// A condition on records.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -213,17 +214,22 @@ impl CompiledFilter {
     /// Returns whether a record matches. `has_vector` returns whether it has the vector with a column name.
     /// This is the reference: faster evaluations must return the same result.
     pub fn matches_record(&self, key: &Key, payload: &Payload, has_vector: &dyn Fn(&str) -> bool) -> bool {
-        let holds = |part: &CompiledFilter| part.matches_record(key, payload, has_vector);
+        self.matches_at(key, PathRoot::Payload(payload), has_vector)
+    }
+
+    fn matches_at(&self, key: &Key, root: PathRoot<'_>, has_vector: &dyn Fn(&str) -> bool) -> bool {
+        meter::charge(30);
+        let holds = |part: &CompiledFilter| part.matches_at(key, root, has_vector);
         match self {
             CompiledFilter::All(parts) => parts.iter().all(holds),
             CompiledFilter::Any(parts) => parts.iter().any(holds),
             CompiledFilter::Not(part) => !holds(part),
-            CompiledFilter::Leaf(leaf) => leaf.matches(payload),
+            CompiledFilter::Leaf(leaf) => leaf.matches_at(root),
             CompiledFilter::Keys(keys) => keys.binary_search(key).is_ok(),
             CompiledFilter::AtLeast(count, parts) => {
                 parts.iter().filter(|part| holds(part)).take(*count).count() == *count
             }
-            CompiledFilter::Structure(condition) => condition.matches(payload),
+            CompiledFilter::Structure(condition) => condition.matches_at(root),
             CompiledFilter::HasVector(column) => has_vector(column),
             CompiledFilter::Slice(slice) => slice.contains(KeySlice::hash_of(key)),
         }
@@ -259,6 +265,7 @@ fn compile(
     position: FilterPosition<'_>,
     nodes: &mut usize,
 ) -> Result<CompiledFilter, Violation> {
+    meter::charge(200);
     // A selector counts as a part of its condition.
     *nodes += usize::from(!matches!(filter, Filter::ValueAt(..)));
     check_max("filter", "levels", FILTER_DEPTH_MAX, position.depth)?;
@@ -331,7 +338,7 @@ fn compile_condition(
             check_max("filter.keys", "keys", FILTER_VALUES_MAX, keys.len())?;
             keys.iter().try_for_each(|key| check_key("filter.keys", key))?;
             let mut keys = keys.clone();
-            keys.sort();
+            charged_sort::stable(&mut keys, Key::cmp);
             keys.dedup();
             CompiledFilter::Keys(keys)
         }
@@ -460,6 +467,7 @@ fn distinct(mut words: Vec<String>) -> Vec<String> {
 
 /// Converts a pattern for a field of type `kind`: the canonical text of UUIDs is in lower case.
 fn lower_if_text(kind: Option<&FieldType>, pattern: &str) -> String {
+    meter::charge(pattern.len() / 4);
     if kind == Some(&FieldType::Uuid) { pattern.to_ascii_lowercase() } else { pattern.to_owned() }
 }
 
@@ -542,6 +550,7 @@ fn lacks_words(test: &Predicate) -> bool {
 }
 
 fn field_condition(field: &str, kind: Option<&FieldType>, test: Predicate) -> FieldCondition {
+    meter::charge(100 + 10 * field.len());
     FieldCondition {
         field: field.to_owned(),
         path: field.split('.').map(str::to_owned).collect(),
@@ -554,7 +563,9 @@ fn field_condition(field: &str, kind: Option<&FieldType>, test: Predicate) -> Fi
 fn check_field<'a>(field: &str, spec: &'a CollectionSpec) -> Result<Option<&'a FieldType>, Violation> {
     check_path("filter", field)?;
     let kind = spec.fields.get(field);
-    if spec.strict && kind.is_none() && !spec.fields.keys().any(|path| path.starts_with(&format!("{field}.")))
+    if spec.strict
+        && kind.is_none()
+        && !spec.fields.keys().any(|path| path.strip_prefix(field).is_some_and(|rest| rest.starts_with('.')))
     {
         let declared = similar_names::list(field, spec.fields.keys().map(String::as_str));
         return Err(Violation::new(

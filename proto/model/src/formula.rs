@@ -3,14 +3,15 @@
 
 mod parser;
 
-use std::borrow::Cow;
 use std::sync::Arc;
+
+use flotilla_meter as meter;
 
 pub use self::parser::{ParsedFormula, parse};
 use crate::filter::CompiledFilter;
-use crate::geo::{Point, visit_points};
+use crate::geo::{self, Point};
 use crate::json_path::JsonPath;
-use crate::record::{Payload, Record, Value, visit_values};
+use crate::record::{self, PathRoot, Payload, Record, Value};
 use crate::schema::datetime_text_micros;
 
 const MICROS_PER_SECOND: f64 = 1e6;
@@ -94,7 +95,7 @@ pub enum DecayKind {
 pub struct FieldPath {
     steps: Vec<String>,
     text: String,
-    /// The same path, if it contains positions in lists. Its text is then the only step.
+    /// The same path, if it contains positions in lists.
     positions: Option<JsonPath>,
 }
 
@@ -151,6 +152,7 @@ impl Expression {
     /// # Errors
     /// A field has no value or several values, or the result is not finite.
     pub fn value(&self, point: &ScoredRecord<'_>) -> Result<f64, String> {
+        meter::charge(40);
         match self {
             Expression::Constant(constant) => Ok(*constant),
             Expression::Score(index) => Ok(point.score(*index)),
@@ -226,11 +228,11 @@ impl ScoredRecord<'_> {
 
     /// Returns the places that can contain the value of a field, in the order of precedence. A default is
     /// either nested like the field, or has its dotted path as the name.
-    fn places<'a>(&'a self, path: &'a FieldPath) -> [(Cow<'a, Payload>, &'a [String]); 3] {
+    fn places<'a>(&'a self, path: &'a FieldPath) -> [(PathRoot<'a>, &'a [String]); 3] {
         [
             (path.select(&self.record.payload), &path.steps),
             (path.select(self.defaults), &path.steps),
-            (Cow::Borrowed(self.defaults), std::slice::from_ref(&path.text)),
+            (PathRoot::Payload(self.defaults), std::slice::from_ref(&path.text)),
         ]
     }
 
@@ -241,11 +243,13 @@ impl ScoredRecord<'_> {
         kind: &str,
         read: fn(&Value) -> Option<f64>,
     ) -> Result<f64, String> {
-        for (payload, steps) in self.places(path) {
+        for (root, steps) in self.places(path) {
             let mut values = Vec::new();
-            visit_values(&payload, steps, &mut |value| {
-                values.push(read(value));
-                false
+            root.visit(steps, &mut |value, rest| {
+                record::descend(value, rest, &mut |value| {
+                    values.push(read(value));
+                    false
+                })
             });
             match values.as_slice() {
                 [] => {}
@@ -260,10 +264,12 @@ impl ScoredRecord<'_> {
     /// Returns the first geographic point of a field, or its default.
     fn position(&self, path: &FieldPath) -> Result<Point, String> {
         let mut found = None;
-        for (payload, steps) in self.places(path) {
-            visit_points(&payload, steps, &mut |point| {
-                found = Some(point);
-                true
+        for (root, steps) in self.places(path) {
+            root.visit(steps, &mut |value, rest| {
+                geo::descend(value, rest, &mut |point| {
+                    found = Some(point);
+                    true
+                })
             });
             if let Some(point) = found {
                 return point;
@@ -284,15 +290,14 @@ impl FieldPath {
     }
 
     fn with_positions(text: String) -> Result<FieldPath, String> {
-        Ok(FieldPath { positions: Some(JsonPath::parse(&text)?), steps: vec![text.clone()], text })
+        Ok(FieldPath { positions: Some(JsonPath::parse(&text)?), ..FieldPath::new(&text) })
     }
 
-    /// Returns a payload in which the steps lead to the value.
-    fn select<'a>(&self, payload: &'a Payload) -> Cow<'a, Payload> {
-        let Some(path) = &self.positions else { return Cow::Borrowed(payload) };
-        Cow::Owned(
-            path.value_in(payload).map(|value| (self.text.clone(), value.clone())).into_iter().collect(),
-        )
+    /// Returns the root from which the steps lead to the value.
+    fn select<'a>(&'a self, payload: &'a Payload) -> PathRoot<'a> {
+        let Some(path) = &self.positions else { return PathRoot::Payload(payload) };
+        meter::charge(self.text.len());
+        PathRoot::Field(&self.text, path.value_in(payload).unwrap_or(&Value::Null))
     }
 
     fn missing(&self) -> String {

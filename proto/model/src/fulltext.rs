@@ -111,7 +111,7 @@ fn required_tokens(query: &str, analyzer: &Analyzer, is_phrase: bool) -> Vec<Que
         let mut starts = Vec::new();
         QdrantTokenizer::new(rules.clone())
             .tokenize(query, false, &mut |token| starts.push(token.range.start));
-        required.retain(|token| starts.contains(&token.range.start));
+        required.retain(|token| starts.binary_search(&token.range.start).is_ok());
     }
     required
 }

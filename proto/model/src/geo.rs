@@ -19,8 +19,10 @@
 use std::f64::consts::PI;
 use std::ops::RangeInclusive;
 
+use flotilla_meter as meter;
+
 use crate::limits::FILTER_VALUES_MAX;
-use crate::record::{Payload, Value, visit_fields};
+use crate::record::{Payload, Value, any_item, visit_fields};
 
 /// Mean radius of the earth in metres: (2 * equatorial radius + polar radius) / 3 (IUGG).
 pub const EARTH_RADIUS_M: f64 = 6_371_008.8;
@@ -125,11 +127,16 @@ pub fn visit_points(
     visit_fields(payload, path, &mut |value, rest| descend(value, rest, visit))
 }
 
-fn descend(value: &Value, path: &[String], visit: &mut impl FnMut(Result<Point, String>) -> bool) -> bool {
+/// Like [`visit_points`], for the remaining steps below a value.
+pub(crate) fn descend(
+    value: &Value,
+    path: &[String],
+    visit: &mut impl FnMut(Result<Point, String>) -> bool,
+) -> bool {
     match (value, path.split_first()) {
         (Value::List(items), step) => match pair(items).filter(|_| step.is_none()) {
             Some((lon, lat)) => visit(Point::new(lat, lon)),
-            None => items.iter().any(|item| descend(item, path, visit)),
+            None => any_item(items, |item| descend(item, path, visit)),
         },
         (Value::Map(fields), Some(_)) => visit_points(fields, path, visit),
         (Value::Null, _) | (_, Some(_)) => false,
@@ -186,6 +193,7 @@ pub type Ring = Vec<[f64; 2]>;
 /// Returns whether a point lies inside a ring, or `None` if it lies on an edge. Counts the edges that cross
 /// the parallel east of the point (Shimrat, "Algorithm 112", CACM 1962).
 fn is_inside(ring: &[[f64; 2]], Point { lat, lon }: Point) -> Option<bool> {
+    meter::charge(3 * ring.len());
     let mut is_inside = false;
     for ([lat_a, lon_a], [lat_b, lon_b]) in ring.iter().zip(ring.iter().cycle().skip(1)) {
         let side = (lon_b - lon_a) * (lat - lat_a) - (lat_b - lat_a) * (lon - lon_a);
@@ -203,6 +211,7 @@ fn is_between(value: f64, a: f64, b: f64) -> bool {
 
 /// Returns the range of the latitudes (`axis` 0) or longitudes (1) of a polygon.
 fn extent(rings: &[Ring], axis: usize) -> RangeInclusive<f64> {
+    meter::charge(3 * rings.first().map_or(0, Vec::len));
     let degrees = rings.iter().take(1).flatten().map(|corner| corner[axis] + 0.0);
     degrees.clone().fold(f64::INFINITY, f64::min)..=degrees.fold(f64::NEG_INFINITY, f64::max)
 }
@@ -251,6 +260,7 @@ impl Region {
     pub fn polygon(rings: &[Ring]) -> Result<Region, BadArgument> {
         let fewest = rings.iter().map(Vec::len).min().unwrap_or(0);
         let total = rings.iter().map(Vec::len).sum::<usize>();
+        meter::charge(10 * total);
         if fewest < 3 {
             return Err(BadArgument {
                 name: "rings",

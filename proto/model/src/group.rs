@@ -10,6 +10,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_meter as meter;
+
 use crate::Violation;
 use crate::aggregate::time_value;
 use crate::filter::{CompiledFilter, FieldCondition, Predicate};
@@ -59,6 +61,7 @@ impl GroupBy {
         let mut groups = BTreeMap::new();
         visit_values(payload, &self.path, &mut |value| {
             if let Some(key) = self.key(value) {
+                meter::charge(100);
                 // Return UUIDs in canonical form, independent of the notation in the record.
                 let returned = match &key {
                     GroupKey::Text(text) => Value::Text(text.clone()),

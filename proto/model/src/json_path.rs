@@ -4,6 +4,7 @@
 //! Changes of payloads and the Qdrant API use them. Unlike a dotted path, a JSON path enters a list only with
 //! brackets, and each step is exactly one name.
 
+use flotilla_meter as meter;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -45,6 +46,7 @@ impl JsonPath {
     /// # Errors
     /// A description for the client.
     pub fn parse(text: &str) -> Result<JsonPath, String> {
+        meter::charge(100 + 5 * text.len());
         let invalid = || format!("invalid JSON path {text:?}");
         let mut steps = Vec::new();
         let mut rest = text;
@@ -59,6 +61,9 @@ impl JsonPath {
             steps.push(PathStep::Field(name.to_owned()));
             rest = after_name;
             while let Some(bracket) = rest.strip_prefix('[') {
+                if steps.len() >= STEPS_MAX {
+                    return Err(too_long());
+                }
                 let (index, after_index) = bracket.split_once(']').ok_or_else(invalid)?;
                 steps.push(match index {
                     "" => PathStep::Elements,
@@ -149,6 +154,7 @@ fn too_long() -> String {
 }
 
 fn count_branches(value: &Value, steps: &[PathStep]) -> usize {
+    meter::charge(10);
     let Some((step, rest)) = steps.split_first() else { return 1 };
     let count = match (value, step) {
         (Value::Map(fields), PathStep::Field(name)) => {
@@ -182,6 +188,7 @@ fn keep_below(payload: &mut Payload, paths: &[&[PathStep]]) {
 }
 
 fn keep_at(value: &mut Value, paths: &[&[PathStep]]) {
+    meter::charge(10 + paths.len());
     match value {
         _ if paths.iter().any(|steps| steps.is_empty()) => {}
         Value::Map(fields) => keep_below(fields, paths),
@@ -195,6 +202,7 @@ fn keep_at(value: &mut Value, paths: &[&[PathStep]]) {
 
 /// Returns the remaining steps of the paths that start with a certain step.
 fn after_step<'a>(paths: &[&'a [PathStep]], is_wanted: impl Fn(&PathStep) -> bool) -> Vec<&'a [PathStep]> {
+    meter::charge(20 + 5 * paths.len());
     paths
         .iter()
         .filter_map(|steps| steps.split_first())
@@ -206,6 +214,7 @@ fn after_step<'a>(paths: &[&'a [PathStep]], is_wanted: impl Fn(&PathStep) -> boo
 /// Sets the entries of a payload, and removes those that are null.
 pub fn merge(payload: &mut Payload, entries: &Payload) {
     for (name, value) in entries {
+        meter::charge(100);
         match value {
             Value::Null => drop(payload.remove(name)),
             value => drop(payload.insert(name.clone(), value.clone())),
@@ -225,6 +234,7 @@ fn merge_below(payload: &mut Payload, steps: &[PathStep], entries: &Payload) {
 }
 
 fn merge_at(value: &mut Value, steps: &[PathStep], entries: &Payload) {
+    meter::charge(50);
     match steps.split_first() {
         None | Some((PathStep::Field(_), _)) => {
             if !matches!(value, Value::Map(_)) {
@@ -261,6 +271,7 @@ fn selected_elements<'a>(
 }
 
 fn remove_below(payload: &mut Payload, steps: &[PathStep]) {
+    meter::charge(20);
     match steps {
         [PathStep::Field(name)] => drop(payload.remove(name)),
         [PathStep::Field(name), rest @ ..] => {
@@ -273,6 +284,7 @@ fn remove_below(payload: &mut Payload, steps: &[PathStep]) {
 }
 
 fn remove_at(value: &mut Value, steps: &[PathStep]) {
+    meter::charge(20);
     match (value, steps) {
         (Value::Map(fields), steps) => remove_below(fields, steps),
         (Value::List(items), [PathStep::Elements]) => items.clear(),

@@ -6,6 +6,7 @@
 
 use std::borrow::Cow;
 
+use flotilla_meter as meter;
 use frostem::{Algorithm, Stemmer};
 use serde::{Deserialize, Serialize};
 
@@ -90,6 +91,7 @@ impl Language {
 
     /// Returns the stem of a lowercase word, or the word if the stem would be empty.
     pub fn stem(self, word: &str) -> Cow<'_, str> {
+        meter::charge(100 + 10 * word.len());
         let stem = Stemmer::new(self.algorithm()).stem(word);
         if stem.is_empty() { Cow::Borrowed(word) } else { stem }
     }

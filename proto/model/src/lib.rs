@@ -9,6 +9,7 @@ pub mod aggregate;
 mod analyzer;
 pub mod backup;
 pub mod cancellation;
+pub mod charged_sort;
 mod checks;
 pub mod copy_on_write;
 pub mod filter;
@@ -40,3 +41,6 @@ pub mod tenant;
 mod violation;
 
 pub use violation::Violation;
+
+#[cfg(test)]
+mod tests;

@@ -22,6 +22,8 @@
 
 use std::borrow::Cow;
 
+use flotilla_meter as meter;
+
 use crate::Violation;
 use crate::aggregate::Datum;
 use crate::limits::ORDER_BYTES_MAX;
@@ -227,6 +229,7 @@ pub fn sortable_time(micros: i64) -> u64 {
 
 /// Encodes the bytes of a text.
 fn escaped(text: &[u8]) -> Vec<u8> {
+    meter::charge(2 * text.len());
     let mut bytes = vec![3];
     for byte in text {
         bytes.push(*byte);

@@ -12,9 +12,11 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_meter as meter;
 use serde::{Deserialize, Serialize};
 
 use crate::Violation;
+use crate::checks::check_value;
 use crate::limits::{PATCH_PATHS_MAX, PAYLOAD_BYTES_MAX, VECTORS_MAX};
 use crate::payload_change::PatchOptions;
 use crate::record::{Key, Payload, Value, Vector};
@@ -51,6 +53,7 @@ impl PayloadEdit {
         check_max(location, "paths", PATCH_PATHS_MAX, self.set.len() + self.unset.len())?;
         self.set.keys().try_for_each(|path| check_path(&format!("{location}.set"), path))?;
         self.unset.iter().try_for_each(|path| check_path(&format!("{location}.unset"), path))?;
+        meter::charge(500 * (self.set.len() + self.unset.len()));
         let mut paths: Vec<Vec<&str>> =
             self.set.keys().chain(&self.unset).map(|path| path.split('.').collect()).collect();
         paths.sort_unstable();
@@ -64,9 +67,11 @@ impl PayloadEdit {
         check_max(&format!("{location}.set"), "bytes", PAYLOAD_BYTES_MAX, bytes)
     }
 
-    /// Applies the edit. If it fails, the payload may be partly changed.
+    /// Applies the edit. If it fails, the payload may be partly changed. So may a payload that exceeds
+    /// [`PAYLOAD_BYTES_MAX`] afterwards.
     pub fn apply(&self, payload: &mut Payload) -> Result<(), BlockedPath> {
-        self.set.iter().try_for_each(|(path, value)| set(payload, path, value))?;
+        let mut copied_bytes = 0;
+        self.set.iter().try_for_each(|(path, value)| set(payload, path, value, &mut copied_bytes))?;
         self.unset.iter().try_for_each(|path| unset(payload, path))
     }
 }
@@ -74,11 +79,17 @@ impl PayloadEdit {
 /// Returns the ways to split a dotted path into the name of a field and the path within it. A name can
 /// consist of several steps.
 fn splits(path: &str) -> impl DoubleEndedIterator<Item = (&str, &str)> {
+    meter::charge(30 + 10 * path.len());
     path.match_indices('.').filter_map(|(dot, _)| Some((path.get(..dot)?, path.get(dot + 1..)?)))
 }
 
-fn set(payload: &mut Payload, path: &str, value: &Value) -> Result<(), BlockedPath> {
-    if replace(payload, path, value) {
+fn set(
+    payload: &mut Payload,
+    path: &str,
+    value: &Value,
+    copied_bytes: &mut usize,
+) -> Result<(), BlockedPath> {
+    if replace(payload, path, value, copied_bytes) {
         return Ok(());
     }
     create(payload, path, value).map_err(|found| BlockedPath { path: path.to_owned(), found })
@@ -86,15 +97,19 @@ fn set(payload: &mut Payload, path: &str, value: &Value) -> Result<(), BlockedPa
 
 /// Replaces the value at the path, in each form in which the payload contains it. Returns whether there is
 /// one.
-fn replace(fields: &mut Payload, path: &str, value: &Value) -> bool {
+fn replace(fields: &mut Payload, path: &str, value: &Value, copied_bytes: &mut usize) -> bool {
     let mut is_found = false;
     if let Some(old) = fields.get_mut(path) {
-        *old = value.clone();
+        // A payload can contain a path in thousands of forms. Beyond the limit, it is rejected anyway.
+        if *copied_bytes <= PAYLOAD_BYTES_MAX {
+            *copied_bytes += check_value(value, 0).unwrap_or(0);
+            *old = value.clone();
+        }
         is_found = true;
     }
     for (name, rest) in splits(path) {
         if let Some(Value::Map(inner)) = fields.get_mut(name) {
-            is_found |= replace(inner, rest, value);
+            is_found |= replace(inner, rest, value, copied_bytes);
         }
     }
     is_found

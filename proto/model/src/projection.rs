@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_meter as meter;
+
 use crate::Violation;
 use crate::limits::PROJECTION_MAX;
 use crate::record::{Payload, Value, names_on_path};
@@ -41,6 +43,7 @@ impl Projection {
         check_max("fields", "paths", PROJECTION_MAX, paths.len())?;
         let mut root = PathTree::default();
         for path in paths {
+            meter::charge(50 * path.len());
             check_path("fields", path)?;
             let mut node = &mut root;
             for step in path.split('.') {
@@ -93,6 +96,7 @@ impl Projection {
 impl PathTree {
     fn map(&self, fields: Payload) -> Payload {
         let parts = fields.into_iter().filter_map(|(name, value)| {
+            meter::charge(50);
             let part = self.find(&name)?.value(value)?;
             Some((name, part))
         });
@@ -107,6 +111,7 @@ impl PathTree {
     }
 
     fn value(&self, value: Value) -> Option<Value> {
+        meter::charge(10);
         match value {
             value if self.is_end => Some(value),
             Value::Map(fields) => Some(self.map(fields)).filter(|part| !part.is_empty()).map(Value::Map),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use derive_more::{Display, From};
+use flotilla_meter as meter;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -246,12 +247,48 @@ pub fn visit_values(payload: &Payload, path: &[String], visit: &mut impl FnMut(&
     visit_fields(payload, path, &mut |value, rest| descend(value, rest, visit))
 }
 
-fn descend(value: &Value, path: &[String], visit: &mut impl FnMut(&Value) -> bool) -> bool {
+/// Like [`visit_values`], for the remaining steps below a value.
+pub(crate) fn descend(value: &Value, path: &[String], visit: &mut impl FnMut(&Value) -> bool) -> bool {
     match value {
-        Value::List(items) => items.iter().any(|item| descend(item, path, visit)),
+        Value::List(items) => any_item(items, |item| descend(item, path, visit)),
         Value::Map(fields) if !path.is_empty() => visit_values(fields, path, visit),
         Value::Null => false,
         value => path.is_empty() && visit(value),
+    }
+}
+
+/// Returns whether an element of a list passes a test. Charges the work of a simple test for each one.
+#[inline]
+pub(crate) fn any_item(items: &[Value], mut test: impl FnMut(&Value) -> bool) -> bool {
+    items.iter().any(|item| {
+        meter::charge(20);
+        test(item)
+    })
+}
+
+/// The fields at which paths start.
+#[derive(Clone, Copy)]
+pub(crate) enum PathRoot<'a> {
+    Payload(&'a Payload),
+    /// Like a payload with only this field, but needs no copy of the value.
+    Field(&'a str, &'a Value),
+}
+
+impl<'a> PathRoot<'a> {
+    pub(crate) fn get(self, name: &str) -> Option<&'a Value> {
+        match self {
+            PathRoot::Payload(payload) => payload.get(name),
+            PathRoot::Field(field, value) => (field == name).then_some(value),
+        }
+    }
+
+    /// See [`visit_fields`].
+    #[inline]
+    pub(crate) fn visit(self, path: &[String], visit: &mut impl FnMut(&Value, &[String]) -> bool) -> bool {
+        match self {
+            PathRoot::Payload(payload) => visit_fields(payload, path, visit),
+            PathRoot::Field(field, value) => steps_after(field, path).is_some_and(|rest| visit(value, rest)),
+        }
     }
 }
 
@@ -273,6 +310,7 @@ pub(crate) fn visit_fields(
     let following = fields.range::<str, _>((Bound::Excluded(first.as_str()), Bound::Unbounded));
     following
         .take_while(|(name, _)| name.starts_with(first.as_str()))
+        .inspect(|(name, _)| meter::charge(20 + name.len()))
         .any(|(name, value)| steps_after(name, path).is_some_and(|rest| visit(value, rest)))
 }
 

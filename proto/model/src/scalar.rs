@@ -4,6 +4,8 @@
 use std::cmp::Ordering;
 use std::ops::RangeInclusive;
 
+use flotilla_meter as meter;
+
 use crate::limits::GROUP_BYTES_MAX;
 use crate::record::Value;
 use crate::schema::{FieldType, datetime_micros, datetime_period, uuid_of, uuid_text};
@@ -37,7 +39,10 @@ impl Scalar {
             Value::Int(i) => Some(Scalar::Int(i128::from(*i))),
             Value::Unsigned(i) => Some(Scalar::Int(i128::from(*i))),
             Value::Float(f) => Some(Scalar::Float(*f)),
-            Value::Text(t) => Some(Scalar::Text(t.clone())),
+            Value::Text(t) => {
+                meter::charge(t.len() / 4);
+                Some(Scalar::Text(t.clone()))
+            }
             Value::Null | Value::List(_) | Value::Map(_) => None,
         }
     }

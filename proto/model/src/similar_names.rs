@@ -2,6 +2,8 @@
 
 use std::cmp::Reverse;
 
+use flotilla_meter as meter;
+
 /// [`most_similar`] ignores names that are less similar, from 0 to 1.
 const SIMILARITY_MIN: f64 = 0.5;
 /// Similarity of a longer name that starts with the unknown one.
@@ -43,6 +45,7 @@ fn similarity(name: &str, known: &str) -> f64 {
     if name.len().max(known.len()) > NAME_BYTES_MAX {
         return 0.0;
     }
+    meter::charge(200 + 5 * name.len() * known.len());
     let name = name.to_lowercase();
     let known = known.to_lowercase();
     similarity_of_text(&name, &known)

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_meter as meter;
 use flotilla_model::Violation;
 use flotilla_model::aggregate::{
     Aggregation, AggregationKind, DateIntervals, DistinctMode, EmptyGroupBudget, Field, Group, GroupName,
@@ -325,6 +326,8 @@ fn results(
     budget: &mut EmptyGroupBudget,
 ) -> Result<Results, Violation> {
     let results = aggregations.iter().zip(partials).map(|(named, partial)| {
+        meter::charge(200);
+        meter::reserve(size_of::<(String, v1::AggregationResult)>() + named.name.len());
         let kind = Some(result_to_wire(&named.aggregation, partial, budget)?);
         Ok((named.name.clone(), v1::AggregationResult { kind }))
     });
@@ -342,6 +345,7 @@ fn result_to_wire(
             metric_result(&moments, *metric, kind)
         }
         (PartialAggregation::Quantiles(quantiles), AggregationKind::Percentiles(percents)) => {
+            meter::reserve(2 * size_of_val(percents.as_slice()));
             result::Kind::Percentiles(result::Percentiles {
                 percents: percents.clone(),
                 values: quantiles.values(percents),
@@ -382,9 +386,16 @@ fn buckets_to_wire(
 ) -> Result<result::Buckets, Violation> {
     let groups = aggregation.select_groups(groups);
     let Groups { other_count, count_error_max, missing_count, .. } = groups;
+    meter::reserve(groups.list.len() * size_of::<result::Bucket>());
     let mut buckets = Vec::with_capacity(groups.list.len());
     for group in groups.list {
-        let value = Some(value_to_wire(&bucket_value(aggregation, &group, kind)));
+        meter::charge(200);
+        let value = bucket_value(aggregation, &group, kind);
+        // The default name of a range contains its bounds, which can be long texts.
+        if let Value::Text(text) = &value {
+            meter::reserve(text.len());
+        }
+        let value = Some(value_to_wire(&value));
         let results = results(&aggregation.nested, group.nested, budget)?;
         buckets.push(result::Bucket { value, count: group.count, results });
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_meter as meter;
 use flotilla_model::Violation;
 use flotilla_model::record::{Key, Record, Value, Vector};
 use prost::encoding::{self, DecodeContext, WireType};
@@ -116,11 +117,13 @@ fn encode_value(value: &Value, out: ValueEncoder<'_>) {
 
 /// Decodes a record to a message. `field` is its path in error messages.
 pub fn decode_record(field: &str, record: &[u8]) -> Result<v1::Record, Violation> {
+    meter::charge(2 * record.len());
     v1::Record::decode(record).map_err(|_| Violation::new(field, "is not a valid record"))
 }
 
 /// Decodes a record to the domain type. `field` is its path in the request, for example `records[3]`.
 pub fn record_from_encoded(field: impl FnOnce() -> String, record: &[u8]) -> Result<Record, Violation> {
+    meter::charge(record.len() / 4);
     if let Some(record) = fast_decoder::read_record(record) {
         return Ok(record);
     }

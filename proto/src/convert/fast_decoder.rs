@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_meter as meter;
 use flotilla_model::limits::PAYLOAD_DEPTH_MAX;
 use flotilla_model::record::{Key, Record, Value};
 use prost::Message as _;
@@ -121,6 +122,7 @@ fn read_entry<T>(mut input: &[u8], read: impl FnOnce(&[u8]) -> Option<T>) -> Opt
 }
 
 fn read_value(mut input: &[u8], depth: usize) -> Option<Value> {
+    meter::charge(40);
     if depth > PAYLOAD_DEPTH_MAX {
         return None;
     }

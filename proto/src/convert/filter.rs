@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use flotilla_meter as meter;
 use flotilla_model::Violation;
 use flotilla_model::filter::{Bounds, Filter, KeySlice, ValueSelector, ValueType, text};
 use flotilla_model::limits::{FILTER_DEPTH_MAX, FILTER_TEXT_BYTES_MAX, FILTER_VALUES_MAX};
@@ -40,6 +41,7 @@ pub fn check_expression_bytes(bytes: usize) -> Result<(), Violation> {
 }
 
 fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
+    meter::charge(50);
     check_max("filter", "levels", FILTER_DEPTH_MAX, depth)?;
     Ok(match filter.kind {
         None => return Err(Violation::new("filter", "a condition is needed")),
@@ -106,7 +108,11 @@ fn nested(filter: v1::Filter, depth: usize) -> Result<Filter, Violation> {
             Filter::WithinBox { field: b.field, top: b.top, left: b.left, bottom: b.bottom, right: b.right }
         }
         Some(Kind::Keys(k)) => {
-            let keys = k.keys.into_iter().map(|key| key_from_wire("filter.keys", Some(key)));
+            let keys = k
+                .keys
+                .into_iter()
+                .inspect(|_| meter::charge(20))
+                .map(|key| key_from_wire("filter.keys", Some(key)));
             Filter::Keys(keys.collect::<Result<_, _>>()?)
         }
     })
@@ -148,6 +154,7 @@ fn ring_from_wire(field: &str, ring: wire::Ring) -> Result<Vec<[f64; 2]>, Violat
 
 /// Converts a filter to a message.
 pub fn filter_to_wire(filter: &Filter) -> v1::Filter {
+    meter::charge(100);
     let kind = match filter {
         Filter::All(parts) => Kind::All(list_to_wire(parts)),
         Filter::Any(parts) => Kind::Any(list_to_wire(parts)),

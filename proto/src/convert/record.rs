@@ -1,5 +1,6 @@
 //! Keys, values and records.
 
+use flotilla_meter as meter;
 use flotilla_model::Violation;
 use flotilla_model::limits::{MULTI_VECTORS_MAX, PAYLOAD_DEPTH_MAX, SPARSE_PAIRS_MAX};
 use flotilla_model::record::{Key, Payload, Record, Value, Vector};
@@ -32,6 +33,7 @@ pub fn value_from_wire(field: &str, value: v1::Value) -> Result<Value, Violation
 
 fn nested(field: &str, value: v1::Value, depth: usize) -> Result<Value, Violation> {
     use v1::value::Kind;
+    meter::charge(20);
     if depth > PAYLOAD_DEPTH_MAX {
         return Err(Violation::new(field, format!("{depth} levels, the limit is {PAYLOAD_DEPTH_MAX}")));
     }
@@ -60,6 +62,7 @@ pub fn value_to_wire(value: &Value) -> v1::Value {
 
 fn value_into_wire(value: Value) -> v1::Value {
     use v1::value::Kind;
+    meter::charge(30);
     let kind = match value {
         Value::Null => Kind::Null(true),
         Value::Bool(b) => Kind::Boolean(b),

@@ -1,6 +1,8 @@
 //! The analyzed full-text queries that routers send to nodes. A node checks their limits, like those of any
 //! other request.
 
+
+use flotilla_meter as meter;
 use flotilla_model::Violation;
 use flotilla_model::fulltext::{
     Clause, FieldTotals, Pattern, QueryField, Role, TermExpansion, TermQuery, Variant, Word,
@@ -143,6 +145,7 @@ fn clause_to_wire(clause: &Clause) -> wire::Clause {
 }
 
 fn pattern_to_wire(pattern: &Pattern) -> wire::Pattern {
+    meter::charge(100 * pattern.slots.len());
     let slots =
         pattern.slots.iter().map(|slot| wire::Slot { words: slot.iter().map(word_to_wire).collect() });
     wire::Pattern { field: pattern.field as u32, slots: slots.collect() }

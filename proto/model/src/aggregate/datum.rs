@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 
+use flotilla_meter as meter;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -73,7 +74,10 @@ impl<'a> Datum<'a> {
             Datum::Whole(int) => Some(hash(1, &int.to_le_bytes())),
             Datum::Float(float) => Some(hash(2, &float.to_le_bytes())),
             Datum::Time(micros) => Some(hash(3, &micros.to_le_bytes())),
-            Datum::Text(text) => Some(hash(4, text.as_bytes())),
+            Datum::Text(text) => {
+                meter::charge(text.len() / 8);
+                Some(hash(4, text.as_bytes()))
+            }
             Datum::Uuid(id) => Some(hash(4, uuid_text(id).as_bytes())),
             Datum::Map => None,
         }

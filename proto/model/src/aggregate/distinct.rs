@@ -8,7 +8,8 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
+use flotilla_meter as meter;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::limits::DISTINCT_VALUES_MAX;
 
@@ -40,9 +41,15 @@ impl DistinctMode {
 /// Counts distinct values: exactly up to the limit of a [`DistinctMode`], then as an estimate.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DistinctCounter {
+    #[serde(deserialize_with = "deserialize_hashes")]
     exact: BTreeSet<u64>,
     /// Empty, or [`REGISTERS`] registers.
     registers: Vec<u8>,
+}
+
+fn deserialize_hashes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeSet<u64>, D::Error> {
+    let hashes = Vec::<u64>::deserialize(deserializer)?;
+    Ok(hashes.into_iter().inspect(|_| meter::charge(30)).collect())
 }
 
 /// Hashes the canonical bytes of a value. All nodes and compatible versions must use the same hash.
@@ -67,6 +74,7 @@ impl DistinctCounter {
             self.registers = vec![0; REGISTERS];
         }
         for hash in std::mem::take(&mut self.exact) {
+            meter::charge(10);
             self.update_register(hash);
         }
     }
@@ -82,12 +90,16 @@ impl DistinctCounter {
     /// Adds all values of another set.
     pub fn merge(&mut self, other: &DistinctCounter, mode: DistinctMode) {
         if !other.registers.is_empty() {
+            meter::charge(REGISTERS);
             self.switch_to_registers();
             for (mine, theirs) in self.registers.iter_mut().zip(&other.registers) {
                 *mine = (*mine).max(*theirs);
             }
         }
-        other.exact.iter().for_each(|hash| self.add(*hash, mode));
+        for hash in &other.exact {
+            meter::charge(50);
+            self.add(*hash, mode);
+        }
     }
 
     /// Returns the number of values, which is an estimate if [`DistinctCounter::relative_error`] is above 0.
@@ -95,6 +107,7 @@ impl DistinctCounter {
         if self.registers.is_empty() {
             return self.exact.len() as u64;
         }
+        meter::charge(2 * REGISTERS);
         let mut histogram = [0u32; RANK_MAX + 1];
         for register in &self.registers {
             histogram[usize::from(*register).min(RANK_MAX)] += 1;

@@ -1,5 +1,6 @@
 //! Groups without records: between the first and the last group of a histogram, and ranges.
 
+use flotilla_meter as meter;
 use smart_default::SmartDefault;
 
 use super::{Aggregation, AggregationKind, Group, GroupName, Groups, PartialAggregation};
@@ -13,6 +14,7 @@ pub struct EmptyGroupBudget(#[default(EMPTY_GROUPS_MAX)] usize);
 impl Aggregation {
     fn empty_group(&self, name: GroupName, budget: &mut EmptyGroupBudget) -> Result<Group, Violation> {
         budget.0 = budget.0.checked_sub(1).ok_or_else(|| self.too_many_empty_groups())?;
+        meter::reserve(size_of::<Group>() + self.nested.len() * size_of::<PartialAggregation>());
         let nested = self.nested.iter().map(|named| PartialAggregation::new(&named.aggregation)).collect();
         Ok(Group { name, count: 0, nested })
     }

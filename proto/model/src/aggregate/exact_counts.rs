@@ -1,6 +1,8 @@
 //! Rejects an exact count of distinct values that has exceeded its limit, and has therefore become an
 //! estimate.
 
+use flotilla_meter as meter;
+
 use super::{NamedAggregation, PartialAggregation};
 use crate::Violation;
 use crate::limits::DISTINCT_VALUES_MAX;
@@ -25,6 +27,7 @@ pub fn check_exact_counts(
 
 /// Returns the dotted names and the estimate of the first such count.
 fn find_estimate(aggregations: &[NamedAggregation], results: &[PartialAggregation]) -> Option<(String, u64)> {
+    meter::charge(10 + 5 * results.len());
     aggregations.iter().zip(results).find_map(|(named, result)| match result {
         PartialAggregation::ExactDistinct(counter) if counter.relative_error() > 0.0 => {
             Some((named.name.clone(), counter.count()))

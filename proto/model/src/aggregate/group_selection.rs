@@ -6,10 +6,13 @@
 use std::cmp::Ordering;
 use std::ops::Bound;
 
+use flotilla_meter as meter;
+
 use super::{
     Aggregation, AggregationKind, Group, GroupCondition, GroupMetric, GroupOrder, Groups, Metric,
     PartialAggregation,
 };
+use crate::charged_sort;
 use crate::record::Value;
 use crate::scalar::Scalar;
 use crate::schema::FieldType;
@@ -17,6 +20,7 @@ use crate::schema::FieldType;
 impl GroupMetric {
     /// Returns the number of a group; `None` if the group has no values for it.
     fn value(self, aggregation: &Aggregation, group: &Group) -> Option<Scalar> {
+        meter::charge(50);
         let GroupMetric::Nested(index) = self else { return Some(count(group.count)) };
         let nested = &aggregation.nested.get(index)?.aggregation;
         let value = match (group.nested.get(index)?, &nested.kind) {
@@ -103,7 +107,7 @@ impl Aggregation {
         let mut numbered: Vec<(Option<Scalar>, Group)> =
             groups.list.into_iter().map(|group| (order.metric.value(self, &group), group)).collect();
         // The sort is stable, so groups with equal numbers stay in the order of their names.
-        numbered.sort_by(|(a, _), (b, _)| order.compare(a.as_ref(), b.as_ref()));
+        charged_sort::stable(&mut numbered, |(a, _), (b, _)| order.compare(a.as_ref(), b.as_ref()));
         let omitted: u64 = numbered.iter().skip(size).map(|(_, group)| group.count).sum();
         numbered.truncate(size);
         Groups {

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_meter as meter;
+
 use super::{AggregationKind, Metric, NamedAggregation, PartialAggregation};
 
 /// Returns the number of ignored values by field, without fields that have none.
@@ -9,6 +11,7 @@ pub fn ignored_values<'a>(
     aggregations: &'a [NamedAggregation],
     results: &[PartialAggregation],
 ) -> BTreeMap<&'a str, u64> {
+    meter::charge(20 + 20 * results.len());
     let mut ignored: BTreeMap<&str, u64> = BTreeMap::new();
     for (NamedAggregation { aggregation, .. }, result) in aggregations.iter().zip(results) {
         match (result, &aggregation.field) {

@@ -2,12 +2,14 @@
 
 use std::cmp::Reverse;
 
-use serde::{Deserialize, Serialize};
+use flotilla_meter as meter;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{
     Aggregation, AggregationKind, DistinctCounter, DistinctMode, GroupName, Moments, NamedAggregation, Order,
     Quantiles,
 };
+use crate::charged_sort;
 use crate::limits::{AGGREGATION_DEPTH_MAX, GROUPS_MAX};
 
 /// Version of the encoding between nodes and routers.
@@ -50,8 +52,17 @@ pub struct Group {
     /// Number of records.
     pub count: u64,
     /// Results of the nested aggregations, in their order.
-    #[serde(deserialize_with = "crate::nesting::deeper")]
+    #[serde(deserialize_with = "deserialize_nested")]
     pub nested: Vec<PartialAggregation>,
+}
+
+/// A decoded result can have 50 times the size of its encoding, so the meter checks the memory as it grows.
+fn deserialize_nested<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<PartialAggregation>, D::Error> {
+    let nested: Vec<PartialAggregation> = crate::nesting::deeper(deserializer)?;
+    meter::charge(100 + 100 * nested.len());
+    Ok(nested)
 }
 
 /// The partial result of one request.
@@ -158,11 +169,13 @@ impl PartialAggregation {
 }
 
 fn all_match(results: &[PartialAggregation], aggregations: &[NamedAggregation], depth: usize) -> bool {
+    meter::charge(10 + 20 * results.len());
     results.len() == aggregations.len()
         && results.iter().zip(aggregations).all(|(result, named)| result.matches(&named.aggregation, depth))
 }
 
 fn merge_all(mine: &mut [PartialAggregation], theirs: Vec<PartialAggregation>) -> Result<(), ResultMismatch> {
+    meter::charge(20 + 30 * mine.len());
     if mine.len() != theirs.len() {
         return Err(ResultMismatch);
     }
@@ -194,9 +207,10 @@ impl Group {
 impl Groups {
     /// Sorts groups by name, and merges groups with equal names.
     pub fn of(mut list: Vec<Group>) -> Result<Groups, ResultMismatch> {
-        list.sort_by(|a, b| a.name.cmp(&b.name));
+        charged_sort::stable(&mut list, |a, b| a.name.cmp(&b.name));
         let mut merged: Vec<Group> = Vec::with_capacity(list.len());
         for group in list {
+            meter::charge(20);
             match merged.last_mut() {
                 Some(last) if last.name == group.name => last.add(group)?,
                 _ => merged.push(group),
@@ -214,9 +228,12 @@ impl Groups {
             return Ok(());
         }
         let mine = std::mem::take(&mut self.list);
+        let list_bytes = (mine.len() + other.list.len()) * size_of::<Group>();
+        meter::reserve(list_bytes);
         let mut list = Vec::with_capacity(mine.len().max(other.list.len()));
         let mut theirs = other.list.into_iter().peekable();
         for mut group in mine {
+            meter::charge(30);
             list.extend(std::iter::from_fn(|| theirs.next_if(|other| other.name < group.name)));
             if let Some(other) = theirs.next_if(|other| other.name <= group.name) {
                 group.add(other)?;
@@ -225,6 +242,8 @@ impl Groups {
         }
         list.extend(theirs);
         self.list = list;
+        // The new list has replaced the two old ones.
+        meter::release(list_bytes);
         Ok(())
     }
 
@@ -241,7 +260,9 @@ impl Groups {
     pub fn into_first(mut self, size: usize, order: Order) -> Groups {
         let _ = self.truncate(size, order);
         if order == Order::Count {
-            self.list.sort_by(|a, b| b.count.cmp(&a.count).then_with(|| a.name.cmp(&b.name)));
+            charged_sort::stable(&mut self.list, |a, b| {
+                b.count.cmp(&a.count).then_with(|| a.name.cmp(&b.name))
+            });
         }
         self
     }
@@ -252,6 +273,7 @@ impl Groups {
         if self.list.len() <= keep {
             return None;
         }
+        meter::charge(30 * self.list.len());
         let total: u64 = self.list.iter().map(|group| group.count).sum();
         let largest = match order {
             Order::Value => {

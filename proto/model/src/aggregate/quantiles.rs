@@ -6,6 +6,7 @@
 //! 2020), which squares the factor. Merging depends only on the values, so the result depends neither on
 //! their order nor on their distribution over partitions.
 
+use flotilla_meter as meter;
 use serde::{Deserialize, Serialize};
 use smart_default::SmartDefault;
 
@@ -73,6 +74,7 @@ impl BucketCounts {
             self.first = bucket;
         }
         if bucket < self.first {
+            meter::charge(self.counts.len());
             let missing = usize::try_from(self.first - bucket).unwrap_or(0);
             self.counts.splice(0..0, std::iter::repeat_n(0, missing));
             self.first = bucket;
@@ -86,6 +88,7 @@ impl BucketCounts {
 
     /// Merges adjacent buckets: `2i - 1` and `2i` become bucket `i` of the squared factor.
     fn merge_adjacent(&mut self) {
+        meter::charge(5 * self.counts.len());
         let previous = std::mem::take(self);
         for (bucket, count) in previous.iter() {
             self.add((bucket + 1).div_euclid(2), count);
@@ -177,6 +180,7 @@ impl Buckets {
 
     /// Returns the value at this rank, from 0.
     fn value_at(&self, rank: u64) -> f64 {
+        meter::charge(2 * (self.positive.counts.len() + self.negative.counts.len()));
         // The smallest and the largest value are known exactly.
         if rank == 0 {
             return self.least;
@@ -186,12 +190,11 @@ impl Buckets {
         }
         let factor = log_factor(self.level);
         let mut remaining = rank;
-        let negative =
-            self.negative.iter().rev().map(|(bucket, count)| (-bucket_middle(factor, bucket), count));
-        let positive = self.positive.iter().map(|(bucket, count)| (bucket_middle(factor, bucket), count));
-        for (value, count) in negative.chain([(0.0, self.zeros)]).chain(positive) {
+        let negative = self.negative.iter().rev().map(|(bucket, count)| (-1.0, bucket, count));
+        let positive = self.positive.iter().map(|(bucket, count)| (1.0, bucket, count));
+        for (sign, bucket, count) in negative.chain([(0.0_f64, 0, self.zeros)]).chain(positive) {
             if remaining < count {
-                return value.clamp(self.least, self.greatest);
+                return (sign * bucket_middle(factor, bucket)).clamp(self.least, self.greatest);
             }
             remaining -= count;
         }
@@ -221,6 +224,7 @@ impl Quantiles {
     /// Switches from exact values to buckets.
     fn switch_to_buckets(&mut self) -> &mut Buckets {
         let exact = std::mem::take(&mut self.exact);
+        meter::charge(20 * exact.len());
         let buckets = self.buckets.get_or_insert_default();
         exact.into_iter().for_each(|value| buckets.add(value));
         buckets
@@ -228,6 +232,7 @@ impl Quantiles {
 
     /// Adds all values of another distribution.
     pub fn merge(&mut self, other: &Quantiles) {
+        meter::charge(2 * other.bytes());
         other.exact.iter().for_each(|value| self.add(*value));
         if let Some(buckets) = &other.buckets {
             self.switch_to_buckets().merge(buckets);
@@ -251,6 +256,7 @@ impl Quantiles {
         if len == 0 {
             return vec![];
         }
+        meter::charge(30 * self.exact.len() + 300 * percents.len());
         let mut sorted = self.exact.clone();
         sorted.sort_unstable_by(f64::total_cmp);
         let values = percents.iter().map(|percent| {

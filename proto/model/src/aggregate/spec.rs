@@ -2,6 +2,8 @@
 
 use std::ops::Bound;
 
+use flotilla_meter as meter;
+
 use super::calendar::DateIntervals;
 use super::{Datum, DistinctMode, GroupName, NumberIntervals};
 use crate::limits::GROUPS_MAX;
@@ -178,6 +180,8 @@ impl Aggregation {
             }
             AggregationKind::Ranges(ranges) => {
                 let Some(value) = scalar(datum) else { return };
+                let text_bytes = if let Scalar::Text(text) = &value { text.len() } else { 0 };
+                meter::charge(ranges.len() * (10 + text_bytes / 32));
                 for (index, range) in (0..).zip(ranges) {
                     if range.contains(&value) {
                         visit(GroupName::Index(index));

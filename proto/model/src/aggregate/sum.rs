@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use flotilla_meter as meter;
 use serde::{Deserialize, Serialize};
 
 use super::number_intervals::to_units;
@@ -70,6 +71,7 @@ impl Sum {
 
     /// Adds another sum.
     pub fn merge(&mut self, other: &Sum) {
+        meter::charge(20 * other.parts.len());
         self.units = self.units.saturating_add(other.units);
         other.parts.iter().for_each(|(part, amount)| self.add_to_part(*part, *amount));
     }
@@ -103,6 +105,7 @@ impl Sum {
                     0
                 }
             };
+            meter::charge(100);
             let dividend = remainder * BASE + digit;
             quotient.push_str(&format!("{:08}", dividend / count));
             remainder = dividend % count;

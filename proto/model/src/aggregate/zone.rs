@@ -3,6 +3,7 @@
 //!
 //! A **local** time is the number of microseconds since 1970-01-01T00:00:00 on the clocks of the zone.
 
+use flotilla_meter as meter;
 use jiff::Timestamp;
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone, TimeZoneDatabase};
 
@@ -41,6 +42,7 @@ impl Zone {
             Zone::Fixed(offset) => return *offset,
             Zone::Named(zone) => zone,
         };
+        meter::charge(200);
         match zone.to_ambiguous_timestamp(Offset::UTC.to_datetime(timestamp(local))).offset() {
             AmbiguousOffset::Unambiguous { offset } | AmbiguousOffset::Fold { before: offset, .. } => {
                 offset_micros(offset)

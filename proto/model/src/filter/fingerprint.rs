@@ -2,17 +2,23 @@
 
 use std::hash::{DefaultHasher, Hash as _, Hasher};
 
+use flotilla_meter as meter;
+
 use super::{CompiledFilter, Predicate, Scalar, StructureTest};
 
 impl Scalar {
     fn hash_into(&self, hasher: &mut impl Hasher) {
+        meter::charge(20);
         match self {
             Scalar::Bool(boolean) => boolean.hash(hasher),
             Scalar::Int(int) => int.hash(hasher),
             Scalar::Time(micros) => micros.hash(hasher),
             // 0.0 and -0.0 are equal, so they need the same hash.
             Scalar::Float(float) => (float + 0.0).to_bits().hash(hasher),
-            Scalar::Text(text) => text.hash(hasher),
+            Scalar::Text(text) => {
+                meter::charge(text.len() / 2);
+                text.hash(hasher)
+            }
         }
     }
 }
@@ -93,6 +99,7 @@ impl CompiledFilter {
     }
 
     fn hash_into(&self, hasher: &mut impl Hasher) {
+        meter::charge(100);
         std::mem::discriminant(self).hash(hasher);
         match self {
             CompiledFilter::All(parts) | CompiledFilter::Any(parts) | CompiledFilter::AtLeast(_, parts) => {

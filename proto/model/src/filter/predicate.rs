@@ -3,12 +3,14 @@
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
+use flotilla_meter as meter;
+
 use super::glob::Glob;
-use crate::cancellation;
+use crate::charged_sort;
 use crate::fulltext::{Analyzer, Tokenizer, count_phrases};
-use crate::geo::{Region, visit_points};
+use crate::geo::{self, Region};
 use crate::limits::TEXT_WORDS_MAX;
-use crate::record::{Payload, Value, visit_values};
+use crate::record::{self, PathRoot, Payload, Value};
 use crate::scalar::{GroupKey, Scalar};
 use crate::schema::{FieldType, uuid_of, uuid_text};
 
@@ -63,7 +65,7 @@ pub enum Predicate {
 
 impl Predicate {
     pub(crate) fn one_of(mut values: Vec<Scalar>) -> Predicate {
-        values.sort_unstable_by(Scalar::order);
+        charged_sort::unstable(&mut values, Scalar::order);
         Predicate::In(values)
     }
 
@@ -71,7 +73,10 @@ impl Predicate {
     pub fn matches(&self, value: &Value, kind: Option<&FieldType>) -> bool {
         match self {
             Predicate::Exists => true,
-            Predicate::NoneOf(tests) => !tests.iter().any(|test| test.matches(value, kind)),
+            Predicate::NoneOf(tests) => !tests.iter().any(|test| {
+                meter::charge(30);
+                test.matches(value, kind)
+            }),
             Predicate::OtherGroup(groups) => {
                 GroupKey::of(value, kind).is_some_and(|key| !groups.contains(&key))
             }
@@ -98,7 +103,10 @@ impl Predicate {
     pub fn matches_text(&self, text: &str, kind: Option<&FieldType>) -> bool {
         let analyzer = analyzer_of(kind);
         match self {
-            Predicate::Prefix(prefix) => text.starts_with(prefix.as_str()),
+            Predicate::Prefix(prefix) => {
+                meter::charge(prefix.len().min(text.len()) / 8);
+                text.starts_with(prefix.as_str())
+            }
             Predicate::Glob(glob) => glob.matches(text),
             Predicate::Match { words, any } => has_words(text, analyzer, words, *any),
             Predicate::Phrase(phrase) => {
@@ -123,12 +131,14 @@ impl Predicate {
 
 /// Returns the positions of `word` in the phrase, as a bit set.
 fn phrase_bits(phrase: &[String], word: &str) -> u64 {
+    meter::charge(2 * phrase.len());
     let matching = phrase.iter().take(TEXT_WORDS_MAX).enumerate().filter(|(_, other)| *other == word);
     matching.map(|(position, _)| 1 << position).sum()
 }
 
 /// Returns whether the text contains all words, or any of them. `words` is sorted.
 fn has_words(text: &str, analyzer: &Analyzer, words: &[String], any: bool) -> bool {
+    meter::charge(20 * words.len());
     let mut missing: BTreeSet<&str> = words.iter().map(String::as_str).collect();
     let mut is_found = false;
     Tokenizer::new(analyzer).for_each(text, |token| {
@@ -138,16 +148,17 @@ fn has_words(text: &str, analyzer: &Analyzer, words: &[String], any: bool) -> bo
 }
 
 impl FieldCondition {
-    /// Returns whether any value at the path passes the test. After a [`cancellation`], the result has no
-    /// meaning.
+    /// Returns whether any value at the path passes the test.
     pub fn matches(&self, payload: &Payload) -> bool {
-        if let Predicate::Within(region) = &self.test {
-            return visit_points(payload, &self.path, &mut |point| {
-                cancellation::is_requested() || point.is_ok_and(|point| region.contains(point))
-            });
-        }
-        visit_values(payload, &self.path, &mut |value| {
-            cancellation::is_requested() || self.test.matches(value, self.kind.as_ref())
+        self.matches_at(PathRoot::Payload(payload))
+    }
+
+    pub(super) fn matches_at(&self, root: PathRoot<'_>) -> bool {
+        root.visit(&self.path, &mut |value, rest| match &self.test {
+            Predicate::Within(region) => {
+                geo::descend(value, rest, &mut |point| point.is_ok_and(|point| region.contains(point)))
+            }
+            test => record::descend(value, rest, &mut |value| test.matches(value, self.kind.as_ref())),
         })
     }
 }

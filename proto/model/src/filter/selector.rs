@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::Violation;
 use crate::json_path::{JsonPath, PathStep};
 use crate::limits::NAME_BYTES_MAX;
-use crate::record::{Payload, Value, visit_values};
+use crate::record::{PathRoot, Payload, Value, any_item, visit_values};
 use crate::schema::check_max;
 
 /// Leaves room for the brackets and quotes of the longest dotted path.
@@ -85,15 +85,15 @@ impl ValueSelector {
 
 impl CompiledSelector {
     /// Calls `visit` with each selected value. Stops and returns true as soon as `visit` returns true.
-    pub(super) fn visit(&self, payload: &Payload, visit: &mut impl FnMut(&Value) -> bool) -> bool {
-        let value = payload.get(self.path.first_field());
+    pub(super) fn visit(&self, root: PathRoot<'_>, visit: &mut impl FnMut(&Value) -> bool) -> bool {
+        let value = root.get(self.path.first_field());
         value.is_some_and(|value| self.descend(value, &self.path.steps()[1..], visit))
     }
 
     fn descend(&self, value: &Value, steps: &[PathStep], visit: &mut impl FnMut(&Value) -> bool) -> bool {
         match (value, steps) {
             (Value::List(items), []) if self.enters_list => {
-                items.iter().any(|item| self.accepts(item) && visit(item))
+                any_item(items, |item| self.accepts(item) && visit(item))
             }
             (value, []) => self.accepts(value) && visit(value),
             (Value::Map(fields), [PathStep::Field(name), rest @ ..]) => {
@@ -103,7 +103,7 @@ impl CompiledSelector {
                 items.get(*index).is_some_and(|item| self.descend(item, rest, visit))
             }
             (Value::List(items), [PathStep::Elements, rest @ ..]) => {
-                items.iter().any(|item| self.descend(item, rest, visit))
+                any_item(items, |item| self.descend(item, rest, visit))
             }
             _ => false,
         }
@@ -122,7 +122,7 @@ impl CompiledSelector {
             false
         });
         // The dotted path leads to each selected value too, except nulls and lists.
-        self.visit(payload, &mut |value| {
+        self.visit(PathRoot::Payload(payload), &mut |value| {
             unselected -= usize::from(!matches!(value, Value::Null | Value::List(_)));
             false
         });

@@ -7,10 +7,12 @@
 
 use std::ops::RangeInclusive;
 
+use flotilla_meter as meter;
+
 use super::{CompiledFilter, CompiledSelector, FieldCondition, Filter, Predicate};
+use crate::Violation;
 use crate::json_path::JsonPath;
-use crate::record::{Key, Payload, Value, visit_fields};
-use crate::{Violation, cancellation};
+use crate::record::{Key, PathRoot, Payload, Value, any_item};
 
 /// A test of the whole value of a field. If the path leads through lists, one of the values at its end must
 /// pass.
@@ -39,6 +41,7 @@ pub enum StructureTest {
 
 impl StructureCondition {
     pub(super) fn new(field: &str, test: StructureTest) -> StructureCondition {
+        meter::charge(10 * field.len());
         StructureCondition {
             field: field.to_owned(),
             path: field.split('.').map(str::to_owned).collect(),
@@ -48,11 +51,15 @@ impl StructureCondition {
 
     /// Returns whether the payload satisfies the condition.
     pub fn matches(&self, payload: &Payload) -> bool {
+        self.matches_at(PathRoot::Payload(payload))
+    }
+
+    pub(super) fn matches_at(&self, root: PathRoot<'_>) -> bool {
         if let StructureTest::ValueAt(selector, _) = &self.test {
-            return selector.visit(payload, &mut |value| cancellation::is_requested() || self.passes(value));
+            return selector.visit(root, &mut |value| self.passes(value));
         }
         let mut has_field = false;
-        let passes = visit_whole_values(payload, &self.path, &mut |value| {
+        let passes = visit_whole_values(root, &self.path, &mut |value| {
             has_field = true;
             self.passes(value)
         });
@@ -68,7 +75,7 @@ impl StructureCondition {
 
     fn passes(&self, value: &Value) -> bool {
         match (&self.test, value) {
-            (StructureTest::HasNull, Value::List(items)) => items.contains(&Value::Null),
+            (StructureTest::HasNull, Value::List(items)) => any_item(items, |item| *item == Value::Null),
             (StructureTest::HasNull, value) => *value == Value::Null,
             (StructureTest::Count(count), Value::List(items)) => count.contains(&(items.len() as u64)),
             (StructureTest::Count(count), value) => count.contains(&u64::from(*value != Value::Null)),
@@ -81,7 +88,7 @@ impl StructureCondition {
             }
             (StructureTest::Element(..), _) => false,
             (StructureTest::ValueAt(_, filter), value) => match self.selected_leaf() {
-                // The most common case needs no copy of the value.
+                // The most common case needs no comparison of paths.
                 Some((_, leaf)) if !matches!(value, Value::Null | Value::List(_)) => {
                     leaf.test.matches(value, leaf.kind.as_ref())
                 }
@@ -91,10 +98,8 @@ impl StructureCondition {
     }
 
     fn satisfies(&self, value: &Value, filter: &CompiledFilter) -> bool {
-        // The name of a field can consist of several steps, so the paths of the filter lead into this
-        // payload.
-        matches!(filter, CompiledFilter::All(parts) if parts.is_empty())
-            || filter.matches(&Key::Number(0), &[(self.field.clone(), value.clone())].into())
+        // The name of a field can consist of several steps, so the paths of the filter lead into this value.
+        filter.matches_at(&Key::Number(0), PathRoot::Field(&self.field, value), &|_| false)
     }
 
     /// Returns an equivalent filter, which also contains the implied conditions that indexes can evaluate.
@@ -121,6 +126,7 @@ impl From<StructureCondition> for CompiledFilter {
 /// Returns a filter of leaves that holds for a record if `filter` holds for one of its elements. Returns
 /// `None` if there is none.
 fn implied(filter: &CompiledFilter) -> Option<CompiledFilter> {
+    meter::charge(300);
     match filter {
         // A list of two numbers is a point, but its elements are not. So a point within an element is also
         // one of the record.
@@ -146,15 +152,15 @@ fn implied(filter: &CompiledFilter) -> Option<CompiledFilter> {
 
 /// Like [`visit_values`](crate::record::visit_values), but passes lists and nulls at the end of the path as
 /// they are.
-fn visit_whole_values(payload: &Payload, path: &[String], visit: &mut impl FnMut(&Value) -> bool) -> bool {
-    visit_fields(payload, path, &mut |value, rest| descend(value, rest, visit))
+fn visit_whole_values(root: PathRoot<'_>, path: &[String], visit: &mut impl FnMut(&Value) -> bool) -> bool {
+    root.visit(path, &mut |value, rest| descend(value, rest, visit))
 }
 
 fn descend(value: &Value, path: &[String], visit: &mut impl FnMut(&Value) -> bool) -> bool {
     match value {
         value if path.is_empty() => visit(value),
-        Value::List(items) => items.iter().any(|item| descend(item, path, visit)),
-        Value::Map(fields) => visit_whole_values(fields, path, visit),
+        Value::List(items) => any_item(items, |item| descend(item, path, visit)),
+        Value::Map(fields) => visit_whole_values(PathRoot::Payload(fields), path, visit),
         _ => false,
     }
 }

@@ -1,5 +1,7 @@
 //! Walks the tree of a filter.
 
+use flotilla_meter as meter;
+
 use super::Filter;
 use crate::record::Key;
 
@@ -50,13 +52,17 @@ impl Filter {
 
     /// Returns the first result of `find` for this condition or one within it.
     pub fn find_map<T>(&self, find: &impl Fn(&Filter) -> Option<T>) -> Option<T> {
+        meter::charge(10);
         find(self).or_else(|| self.parts().iter().find_map(|part| part.find_map(find)))
     }
 
     /// Whether one of the listed keys is a UUID.
     pub fn has_uuid_key(&self) -> bool {
         match self {
-            Filter::Keys(keys) => keys.iter().any(|key| key.uuid().is_some()),
+            Filter::Keys(keys) => keys.iter().any(|key| {
+                meter::charge(10);
+                key.uuid().is_some()
+            }),
             _ => self.parts().iter().any(Filter::has_uuid_key),
         }
     }

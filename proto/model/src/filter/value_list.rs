@@ -1,5 +1,7 @@
 //! Compiles the conditions with lists of values.
 
+use flotilla_meter as meter;
+
 use super::operand::covered_scalars;
 use super::{CompiledFilter, Predicate, field_condition, typed_tests};
 use crate::Violation;
@@ -17,6 +19,7 @@ pub(super) fn any_value(
     let mut scalars = Vec::with_capacity(values.len());
     let mut tests = Vec::new();
     for value in values {
+        meter::charge(50);
         let (first, last) = covered_scalars(field, test, value, kind)?.into_inner();
         if first == last {
             scalars.push(first);

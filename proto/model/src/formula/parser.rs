@@ -18,6 +18,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use flotilla_meter as meter;
+
 use super::{DecayKind, Expression, FieldPath};
 use crate::Violation;
 use crate::filter::CompiledFilter;
@@ -50,6 +52,7 @@ pub fn parse(
     conditions: &BTreeMap<String, Arc<CompiledFilter>>,
 ) -> Result<ParsedFormula, Violation> {
     check_max(LOCATION, "bytes", FORMULA_BYTES_MAX, text.len())?;
+    meter::charge(30 * text.len());
     let mut parser = FormulaParser {
         rest: text,
         inputs,

@@ -7,12 +7,13 @@ use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
 
+use flotilla_meter as meter;
 use qdrant_rust_stemmers::Stemmer;
 use unicode_normalization::UnicodeNormalization as _;
 use unicode_normalization::char::is_combining_mark;
 use unicode_segmentation::UnicodeSegmentation as _;
 
-use super::words::is_unspaced;
+use super::words::{is_letter_or_digit, is_unspaced};
 use super::{QueryToken, RunPart, Token};
 use crate::analyzer::is_accent;
 use crate::limits::TEXT_WORD_BYTES_MAX;
@@ -35,6 +36,7 @@ pub struct QdrantTokenizer {
 impl QdrantTokenizer {
     /// The rules must have passed [`QdrantRules::check`].
     pub fn new(rules: Arc<QdrantRules>) -> QdrantTokenizer {
+        meter::charge(100 + 100 * rules.stop_languages.len());
         QdrantTokenizer {
             stop_lists: rules.stop_languages.iter().filter_map(|language| stop_list(language)).collect(),
             stemmer: rules.stemmer.as_deref().and_then(stemmer_of),
@@ -65,12 +67,14 @@ impl QdrantTokenizer {
 
     /// Visits all tokens of a query or a record's text, including those that are too long to be indexed.
     pub fn tokenize(&mut self, text: &str, is_query: bool, visit: &mut dyn FnMut(Token<'_>)) {
+        meter::charge(2 * text.len());
         let rules = Arc::clone(&self.rules);
         let has_prefixes = rules.tokenizer == QdrantSplit::Prefix;
         let chars_min = rules.token_chars_min.map_or(1, |min| min.max(1) as usize);
         let chars_max = rules.token_chars_max.map_or(usize::MAX, |max| max as usize);
         let mut position = 0_u32;
         split(text, &rules, &mut |range, part| {
+            meter::charge(40 + 5 * range.len() + 20 * self.stop_lists.len());
             self.fold(&text[range.clone()]);
             // Characters and their pairs replace a dictionary. The rules for words do not apply to them.
             if matches!(part, RunPart::Whole | RunPart::Compound) {
@@ -114,7 +118,8 @@ impl QdrantTokenizer {
         } else if is_multilingual && !word.is_ascii() && !word.starts_with(needs_dictionary) {
             // Qdrant also decomposes `й` and `ё`, but keeps their marks.
             let is_cyrillic = word.starts_with(|char| matches!(char, '\u{400}'..='\u{52f}'));
-            self.term.extend(word.nfkd().filter(|char| is_cyrillic || !is_accent(*char)));
+            let chars = word.nfkd().inspect(|_| meter::charge(20));
+            self.term.extend(chars.filter(|char| is_cyrillic || !is_accent(*char)));
         } else {
             self.term.push_str(word);
         }
@@ -129,7 +134,15 @@ impl QdrantTokenizer {
         if self.term.is_ascii() {
             self.term.make_ascii_lowercase();
         } else if is_multilingual {
-            self.term = self.term.to_lowercase().replace('ς', "σ").replace('æ', "ae").replace('œ', "oe");
+            for char in std::mem::take(&mut self.term).chars().flat_map(char::to_lowercase) {
+                meter::charge(20);
+                match char {
+                    'ς' => self.term.push('σ'),
+                    'æ' => self.term.push_str("ae"),
+                    'œ' => self.term.push_str("oe"),
+                    char => self.term.push(char),
+                }
+            }
         } else {
             self.term = self.term.to_lowercase();
         }
@@ -149,6 +162,7 @@ impl QdrantTokenizer {
             self.term.clone_from(stem);
             return;
         }
+        meter::charge(300 + 20 * self.term.len());
         let stem = stemmer.stem(&self.term).into_owned();
         if self.stems.len() < CACHED_STEMS_MAX {
             self.stems.insert(self.term.clone(), stem.clone());
@@ -164,18 +178,18 @@ fn split(text: &str, rules: &QdrantRules, visit: &mut WordVisitor<'_>) {
     let all = 0..text.len();
     match rules.tokenizer {
         QdrantSplit::Word | QdrantSplit::Prefix => {
-            runs(text, all, char::is_alphanumeric).for_each(|run| visit(run, RunPart::Whole));
+            runs(text, all, is_letter_or_digit).for_each(|run| visit(run, RunPart::Whole));
         }
         QdrantSplit::Whitespace => {
             runs(text, all, |char| !char.is_whitespace()).for_each(|run| visit(run, RunPart::Whole));
         }
         QdrantSplit::Code => {
-            for run in runs(text, all, |char| char.is_alphanumeric() || char == '_') {
+            for run in runs(text, all, |char| is_letter_or_digit(char) || char == '_') {
                 split_identifier(text, run, !rules.is_case_sensitive, visit);
             }
         }
         QdrantSplit::Multilingual => {
-            for run in runs(text, all, |char| char.is_alphanumeric() || is_combining_mark(char)) {
+            for run in runs(text, all, |char| is_letter_or_digit(char) || is_combining_mark(char)) {
                 split_scripts(text, run, visit);
             }
         }
@@ -219,6 +233,7 @@ fn split_identifier(text: &str, identifier: Range<usize>, joins_parts: bool, vis
 /// Returns the byte offset of the second part of a name such as `parseHTTP` or `XMLParser`.
 fn first_case_change(name: &str) -> Option<usize> {
     name.match_indices(char::is_uppercase).find_map(|(offset, capital)| {
+        meter::charge(20);
         let previous = name[..offset].chars().next_back()?;
         let rest = &name[offset + capital.len()..];
         // A single `s` after an acronym is a plural, as in `IDs`.
@@ -237,6 +252,7 @@ fn needs_dictionary(char: char) -> bool {
 /// Separates the scripts without spaces from the other words of a run, and drops numbers.
 fn split_scripts(text: &str, mut rest: Range<usize>, visit: &mut WordVisitor<'_>) {
     while !rest.is_empty() {
+        meter::charge(20);
         let run = &text[rest.clone()];
         let has_characters = run.starts_with(needs_dictionary);
         let len = run.find(|char| needs_dictionary(char) != has_characters).unwrap_or(run.len());

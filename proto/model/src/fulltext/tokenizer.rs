@@ -1,5 +1,7 @@
 //! Converts texts to tokens, under the rules of any analyzer.
 
+use flotilla_meter as meter;
+
 use super::qdrant_tokenizer::QdrantTokenizer;
 use super::words::{QueryToken, Spans, Token, is_too_long};
 use crate::analyzer::{Analyzer, NativeRules};
@@ -61,6 +63,7 @@ impl Analyzer {
             Analyzer::Qdrant(rules) => return QdrantTokenizer::new(rules.clone()).query_tokens(text),
         };
         let tokens = Spans::new(text, rules).map(|span| {
+            meter::charge(80);
             let word = &text[span.range.clone()];
             let mut form = String::new();
             write_form(rules, word, &mut form);

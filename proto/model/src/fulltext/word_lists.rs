@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
+use flotilla_meter as meter;
+
 use super::query::word_tokens;
 use super::{Analyzer, Language, TermExpansion, stop_list};
 use crate::limits::{LIST_ENTRY_WORDS_MAX, TEXT_WORD_BYTES_MAX};
@@ -54,11 +56,13 @@ impl StopWords {
         if analyzer.qdrant().is_some() {
             return StopWords::analyze_built_in(language, analyzer);
         }
-        let mut lists = LISTS.lock().unwrap_or_else(PoisonError::into_inner);
-        lists
-            .entry((language, analyzer.clone()))
-            .or_insert_with(|| StopWords::analyze_built_in(language, analyzer))
-            .clone()
+        let key = (language, analyzer.clone());
+        if let Some(list) = LISTS.lock().unwrap_or_else(PoisonError::into_inner).get(&key) {
+            return list.clone();
+        }
+        // The analysis can pause or stop the request, so it runs without the lock.
+        let list = StopWords::analyze_built_in(language, analyzer);
+        LISTS.lock().unwrap_or_else(PoisonError::into_inner).entry(key).or_insert(list).clone()
     }
 
     fn analyze_built_in(language: Language, analyzer: &Analyzer) -> StopWords {
@@ -175,6 +179,7 @@ impl Synonyms {
             let mut ends = nodes.clone();
             let is_prefix = word.expansions.iter().any(TermExpansion::is_prefix);
             while let Some((node, edits)) = ends.pop() {
+                meter::charge(100);
                 if Some(node) != exact && self.lines.contains_key(&node) {
                     entries.push(SimilarEntry { len, edits, node });
                 }
@@ -197,6 +202,7 @@ impl Synonyms {
     }
 
     fn next(&self, node: usize, term: &str) -> Option<usize> {
+        meter::charge(100);
         self.terms.get(&(node, term.to_owned())).copied()
     }
 
@@ -224,6 +230,7 @@ impl Synonyms {
         let mut children = Vec::new();
         let mut from = String::new();
         while let Some(((_, word), child)) = words.range((node, from)..(node + 1, String::new())).next() {
+            meter::charge(300 + 20 * word.len());
             children.extend(expansion.edits_to(word).map(|edits| (*child, edits)));
             let skipped = expansion.failing_start(word).map(|start| format!("{start}{}", char::MAX));
             from = skipped.unwrap_or_default().max(format!("{word}\0"));

@@ -11,6 +11,7 @@
 
 use std::ops::Range;
 
+use flotilla_meter as meter;
 use unicode_normalization::char::is_combining_mark;
 use unicode_normalization::{IsNormalized, is_nfkc_quick};
 use unicode_segmentation::UnicodeSegmentation as _;
@@ -23,6 +24,8 @@ use crate::limits::TEXT_WORD_BYTES_MAX;
 const SHORT_WORD_CHARS_MAX: usize = 39;
 /// Maximum size of a short word in bytes, with its marks.
 const SHORT_WORD_BYTES_MAX: usize = SHORT_WORD_CHARS_MAX * 16;
+/// Up to this offset, one charge covers all ASCII words of a text.
+const SHORT_TEXT_BYTES: usize = 8 << 10;
 pub(super) const APOSTROPHES: [char; 3] = ['\'', '’', '＇'];
 
 /// A word in the text of a record.
@@ -179,10 +182,20 @@ fn class_of(char: char) -> Option<CharClass> {
     match char {
         char if char.is_ascii() => char.is_ascii_alphanumeric().then_some(CharClass::Spaced),
         char if is_combining_mark(char) || is_ignorable(char) => Some(CharClass::Mark),
-        char if !char.is_alphanumeric() => None,
+        char if !is_letter_or_digit(char) => None,
         char if is_unspaced(char) => Some(CharClass::Unspaced),
         _ => Some(CharClass::Spaced),
     }
+}
+
+/// Charges the lookup in Unicode's tables, because a single word or gap can fill a whole text.
+#[inline]
+pub(super) fn is_letter_or_digit(char: char) -> bool {
+    if char.is_ascii() {
+        return char.is_ascii_alphanumeric();
+    }
+    meter::charge(20);
+    char.is_alphanumeric()
 }
 
 /// Whether the character belongs to a block of Thai, Lao, Myanmar, Khmer, Korean, Japanese or Chinese.
@@ -239,7 +252,7 @@ fn first_part_len(identifier: &str) -> usize {
     let mut chars = identifier.char_indices().filter(|(_, char)| class_of(*char) != Some(CharClass::Mark));
     let mut follows_lower_case = false;
     while let Some((offset, char)) = chars.next() {
-        if !char.is_alphanumeric() {
+        if !is_letter_or_digit(char) {
             return offset;
         }
         if offset > 0 && char.is_uppercase() {
@@ -273,6 +286,7 @@ pub(super) struct Spans<'a> {
 
 impl<'a> Spans<'a> {
     pub fn new(text: &'a str, rules: NativeRules) -> Spans<'a> {
+        meter::charge(20 + 4 * text.len());
         Spans { text, rules, offset: 0, position: 0, run_end: 0, is_unspaced: false, pair: None }
     }
 
@@ -320,7 +334,8 @@ impl<'a> Spans<'a> {
             return self.pair.take().or_else(|| self.next_character(RunPart::Character { is_last: true }));
         }
         loop {
-            self.offset += self.text[self.offset..].find(char::is_alphanumeric)?;
+            meter::charge(30);
+            self.offset += self.text[self.offset..].find(is_letter_or_digit)?;
             if self.offset < self.run_end {
                 let len = first_part_len(&self.text[self.offset..self.run_end]);
                 return Some(self.advance(len, RunPart::Whole));
@@ -411,6 +426,9 @@ impl Iterator for Spans<'_> {
 
     #[inline(always)]
     fn next(&mut self) -> Option<WordSpan> {
+        if self.offset > SHORT_TEXT_BYTES {
+            meter::charge(10);
+        }
         if self.offset >= self.run_end
             && let Some(span) = self.next_plain()
         {

@@ -3,7 +3,6 @@
 
 use super::Candidate;
 use super::similarity::{normalize, similarity, similarity_of_score};
-use crate::cancellation;
 use crate::record::Vector;
 use crate::schema::Distance;
 
@@ -34,7 +33,7 @@ struct RemainingHit {
 }
 
 impl Diversity {
-    /// Selects `count` hits, which keep their scores. Returns fewer after a cancellation.
+    /// Selects `count` hits, which keep their scores.
     pub fn select(&self, hits: Vec<(Candidate, Vector)>, count: usize) -> Vec<Candidate> {
         let mut remaining = Vec::with_capacity(hits.len());
         for (hit, mut vector) in hits {
@@ -50,9 +49,6 @@ impl Diversity {
             let chosen =
                 remaining.remove(best_position(&remaining, if is_first { 0.0 } else { self.diversity }));
             for other in &mut remaining {
-                if cancellation::is_requested() {
-                    return selected;
-                }
                 let similarity = similarity(self.distance, &other.vector, &chosen.vector);
                 other.redundancy = if is_first { similarity } else { other.redundancy.max(similarity) };
             }

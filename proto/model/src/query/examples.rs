@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_meter as meter;
+
 use super::Candidate;
 use super::similarity::{normalize, similarity_of_score};
 use crate::Violation;
@@ -101,6 +103,7 @@ impl Objective {
         let mut compared: BTreeMap<Key, (Candidate, Vec<f32>)> = BTreeMap::new();
         for (index, list) in lists.into_iter().enumerate() {
             for hit in list {
+                meter::charge(200);
                 let similarity = similarity_of_score(spec.distance, hit.score as f32);
                 let (_, similarities) =
                     compared.entry(hit.key.clone()).or_insert_with(|| (hit, vec![missing; count]));
@@ -115,6 +118,7 @@ impl Objective {
     }
 
     pub(super) fn score(self, similarities: &[f32]) -> f32 {
+        meter::charge(5 * similarities.len());
         match self {
             Objective::BestScore(positive) => {
                 let (positive, negative) = similarities.split_at(positive);
@@ -157,6 +161,7 @@ fn difference(spec: &VectorSpec, vectors: &[Vector], positive: usize) -> Option<
     }
     let mut sum = vec![0.0; spec.dims as usize];
     for (index, vector) in vectors.iter().enumerate() {
+        meter::charge(vector.value_count());
         let mut vector = vector.clone();
         normalize(spec.distance, &mut vector);
         let sign = if index < positive { 1.0 } else { -1.0 };
@@ -196,6 +201,7 @@ pub fn average(spec: &VectorSpec, positive: &[Vector], negative: &[Vector]) -> R
 pub fn dense_mean(positive: &[Vector], negative: &[Vector], is_normalized: bool) -> Vec<f64> {
     let mut sums = vec![0.0; positive.first().map_or(0, Vector::value_count)];
     for (vector, weight) in weighted(positive, negative) {
+        meter::charge(3 * vector.value_count());
         let values = vector.dense().unwrap_or_default().iter().copied().map(f64::from);
         let divisor = if is_normalized { length(values.clone()) } else { 1.0 };
         let weight = if divisor > 0.0 { weight / divisor } else { 0.0 };
@@ -208,6 +214,7 @@ fn sparse_mean(positive: &[Vector], negative: &[Vector]) -> Vector {
     let mut sums: BTreeMap<u32, f64> = BTreeMap::new();
     for (vector, weight) in weighted(positive, negative) {
         if let Vector::Sparse(pairs) = vector {
+            meter::charge(100 * pairs.len());
             pairs
                 .iter()
                 .for_each(|(index, value)| *sums.entry(*index).or_default() += f64::from(*value) * weight);
@@ -220,6 +227,7 @@ fn joined_members(positive: &[Vector], negative: &[Vector]) -> Vector {
     let mut joined = Vec::new();
     for (vector, weight) in weighted(positive, negative) {
         if let Vector::Multi(members) = vector {
+            meter::charge(2 * vector.value_count());
             let sign = weight.signum() as f32;
             joined.extend(members.iter().map(|member| member.iter().map(|value| sign * value).collect()));
         }

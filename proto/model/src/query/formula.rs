@@ -1,7 +1,10 @@
 //! The stage that computes the score of a hit from its scores in the inputs and from its payload.
 
+use flotilla_meter as meter;
+
 use super::Candidate;
 use crate::Violation;
+use crate::charged_sort;
 use crate::formula::{ParsedFormula, ScoredRecord};
 use crate::projection::Projection;
 use crate::record::{Payload, Record};
@@ -55,9 +58,10 @@ impl Formula {
 pub fn join(lists: Vec<Vec<Candidate>>) -> Vec<FormulaInput> {
     let mut inputs = Vec::new();
     for (index, list) in lists.into_iter().enumerate() {
+        meter::charge(50 * list.len());
         inputs.extend(list.into_iter().map(|hit| FormulaInput { scores: vec![(index, hit.score)], hit }));
     }
-    inputs.sort_by(|a, b| a.hit.key.cmp(&b.hit.key));
+    charged_sort::stable(&mut inputs, |a, b| a.hit.key.cmp(&b.hit.key));
     inputs.dedup_by(|later, first| {
         let is_same = later.hit.key == first.hit.key;
         if is_same {

@@ -3,7 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use flotilla_meter as meter;
+
 use super::Candidate;
+use crate::charged_sort;
 use crate::record::Key;
 
 /// The constant `k` of reciprocal rank fusion if a request has none.
@@ -61,7 +64,7 @@ impl Fusion {
             fused.append(&mut list.hits);
         }
         // The sort is stable, so the contributions are added in the order of the inputs.
-        fused.sort_by(|a, b| a.key.cmp(&b.key));
+        charged_sort::stable(&mut fused, |a, b| a.key.cmp(&b.key));
         fused.dedup_by(|later, first| {
             let is_same = later.key == first.key;
             if is_same {
@@ -69,7 +72,7 @@ impl Fusion {
             }
             is_same
         });
-        fused.sort_unstable_by(Candidate::order);
+        charged_sort::unstable(&mut fused, Candidate::order);
         fused
     }
 }
@@ -110,7 +113,12 @@ pub fn unscored(lists: &[RankedList], index: usize) -> Vec<&Candidate> {
         return Vec::new();
     }
     let mut known: BTreeSet<&Key> = lists[index].hits.iter().map(|hit| &hit.key).collect();
-    lists.iter().flat_map(|list| &list.hits).filter(|hit| known.insert(&hit.key)).collect()
+    lists
+        .iter()
+        .inspect(|list| meter::charge(100 * list.hits.len()))
+        .flat_map(|list| &list.hits)
+        .filter(|hit| known.insert(&hit.key))
+        .collect()
 }
 
 /// Adds the scores of the [`unscored`] hits, given for each list. Hits that are not among them do not match
@@ -123,11 +131,13 @@ pub fn add_scores(lists: &mut [RankedList], mut scored: Vec<Vec<Candidate>>, can
     let mut with_words = BTreeSet::new();
     for (list, scored) in lists.iter_mut().zip(&mut scored).filter(|(list, _)| list.is_text) {
         list.hits.append(scored);
+        meter::charge(100 * list.hits.len());
         with_words.extend(list.hits.iter().map(|hit| hit.key.clone()));
     }
     let defers_ties = can_grow && lists.iter().any(|list| list.is_text && list.is_cut);
     for (list, scored) in lists.iter_mut().zip(scored).filter(|(list, _)| !list.is_text) {
         if let Some(last) = list.hits.last().map(|hit| hit.score).filter(|_| defers_ties && list.is_cut) {
+            meter::charge(50 * list.hits.len());
             list.hits.retain(|hit| hit.score != last || with_words.contains(&hit.key));
         }
         list.hits.extend(scored);

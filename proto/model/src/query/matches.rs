@@ -1,5 +1,7 @@
 //! The matches of a query: the records that would be hits if no stage had a limit.
 
+use flotilla_meter as meter;
+
 use super::{Operation, Source, Stage};
 use crate::filter::Filter;
 use crate::record::Key;
@@ -27,6 +29,7 @@ fn stage_filter<'a>(
     inherited: usize,
     keys_of: &mut dyn FnMut(ListedPart<'a>) -> Vec<Key>,
 ) -> Filter {
+    meter::charge(200);
     if stage.threshold.is_some() {
         return Filter::Keys(keys_of(ListedPart::Stage(stage)));
     }

@@ -2,6 +2,8 @@
 //!
 //! The similarity for Euclidean distances is the negative square. The score is the negative distance itself.
 
+use flotilla_meter as meter;
+
 use crate::record::Vector;
 use crate::schema::Distance;
 
@@ -61,6 +63,7 @@ fn product(a: &[f32], b: &[f32]) -> f32 {
 
 /// Returns the sum of `term` over all components.
 fn sum(a: &[f32], b: &[f32], term: impl Fn(f32, f32) -> f32) -> f32 {
+    meter::charge(10 + a.len() / 2);
     let (a, a_rest) = a.as_chunks::<LANES>();
     let (b, b_rest) = b.as_chunks::<LANES>();
     let mut sums = [0.0; LANES];
@@ -71,6 +74,7 @@ fn sum(a: &[f32], b: &[f32], term: impl Fn(f32, f32) -> f32) -> f32 {
 }
 
 fn sparse_product(a: &[(u32, f32)], b: &[(u32, f32)]) -> f32 {
+    meter::charge(10 + 20 * a.len());
     a.iter().map(|(index, weight)| weight * sparse_value(b, *index)).sum()
 }
 

@@ -9,6 +9,7 @@
 
 use std::ops::RangeInclusive;
 
+use flotilla_meter as meter;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use time::util::days_in_year;
@@ -95,6 +96,7 @@ fn is_compact_time(integer: i64) -> bool {
 /// the form `2026/01/31`, or `31.01.2026`, which spreadsheets write in many European countries. Years and
 /// months are not accepted, because other text looks like them, such as postal codes.
 pub fn datetime_text_micros(text: &str) -> Option<i64> {
+    meter::charge(100 + text.len());
     let parse = |text: &str| OffsetDateTime::parse(text, &Rfc3339).ok();
     let datetime = parse(text).or_else(|| parse(&complete_datetime(text)?))?;
     i64::try_from(datetime.unix_timestamp_nanos().div_euclid(1_000)).ok()

@@ -3,6 +3,8 @@
 //! The lexer does not interpret literals, because only the parser knows whether a number is a key and whether
 //! a text is a pattern ([`super::literal`]).
 
+use flotilla_meter as meter;
+
 use super::ParseError;
 use crate::schema::check_path;
 
@@ -152,6 +154,7 @@ impl<'a> Lexer<'a> {
             Some(char) if char == '`' || char == '.' || starts_path(char) => self.path()?,
             Some(char) => self.symbol(char)?,
         };
+        meter::charge(50 + 3 * (self.at - start));
         Ok(FilterToken { at: start, text: self.since(start), kind })
     }
 

@@ -7,8 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
 
+use flotilla_meter as meter;
+
 use super::syntax::InputPart;
 use super::{ClauseSource, FieldExpansion, SearchedField, TextOptions, TextWarning};
+use crate::charged_sort;
 use crate::fulltext::{
     Analyzer, Clause, LookupWord, MatchMode, Pattern, QueryToken, Role, RunPart, TermExpansion,
     UnfinishedWord, Variant, Word, edit_factor, is_run_part, word_tokens, words_after_elision,
@@ -110,6 +113,9 @@ impl<'a> ClauseBuilder<'a> {
         let mut analyzed: Vec<FieldWords> = Vec::new();
         for field in part.field.map_or(0..self.fields.len(), |field| field..field + 1) {
             let analyzer = self.analyzer(field);
+            meter::charge(
+                100 + analyzed.len() * analyzer.qdrant().map_or(5, |rules| 20 + 5 * rules.stop_words.len()),
+            );
             let same = analyzed.iter().find(|other| self.analyzer(other.field) == analyzer);
             let words = same.map(|other| other.words.clone()).unwrap_or_else(|| {
                 let mut tokens = tokenize(analyzer);
@@ -171,6 +177,7 @@ impl<'a> ClauseBuilder<'a> {
         let mut word_clauses: Vec<_> =
             analyzed.iter().map(|typed| vec![Vec::new(); typed.words.len()]).collect();
         for range in &ranges {
+            meter::charge(300 * analyzed.len());
             let mut draft = ClauseDraft::default();
             let mut role = role;
             let mut positions = Vec::new();
@@ -244,6 +251,7 @@ impl<'a> ClauseBuilder<'a> {
             let mut entries = synonyms.similar_entries(&lookups[start..]);
             entries.sort_by_key(|entry| entry.edits);
             for entry in entries {
+                meter::charge(100 * entry.len);
                 // A completion ranks like an edit.
                 let edits = entry.edits.max(1);
                 for &clause in clauses[start..start + entry.len].iter().flatten() {
@@ -285,6 +293,7 @@ impl<'a> ClauseBuilder<'a> {
         part: &InputPart<'_>,
     ) -> Vec<ListEffect> {
         let rules = &self.fields[*field].rules;
+        meter::charge(50 * words.len());
         let omits_stop_words = part.is_plain() && !self.options.keeps_stop_words;
         let mut effects = Vec::with_capacity(words.len());
         // An entry such as `don't` has several words without white space between them.
@@ -377,6 +386,7 @@ impl<'a> ClauseBuilder<'a> {
     fn add_clause(&mut self, draft: ClauseDraft, part: &InputPart<'_>, role: Role) -> Option<usize> {
         let ClauseDraft { patterns, spellings, expansions, shortened } = draft;
         let words = patterns.iter().map(|pattern| pattern.slots.len()).max()?;
+        meter::charge(10 * self.clauses.len() * patterns.len());
         let repeated = self.clauses.iter().zip(&self.sources).position(|(clause, source)| {
             let covers_role = clause.role == role || clause.role == Role::Required || role == Role::Bonus;
             covers_role
@@ -442,6 +452,7 @@ impl<'a> ClauseBuilder<'a> {
         let spellings = &mut self.sources[clause].spellings;
         let first_added = variants.len();
         for synonym in synonyms {
+            meter::charge(20 * variants.len());
             let words = with_terms(word_tokens(synonym, &rules.analyzer, true), &rules.analyzer);
             // Repeated synonyms count too, which bounds the time.
             self.synonym_word_count += words.len();
@@ -510,15 +521,16 @@ fn prefixes(expansions: &[FieldExpansion]) -> impl Iterator<Item = &str> {
 fn finest_ranges(analyzed: &[FieldWords]) -> Vec<Range<usize>> {
     let words = analyzed.iter().flat_map(|field| field.words.iter());
     let mut ranges: Vec<_> = words.map(|word| word.token.range.clone()).collect();
-    ranges.sort_unstable_by_key(|range| (range.end, range.len()));
+    charged_sort::unstable(&mut ranges, |a, b| (a.end, a.len()).cmp(&(b.end, b.len())));
     ranges.dedup_by(|later, kept| later.start <= kept.start);
     ranges
 }
 
-/// Returns the word at `position` with those that adjoin it without a separator.
+/// Returns the word at `position` with those that adjoin it without a separator, up to [`TEXT_WORDS_MAX`] on
+/// each side.
 fn adjoining(words: &[TypedWord], position: usize) -> &[TypedWord] {
-    let before = words[..=position].windows(2).rev().take_while(are_adjoining).count();
-    let after = words[position..].windows(2).take_while(are_adjoining).count();
+    let before = words[..=position].windows(2).rev().take(TEXT_WORDS_MAX).take_while(are_adjoining).count();
+    let after = words[position..].windows(2).take(TEXT_WORDS_MAX).take_while(are_adjoining).count();
     &words[position - before..=position + after]
 }
 

@@ -7,8 +7,11 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_meter as meter;
+
 use super::clauses::SUBSTITUTE_FACTOR;
 use super::{FieldExpansion, TextQuery};
+use crate::charged_sort;
 use crate::fulltext::{Clause, FieldTotals, Pattern, TermExpansion, TermQuery, Variant, Word, edit_factor};
 use crate::limits::TEXT_EXPANSIONS_MAX;
 
@@ -28,7 +31,8 @@ impl FieldCounts {
     /// the weights.
     pub fn narrow_expansions(&mut self, selected: FieldCounts) {
         for (list, selected) in self.expansions.iter_mut().zip(selected.expansions) {
-            let found = selected.into_iter().filter(|(_, records)| *records > 0);
+            let found =
+                selected.into_iter().inspect(|_| meter::charge(200)).filter(|(_, records)| *records > 0);
             *list =
                 found.map(|(word, records)| list.remove_entry(&word).unwrap_or((word, records))).collect();
         }
@@ -147,6 +151,7 @@ impl TextQuery {
         {
             let is_form = expansion.matches_forms();
             for (text, records) in list {
+                meter::charge(200 + 20 * text.len());
                 let Some(edits) = expansion.edits_to(&text) else { continue };
                 let term =
                     if is_form { query.fields[field].analyzer.term_of_form(&text) } else { text.clone() };
@@ -162,7 +167,9 @@ impl TextQuery {
             }
         }
         // The sort is stable, so equally frequent words remain in alphabetical order.
-        words.sort_by_key(|(edits, word)| (*edits, Reverse(word.records)));
+        charged_sort::stable(&mut words, |a, b| {
+            (a.0, Reverse(a.1.records)).cmp(&(b.0, Reverse(b.1.records)))
+        });
         Some(ExpandedWords { clause, field, words, has_typed_word })
     }
 }
