@@ -38,6 +38,7 @@ use std::time::Duration;
 
 use flotilla_model::ids::{LogIndex, NodeId, PartitionId};
 use flotilla_model::placement::Partition;
+use flotilla_port::schedule;
 use flotilla_proto::api_error::{ApiError, status_text};
 use flotilla_proto::shard;
 use flotilla_proto::v1::{Consistency, ReadPreference};
@@ -64,6 +65,7 @@ use crate::nodes::placement::{PinnedPlacement, Placement};
 use crate::nodes::pool::Pool;
 use crate::nodes::random::RandomSource;
 use crate::nodes::read_options::ReadOptions;
+use crate::nodes::task::MemoryGrowth;
 
 /// Pauses between two rounds over the replicas, first and longest. They are short, because a partition elects
 /// a new leader within seconds.
@@ -289,7 +291,13 @@ impl Fanout {
         let client = self.pool.shard(address)?;
         let _call = NodeCall::start();
         let timeout = call.deadline.next_hop_timeout();
+        // Each attempt of a read has its own copy of the filter and of the vectors.
+        let growth = (!matches!(call.replicas, ReplicaSelector::Leader)).then(MemoryGrowth::start);
         let mut attempt = pin!(send(client, CallContext { target: call.target(), node, timeout }));
+        let memory = growth.map(MemoryGrowth::reserve).transpose()?.unwrap_or_default();
+        if memory.bytes() > 0 {
+            schedule::prepare(memory.bytes()).await;
+        }
         if !is_direct {
             return Ok(attempt.await?.into_inner());
         }

@@ -7,6 +7,8 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
+use flotilla_meter as meter;
+use flotilla_model::charged_sort;
 use flotilla_model::group::GroupKey;
 use flotilla_model::record::Key;
 use flotilla_proto::v1;
@@ -75,6 +77,7 @@ pub fn hits(lists: Vec<Vec<CandidateHit>>, offset: usize, limit: usize) -> Vec<C
         .collect();
     let found: usize = rests.iter().map(|rest| rest.len() + 1).sum();
     let mut merged = Vec::with_capacity(limit.min(found.saturating_sub(offset)));
+    meter::charge(50 * merged.capacity());
     let mut skip = offset;
     while merged.len() < limit {
         let Some(mut head) = heads.peek_mut() else { break };
@@ -117,6 +120,7 @@ impl Group {
 pub fn groups(lists: Vec<Vec<Group>>, limit: usize, size: usize) -> Vec<Group> {
     let mut merged: BTreeMap<GroupKey, Vec<Group>> = BTreeMap::new();
     for group in lists.into_iter().flatten().filter(|group| !group.hits.is_empty()) {
+        meter::charge(200);
         merged.entry(group.key.clone()).or_default().push(group);
     }
     let groups = merged.into_iter().filter_map(|(key, mut parts)| {
@@ -125,12 +129,13 @@ pub fn groups(lists: Vec<Vec<Group>>, limit: usize, size: usize) -> Vec<Group> {
         Some(Group { key, value, hits: hits(parts.into_iter().map(|part| part.hits).collect(), 0, size) })
     });
     let mut groups: Vec<Group> = groups.collect();
-    groups.sort_by(Group::order);
+    charged_sort::stable(&mut groups, Group::order);
     groups.truncate(limit);
     groups
 }
 
 fn sorted(mut list: Vec<CandidateHit>) -> std::vec::IntoIter<CandidateHit> {
+    meter::charge(20 * list.len());
     if !list.is_sorted_by(|a, b| a.order(b) != Ordering::Greater) {
         list.sort_by(CandidateHit::order);
     }
@@ -193,6 +198,7 @@ pub fn page<P: Ord, T>(
         while !capacity.is_full() && take_first(run, page, capacity, &bytes_of) {}
     }
     loop {
+        meter::charge(10 * runs.len());
         if runs.iter().any(|run| run.records.is_empty() && run.more) {
             return if capacity.is_full() { PageStatus::Full } else { PageStatus::NeedsMore };
         }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flotilla_model::ids::NodeId;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
-use flotilla_port::budget::Reservation;
+use flotilla_port::budget::{RequestAccount, Reservation};
 use flotilla_proto::checked_records::CheckedRecords;
 use flotilla_proto::shard::shard_client::ShardClient;
 use flotilla_proto::shard::shard_server::Shard;
@@ -157,7 +157,9 @@ macro_rules! calls {
 }
 
 calls!(
-    aggregate: AggregateRequest -> AggregateResponse,
+    aggregate: AggregateRequest -> AggregateResponse => |response| {
+        RequestAccount::reserve_for_response(response.counted.len()).map_err(Status::from)
+    },
     count: CountRequest -> CountResponse,
     digests: DigestsRequest -> DigestsResponse,
     get: GetRequest -> GetResponse => |response| reserve_records(&mut response.records),

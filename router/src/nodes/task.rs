@@ -1,51 +1,54 @@
-//! Tasks and long loops that end when their caller drops them.
+//! Long computations of a request, and tasks that end when their caller drops them.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use flotilla_model::cancellation;
+use flotilla_meter as meter;
+use flotilla_port::budget::Reservation;
 use flotilla_port::schedule;
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
 use tonic::Status;
 
-/// Time for which a loop computes before its task yields.
-const TIME_SLICE: Duration = Duration::from_millis(2);
+/// Smaller values need no reservation of their own.
+const RESERVED_BYTES_MIN: usize = 64 << 10;
 
-/// Interrupts a long loop of a request. A deadline or a closed connection can only end a request while its
-/// task yields.
-#[derive(Debug)]
-pub(crate) struct TimeSlice {
-    started: Instant,
+/// Runs a pure function that is usually short. If it is not, repeats it on a thread for long work.
+pub(crate) async fn run_repeatable<T>(mut work: impl FnMut() -> T) -> T {
+    if let Some(result) = schedule::try_inline(&mut work) {
+        return result;
+    }
+    schedule::prepare(usize::MAX).await;
+    work()
 }
 
-impl TimeSlice {
-    /// Starts the first slice.
-    pub(crate) fn start() -> TimeSlice {
-        TimeSlice { started: Instant::now() }
+/// Measures the memory of the values that a poll builds. The meter only covers them until the poll ends.
+pub(crate) struct MemoryGrowth {
+    start_bytes: usize,
+}
+
+impl MemoryGrowth {
+    pub(crate) fn start() -> MemoryGrowth {
+        MemoryGrowth { start_bytes: meter::usage().memory_bytes }
     }
 
-    /// Yields to the runtime and starts the next slice, if this one is over.
-    pub(crate) async fn yield_if_over(&mut self) {
-        if self.started.elapsed() >= TIME_SLICE {
-            tokio::task::yield_now().await;
-            self.started = Instant::now();
-        }
+    /// Returns the growth since the start, which must be in the same poll.
+    pub(crate) fn bytes(self) -> usize {
+        meter::usage().memory_bytes.saturating_sub(self.start_bytes)
+    }
+
+    /// Reserves the growth beyond this poll, if it is large.
+    pub(crate) fn reserve(self) -> Result<Reservation, Status> {
+        reserve_if_large(self.bytes())
     }
 }
 
-/// Runs a long computation on a thread for blocking work. Dropping the returned future requests its
-/// [`cancellation`].
-///
-/// # Errors
-/// `INTERNAL` if the computation panics.
-pub(crate) async fn run_cancellable<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Status> {
-    let caller = Arc::new(());
-    let callers = Arc::downgrade(&caller);
-    let result = tokio::task::spawn_blocking(move || cancellation::while_awaited(callers, work)).await;
-    result.map_err(|error| Status::internal(format!("the work did not finish: {error}")))
+/// Reserves the memory of a value that is usually small.
+pub(crate) fn reserve_if_large(bytes: usize) -> Result<Reservation, Status> {
+    if bytes < RESERVED_BYTES_MIN {
+        return Ok(Reservation::default());
+    }
+    let mut memory = Reservation::empty();
+    memory.grow(bytes)?;
+    // Copies of messages and lists do not charge by themselves.
+    meter::charge(bytes / 4);
+    Ok(memory)
 }
 
 /// A task that is aborted when its caller drops the call.
@@ -72,10 +75,13 @@ pub(crate) async fn run_on_task<T: Send + 'static>(
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use tokio::sync::oneshot;
     use tonic::Code;
 
     use super::*;
+    use crate::nodes::deadline::Deadline;
 
     async fn fail() -> Result<u32, Status> {
         panic!("on purpose")
@@ -87,15 +93,16 @@ mod tests {
         assert_eq!(run_on_task(fail()).await.unwrap_err().code(), Code::Internal);
     }
 
-    #[tokio::test]
-    async fn deadline_ends_a_loop_with_time_slices() {
-        let endless = async {
-            let mut slice = TimeSlice::start();
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn deadline_ends_a_long_function_outside_of_the_runtime() {
+        let endless = run_repeatable(|| -> Result<(), Status> {
             loop {
-                slice.yield_if_over().await;
+                meter::charge(10 * meter::MILLISECOND);
             }
-        };
-        assert!(tokio::time::timeout(TIME_SLICE, endless).await.is_err());
+        });
+        let status =
+            run_on_task(Deadline::after(Duration::from_millis(20)).enforce(endless)).await.unwrap_err();
+        assert_eq!(status.code(), Code::DeadlineExceeded);
     }
 
     #[tokio::test]

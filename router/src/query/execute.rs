@@ -34,8 +34,9 @@ use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_model::projection::Projection;
 use flotilla_model::query::{Candidate, Page};
 use flotilla_model::record::Key;
-use flotilla_model::schema::check_max;
 use flotilla_port::budget::RequestAccount;
+use flotilla_port::schedule;
+use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::decode_record;
 use flotilla_proto::passed;
 use prost::Message as _;
@@ -49,7 +50,7 @@ use self::highlights::Highlighter;
 pub(crate) use self::output::Output;
 pub(super) use self::views::Interruption;
 use self::views::invalid_response;
-use crate::nodes::task::TimeSlice;
+use crate::nodes::task::run_repeatable;
 
 /// Warning for a query that could not keep its views.
 const CHANGED_VIEWS: &str = "the collection changed too fast to keep one state for the whole query: its later stages read a newer state";
@@ -124,7 +125,7 @@ fn with_records(
     let grouped = groups.iter().flat_map(|group| &group.hits).filter_map(|hit| records.get(&hit.key));
     let copied_bytes =
         grouped.map(Bytes::len).sum::<usize>().saturating_sub(records.values().map(Bytes::len).sum());
-    check_max("group_by", "bytes of records that belong to several groups", MESSAGE_BYTES_MAX, copied_bytes)?;
+    check_response_size(copied_bytes, "records that belong to several groups", "fewer groups or fields")?;
     RequestAccount::reserve_for_response(2 * copied_bytes).map_err(Status::from)?;
     let mut result = Vec::with_capacity(groups.len());
     for HitGroup { value, hits } in groups {
@@ -137,6 +138,17 @@ fn with_records(
     Ok(result)
 }
 
+/// Rejects a part of a response that does not fit into a message.
+fn check_response_size(bytes: usize, part: &str, remedy: &str) -> Result<(), Status> {
+    if bytes <= MESSAGE_BYTES_MAX {
+        return Ok(());
+    }
+    let reason = format!(
+        "the response has {bytes} bytes of {part}, the limit is {MESSAGE_BYTES_MAX}: request {remedy}"
+    );
+    Err(ApiError::LimitReached(reason).into())
+}
+
 /// Adds the highlights to the hits, and reduces their whole payloads to the requested parts.
 async fn add_highlights(execution: &mut Execution<'_>) -> Result<(), Interruption> {
     let Some(options) = execution.output.highlight.clone() else { return Ok(()) };
@@ -145,24 +157,27 @@ async fn add_highlights(execution: &mut Execution<'_>) -> Result<(), Interruptio
         queries.push(execution.expanded_words(text).await?);
     }
     let projection = Projection::new(&execution.output.content.fields)?;
-    let highlighter = Highlighter::new(&options, &queries);
+    let highlighter = run_repeatable(|| Highlighter::new(&options, &queries)).await;
     let passed::SearchResponse { hits, groups, .. } = &mut execution.response;
     let mut all_hits: Vec<&mut passed::Hit> = hits.iter_mut().collect();
     all_hits.extend(groups.iter_mut().flat_map(|group| &mut group.hits));
-    let mut slice = TimeSlice::start();
     let mut total_bytes = 0;
     for hit in all_hits {
-        slice.yield_if_over().await;
+        schedule::prepare(10 * hit.record.len()).await;
         let mut record = decode_record("records", &hit.record).map_err(invalid_response)?;
-        (hit.highlight_fields, hit.highlights) = highlighter.passages(&record.payload).unzip();
+        (hit.highlight_fields, hit.highlights) =
+            run_repeatable(|| highlighter.passages(&record.payload).unzip()).await;
         let texts = hit.highlights.iter().chain(&hit.highlight_fields);
         let bytes: usize = texts.map(|text| size_of::<String>() + text.len()).sum();
         total_bytes += bytes;
-        check_max("highlight", "bytes of passages", MESSAGE_BYTES_MAX, total_bytes)?;
+        check_response_size(total_bytes, "passages", "fewer hits, or fewer or shorter highlights")?;
         // The response contains a copy.
         RequestAccount::reserve_for_response(2 * bytes).map_err(Status::from)?;
         record.payload = execution.output.visible_payload(projection.as_ref(), record.payload);
-        hit.record = record.encode_to_vec().into();
+        // The reservation of the fetched record ends with it.
+        let encoded = record.encode_to_vec();
+        RequestAccount::reserve_for_response(encoded.len()).map_err(Status::from)?;
+        hit.record = encoded.into();
     }
     Ok(())
 }

@@ -144,7 +144,7 @@ pub async fn count(
     let mut placements = router.placement.sequence(&request.collection, deadline);
     loop {
         let placement = placements.next().await?;
-        request.check_filter(&placement.spec)?;
+        request.check_filter(&placement.spec).await?;
         let context = ReadContext { router, placement: &placement, options: &request.read, deadline };
         let log_index = |response: &shard::CountResponse| response.log_index;
         let calls = context.call_all("count", log_index, |shard, call| {

@@ -1,6 +1,8 @@
 //! Warns about an integer for a datetime that is probably not a number of milliseconds, in conditions and in
 //! writes.
 
+
+use flotilla_meter as meter;
 use flotilla_model::filter::Filter;
 use flotilla_model::payload_change::PayloadChange;
 use flotilla_model::record::{Payload, Record, Value, visit_values};
@@ -14,6 +16,7 @@ pub(crate) fn find(spec: &CollectionSpec, filter: &Filter) -> Option<String> {
         match condition {
             Filter::Equal(_, value) => describe(field, value),
             Filter::In(_, values) | Filter::Except(_, values) => {
+                meter::charge(5 * values.len());
                 values.iter().find_map(|value| describe(field, value))
             }
             Filter::Range(_, bounds) | Filter::DatetimeRange(_, bounds) => {

@@ -1,6 +1,7 @@
 //! Warns about a pattern that is probably written for SQL's `LIKE` or as a regular expression. It is valid,
 //! but matches other texts.
 
+use flotilla_meter as meter;
 use flotilla_model::filter::Filter;
 
 /// Returns a warning about the first such pattern of a checked filter.
@@ -12,6 +13,7 @@ pub(crate) fn find(filter: &Filter) -> Option<String> {
 }
 
 fn describe(field: &str, pattern: &str) -> Option<String> {
+    meter::charge(20 + pattern.len());
     // A pattern with a wildcard or an escape shows that its author knows the syntax.
     if pattern.contains('%') && !pattern.contains(['*', '?', '\\']) {
         let corrected = pattern.replace('%', "*");

@@ -12,6 +12,7 @@ use flotilla_proto::v1;
 use tonic::Status;
 
 use crate::nodes::read_options::ReadOptions;
+use crate::nodes::task::run_repeatable;
 use crate::request::scope::{RequestTarget, ScopedRequest};
 
 /// A read or a write of the records of one collection.
@@ -56,8 +57,9 @@ impl<T> RecordRequest<T> {
     }
 
     /// Rejects a filter that does not fit the collection, before any node is called.
-    pub(crate) fn check_filter(&self, spec: &CollectionSpec) -> Result<(), Status> {
-        self.filter.iter().try_for_each(|filter| CompiledFilter::new(filter, spec).map(drop)).map_err(invalid)
+    pub(crate) async fn check_filter(&self, spec: &CollectionSpec) -> Result<(), Status> {
+        let Some(filter) = &self.filter else { return Ok(()) };
+        run_repeatable(|| CompiledFilter::new(filter, spec).map(drop)).await.map_err(invalid)
     }
 
     /// Encodes the filter for a call to a node.

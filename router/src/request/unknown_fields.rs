@@ -9,12 +9,14 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
+use flotilla_meter as meter;
 use flotilla_model::filter::Filter;
 use flotilla_model::ids::CollectionId;
 use flotilla_model::limits::UNKNOWN_FIELDS_MAX;
 use flotilla_model::schema::{CollectionSpec, FieldType, check_path};
 use flotilla_model::similar_names::most_similar;
 use flotilla_proto::shard;
+use flotilla_port::schedule;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -75,6 +77,7 @@ impl<'a> RequestFields<'a> {
     }
 
     fn add(&mut self, path: &'a str, is_negated: bool) {
+        meter::charge(50);
         if !path.is_empty() {
             *self.paths.entry(path).or_default() |= is_negated;
         }
@@ -138,12 +141,13 @@ impl FieldChecker {
         let UncheckedFields { mut to_search, mut warnings } = UncheckedFields::default();
         if undeclared.peek().is_some() {
             let now = Instant::now();
-            let mut searched = self.searched.lock();
             for (name, is_negated) in undeclared.filter(|(name, _)| check_path("fields", name).is_ok()) {
                 if to_search.len() + warnings.len() >= UNKNOWN_FIELDS_MAX {
                     break;
                 }
                 let key = (placement.id, (*name).to_owned());
+                // The loop charges, so it must not keep the lock.
+                let mut searched = self.searched.lock();
                 if searched.len() >= CACHED_MAX && !searched.contains_key(&key) {
                     searched.clear();
                 }
@@ -190,14 +194,18 @@ impl FieldChecker {
             _ => None,
         };
         let now = Instant::now();
-        let mut searched = self.searched.lock();
         let mut warnings = Vec::new();
         for (name, is_negated) in to_search {
+            schedule::prepare(0).await;
             let key = (placement.id, name.clone());
+            let presence = responses
+                .as_ref()
+                .map(|responses| FieldPresence::new(&name, responses, &placement.spec.fields));
+            let mut searched = self.searched.lock();
             let field = searched.entry(key).or_insert_with(|| SearchedField::new(now));
             field.add_pause(now, (now - started) * PAUSE_FACTOR);
-            if let Some(responses) = &responses {
-                field.presence = FieldPresence::new(&name, responses, &placement.spec.fields);
+            if let Some(presence) = presence {
+                field.presence = presence;
                 warnings.extend(field.warning(&name, is_negated));
             }
         }
@@ -254,8 +262,12 @@ impl FieldPresence {
 
 /// Returns whether the collection declares the field or a field within it.
 fn is_declared(declared: &BTreeMap<String, FieldType>, name: &str) -> bool {
-    declared.contains_key(name)
-        || declared.keys().any(|path| path.strip_prefix(name).is_some_and(|rest| rest.starts_with('.')))
+    if declared.contains_key(name) {
+        return true;
+    }
+    meter::charge(200);
+    let start = format!("{name}.");
+    declared.range::<String, _>(&start..).next().is_some_and(|(path, _)| path.starts_with(&start))
 }
 
 fn warning(name: &str, is_negated: bool, similar: Option<&str>) -> String {

@@ -89,19 +89,28 @@ pub(super) fn status_for_caller(status: Status) -> Status {
 /// Whether the status means that a partition is unavailable, and not that the request is wrong. A partial
 /// response may then leave out the partition, if the caller allows it.
 pub(super) fn is_partition_unavailable(status: &Status) -> bool {
-    matches!(
-        status.code(),
-        Code::Unavailable
-            | Code::DeadlineExceeded
-            | Code::ResourceExhausted
-            | Code::DataLoss
-            | Code::Cancelled
-    )
+    match status.code() {
+        Code::Unavailable | Code::DeadlineExceeded | Code::DataLoss => true,
+        // A request that exceeds a limit by itself would lack the partition each time.
+        Code::ResourceExhausted => !api_error::is_fixed_limit(status),
+        Code::Cancelled => !api_error::is_from_server(status),
+        _ => false,
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn stopped_request_is_neither_retried_nor_partial() {
+        for error in [ApiError::LimitReached("memory".into()), ApiError::Cancelled("operator".into())] {
+            let status = Status::from(error);
+            assert!(matches!(RetryDecision::from_status(&status), RetryDecision::Fail));
+            assert!(!is_unresponsive(&status));
+            assert!(!is_partition_unavailable(&status_for_caller(status)));
+        }
+    }
 
     #[test]
     fn refusals_map_to_decisions() {

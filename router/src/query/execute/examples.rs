@@ -1,18 +1,21 @@
 //! Sources with examples: reads the vectors of the examples, and compares records with all of them.
 
 use flotilla_model::Violation;
+use flotilla_model::charged_sort;
 use flotilla_model::filter::Filter;
 use flotilla_model::limits::{LIMIT_MAX, PARTITION_SEARCHES_MAX};
 use flotilla_model::query::examples::{Example, Examples};
 use flotilla_model::query::{Candidate, Effort, ScanOrder, VectorField};
 use flotilla_model::record::Vector;
 use flotilla_model::schema::{VectorForm, check_max};
+use flotilla_port::budget::Reservation;
+use flotilla_port::schedule;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::convert::key_to_wire;
 use flotilla_proto::shard;
 use tonic::Status;
 
-use super::execution::Execution;
+use super::execution::{Execution, candidate_bytes};
 use super::node_search::{self, NodeSearch, RecordScope};
 use super::records::{decode, read};
 use super::scan;
@@ -30,8 +33,8 @@ pub(super) fn estimated_candidates(count: usize) -> usize {
     (count * CANDIDATES_PER_HIT).clamp(CANDIDATES_MIN, LIMIT_MAX as usize)
 }
 
-/// Returns the vector of each example. All are required, even if the response may be partial: without one of
-/// them, the search would be a different one.
+/// Returns the vector of each example, and the memory for them and one copy. All are required, even if the
+/// response may be partial: without one of them, the search would be a different one.
 ///
 /// # Errors
 /// `NOT_FOUND` for the first example whose record does not exist. A violation if a record has no such vector.
@@ -39,7 +42,7 @@ pub(super) async fn read_vectors(
     execution: &mut Execution<'_>,
     field: &VectorField,
     examples: &Examples,
-) -> Result<Vec<Vector>, Interruption> {
+) -> Result<(Vec<Vector>, Reservation), Interruption> {
     let placement = execution.views.context.placement;
     let keys = examples.keys();
     let mut located = Vec::with_capacity(keys.len());
@@ -55,8 +58,9 @@ pub(super) async fn read_vectors(
         return Err(status.clone().into());
     }
     let mut vectors = Vec::with_capacity(examples.examples.len());
+    let mut memory = Reservation::empty();
     for (name, example) in &examples.examples {
-        vectors.push(match example {
+        let vector = match example {
             Example::Vector(vector) => vector.clone(),
             Example::Key(key) => {
                 let record = records
@@ -67,9 +71,12 @@ pub(super) async fn read_vectors(
                         .with_prefix(&examples.path)
                 })?
             }
-        });
+        };
+        memory.grow(2 * size_of::<f32>() * vector.value_count()).map_err(Status::from)?;
+        schedule::prepare(10 * vector.value_count()).await;
+        vectors.push(vector);
     }
-    Ok(vectors)
+    Ok((vectors, memory))
 }
 
 /// Returns records of the scope with their scores for the examples, best first. They include the best `count`
@@ -81,7 +88,7 @@ pub(super) async fn compare(
     mut scope: RecordScope,
     count: usize,
 ) -> Result<Vec<Candidate>, Interruption> {
-    let vectors = read_vectors(execution, field, examples).await?;
+    let (vectors, _memory) = read_vectors(execution, field, examples).await?;
     match scope.listed_records() {
         Some(listed) => check_max(&examples.path, "hits of the inputs", LIMIT_MAX as usize, listed)?,
         None => {
@@ -89,14 +96,16 @@ pub(super) async fn compare(
                 .among(&find_candidates(execution, field, examples, &vectors, scope, count).await?)
         }
     }
-    let mut lists = search_each(execution, field, examples, &vectors, &scope, LIMIT_MAX as usize).await?;
+    let (mut lists, memory) =
+        search_each(execution, field, examples, &vectors, &scope, LIMIT_MAX as usize).await?;
     // A search in a sparse vector only finds the records that have an index in common with the query.
     if field.spec.form == VectorForm::Sparse {
         // The hits of the search follow, so they replace these scores.
         lists[0].splice(..0, scan_with_vector(execution, field, examples, scope, LIMIT_MAX as usize).await?);
     }
+    schedule::prepare(2 * memory.bytes()).await;
     let mut hits = examples.objective.score_lists(&field.spec, lists);
-    hits.sort_unstable_by(Candidate::order);
+    charged_sort::unstable(&mut hits, Candidate::order);
     Ok(hits)
 }
 
@@ -116,7 +125,7 @@ async fn find_candidates(
     if field.effort != Effort::Exact && !wanted.is_empty() {
         limit = limit.min(estimated_candidates(count));
     }
-    let mut lists = search_each(execution, field, examples, &wanted, &scope, limit).await?;
+    let (mut lists, _memory) = search_each(execution, field, examples, &wanted, &scope, limit).await?;
     if needs_scan {
         lists.push(scan_with_vector(execution, field, examples, scope, limit).await?);
     }
@@ -124,7 +133,7 @@ async fn find_candidates(
     Ok(lists.concat())
 }
 
-/// Returns the hits for each of the vectors, without the examples.
+/// Returns the hits for each of the vectors, without the examples, and their memory.
 async fn search_each(
     execution: &mut Execution<'_>,
     field: &VectorField,
@@ -132,9 +141,10 @@ async fn search_each(
     vectors: &[Vector],
     scope: &RecordScope,
     limit: usize,
-) -> Result<Vec<Vec<Candidate>>, Interruption> {
+) -> Result<(Vec<Vec<Candidate>>, Reservation), Interruption> {
     let limit = scope.listed_records().map_or(limit, |listed| listed.clamp(1, limit));
     let mut lists = Vec::with_capacity(vectors.len());
+    let mut memory = Reservation::empty();
     for vectors in vectors.chunks(PARTITION_SEARCHES_MAX) {
         let mut searches = Vec::with_capacity(vectors.len());
         for vector in vectors {
@@ -144,9 +154,12 @@ async fn search_each(
             search.set_limit(limit);
             searches.push(search);
         }
-        lists.extend(node_search::search_all(execution, &searches).await?);
+        for hits in node_search::search_all(execution, &searches).await? {
+            memory.grow(candidate_bytes(&hits)).map_err(Status::from)?;
+            lists.push(hits);
+        }
     }
-    Ok(lists)
+    Ok((lists, memory))
 }
 
 /// Returns the first records that have the vector and are not examples, with the score 0.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_model::fulltext::TermQuery;
-use flotilla_model::query::{Query, Text};
+use flotilla_model::query::{Candidate, Query, Text};
 use flotilla_model::record::{Key, Vector};
-use flotilla_port::budget::RequestAccount;
+use flotilla_port::budget::{RequestAccount, Reservation};
 use flotilla_proto::{passed, v1};
 use tokio::time::Instant;
 use tonic::Status;
@@ -15,6 +15,7 @@ use tonic::Status;
 use super::output::Output;
 use super::text::{count_words, text_plan};
 use super::views::{Interruption, PinnedViews};
+use crate::nodes::task::reserve_if_large;
 use crate::query::model_results::{QueryVectors, TextScores};
 use crate::query::shared_calls::SharedCalls;
 use crate::request::read_context::ReadContext;
@@ -57,6 +58,8 @@ pub(super) struct Execution<'a> {
     pub(super) warnings: Vec<String>,
     /// Whether an input, or a search for the candidates of examples, has reached its limit.
     pub(super) has_cut_input: bool,
+    /// For the intermediate results, until the attempt ends.
+    memory: Vec<Reservation>,
     /// The word weights of each full-text query so far.
     word_weights: Vec<(&'a Text, Arc<TermQuery>)>,
     /// The number of stages that have begun and not ended.
@@ -84,6 +87,7 @@ impl<'a> Execution<'a> {
             response: passed::SearchResponse::default(),
             warnings: attempt.query.warnings.clone(),
             has_cut_input: false,
+            memory: Vec::new(),
             word_weights: Vec::new(),
             depth: 0,
         }
@@ -114,6 +118,12 @@ impl<'a> Execution<'a> {
         }
         let searched = self.word_weights.iter().find(|(known, _)| known.query == text.query);
         self.word_weights(searched.map_or(text, |(known, _)| known)).await
+    }
+
+    /// Reserves the memory of an intermediate result.
+    pub(super) fn reserve(&mut self, bytes: usize) -> Result<(), Status> {
+        self.memory.extend(Some(reserve_if_large(bytes)?).filter(|memory| memory.bytes() > 0));
+        Ok(())
     }
 
     /// Adds a stage to the plan. The stages that begin before its end are its inputs. Returns `None` without
@@ -155,7 +165,7 @@ impl<'a> Execution<'a> {
         let Some(sum) = self.response.plans.iter_mut().find(|sum| sum.partition == partition.0) else {
             return self.response.plans.push(v1::PartitionPlan { partition: partition.0, ..plan });
         };
-        sum.plan = format!("{},{}", sum.plan, plan.plan);
+        sum.plan.extend([",", plan.plan.as_str()]);
         sum.rounds += plan.rounds;
         sum.ef = sum.ef.max(plan.ef);
         sum.visited += plan.visited;
@@ -178,4 +188,9 @@ impl<'a> Execution<'a> {
         }
         Ok(passed::SearchResponse { coverage: Some(coverage), ..self.response })
     }
+}
+
+/// Returns the memory of hits, and of one copy in the stage that receives them.
+pub(super) fn candidate_bytes(hits: &[Candidate]) -> usize {
+    2 * (size_of_val(hits) + hits.iter().map(|hit| hit.key.encoded_len()).sum::<usize>())
 }

@@ -14,11 +14,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_meter as meter;
 use flotilla_model::Violation;
 use flotilla_model::group::GroupKey;
 use flotilla_model::limits::{BATCH_MAX, LIMIT_MAX};
 use flotilla_model::query::{Candidate, Grouping, Operation, Source, Stage};
 use flotilla_model::record::Value;
+use flotilla_port::schedule;
 use flotilla_proto::convert::{value_from_wire, value_to_wire};
 use flotilla_proto::{shard, v1};
 
@@ -31,6 +33,7 @@ use super::records::{decode, read_hits};
 use super::stage::{self, is_node_search};
 use super::views::{Interruption, invalid_response};
 use crate::nodes::merge::{self, Group};
+use crate::nodes::task::MemoryGrowth;
 
 /// The best hits with the same value.
 pub(super) struct HitGroup {
@@ -108,18 +111,30 @@ async fn group_in_nodes<'a>(
     let mut requests = execution.views.for_each_partition(&search);
     requests.retain(|(partition, _)| search.scope.includes(*partition));
     let mut lists = search_groups(execution, &requests, grouping).await?;
-    let winners =
-        merge::groups(lists.iter().map(|list| list.groups.clone()).collect(), group_count, grouping.size);
+    let winners = merge::groups(
+        lists
+            .iter()
+            .inspect(|list| meter::charge(100 * list.groups.len()))
+            .map(|list| list.groups.clone())
+            .collect(),
+        group_count,
+        grouping.size,
+    );
+    let growth = MemoryGrowth::start();
     let mut second_searches = Vec::new();
     for list in lists.iter().filter(|list| list.groups.len() >= group_count || list.is_cut) {
-        let others = winners.iter().filter(|winner| list.groups.iter().all(|group| group.key != winner.key));
+        meter::charge(200 * winners.len());
+        let returned: BTreeSet<&GroupKey> = list.groups.iter().map(|group| &group.key).collect();
+        let others = winners.iter().filter(|winner| !returned.contains(&winner.key));
         let mut second_search = search.clone();
         second_search.groups = others.map(|winner| winner.value.clone()).collect();
         if !second_search.groups.is_empty() {
             second_searches.push((list.partition, second_search));
         }
     }
+    let _memory = growth.reserve()?;
     let requests: Vec<_> = second_searches.iter().map(|(partition, search)| (*partition, search)).collect();
+    let _first_lists = std::mem::take(&mut execution.views.memory);
     lists.extend(search_groups(execution, &requests, grouping).await?);
     // The first response of a partition alone would be incomplete.
     lists.retain(|list| execution.views.is_available(list.partition));
@@ -205,6 +220,7 @@ async fn group_in_router<'a>(
             let records = read_hits(execution, &parts, &chunk).await?;
             for hit in chunk {
                 let Some(record) = records.get(&hit.key) else { continue };
+                schedule::prepare(20 * record.len()).await;
                 let mut values = grouping.by.groups(&decode(record)?.payload);
                 values.retain(|_, value| grouping.allows(value));
                 collector.add(hit, values);
@@ -240,6 +256,7 @@ impl GroupCollector {
     /// Adds a hit to all of its groups.
     fn add(&mut self, hit: &Candidate, values: BTreeMap<GroupKey, Value>) {
         for (key, value) in values {
+            meter::charge(50);
             match self.positions.get(&key).map(|position| &mut self.groups[*position].hits) {
                 Some(hits) if hits.len() < self.size => hits.push(hit.clone()),
                 None if self.positions.len() < self.count => {

@@ -7,11 +7,13 @@
 //! that of the record, without escaping.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
 
+use flotilla_meter as meter;
 use flotilla_model::Violation;
+use flotilla_model::charged_sort;
 use flotilla_model::fulltext::{Pattern, QueryField, Role, TermQuery, Tokenizer, phrase_ends};
 use flotilla_model::limits::{
     HIGHLIGHT_CHARS_DEFAULT, HIGHLIGHT_CHARS_MAX, HIGHLIGHT_FRAGMENTS_MAX, HIGHLIGHT_MARK_BYTES_MAX,
@@ -20,6 +22,9 @@ use flotilla_model::record::{Payload, Value, is_on_path, visit_values};
 use flotilla_model::schema::check_max;
 use flotilla_proto::convert::value_from_wire;
 use flotilla_proto::v1;
+
+/// Memory for each matching word of a text.
+const MARK_BYTES: usize = size_of::<Mark>() + size_of::<Passage>();
 
 /// The checked highlight options.
 #[derive(Clone, Debug)]
@@ -69,10 +74,11 @@ struct FieldHighlighter<'a> {
     word_ids: HashMap<(&'a str, bool), usize>,
     /// For each of these words, a bit set of the clauses that it matches alone.
     clause_bits: Vec<u64>,
-    phrases: Vec<Phrase>,
+    phrases: BTreeSet<Phrase>,
 }
 
 /// A pattern of several words.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Phrase {
     /// For the id of each word, a bit set of its positions in the phrase.
     slot_bits: BTreeMap<usize, u64>,
@@ -149,7 +155,7 @@ impl<'a> FieldHighlighter<'a> {
             path,
             word_ids: HashMap::new(),
             clause_bits: Vec::new(),
-            phrases: Vec::new(),
+            phrases: BTreeSet::new(),
         }
     }
 
@@ -157,6 +163,7 @@ impl<'a> FieldHighlighter<'a> {
         let mut slot_bits = BTreeMap::new();
         for (position, slot) in pattern.slots.iter().enumerate() {
             for word in slot {
+                meter::charge(200);
                 let id = *self.word_ids.entry((&word.text, word.is_form)).or_insert(self.clause_bits.len());
                 self.clause_bits.resize(self.word_ids.len(), 0);
                 *slot_bits.entry(id).or_default() |= 1 << position;
@@ -164,7 +171,9 @@ impl<'a> FieldHighlighter<'a> {
         }
         match pattern.slots.len() {
             1 => slot_bits.keys().for_each(|id| self.clause_bits[*id] |= clause_bit),
-            len => self.phrases.push(Phrase { slot_bits, len }),
+            len => {
+                self.phrases.insert(Phrase { slot_bits, len });
+            }
         }
     }
 
@@ -172,17 +181,21 @@ impl<'a> FieldHighlighter<'a> {
     fn passages(&self, payload: &BTreeMap<String, v1::Value>) -> Vec<(u32, String)> {
         let texts = self.texts(payload);
         let marks: Vec<Vec<Mark>> = texts.iter().map(|text| self.marks(text)).collect();
-        let mut candidates: Vec<Passage> = Vec::new();
+        let mark_count: usize = marks.iter().map(Vec::len).sum();
+        let mut candidates: Vec<Passage> = Vec::with_capacity(mark_count);
         for (text, marks) in marks.iter().enumerate() {
             collect_passages(text, marks, self.options.length, &mut candidates);
         }
         // A stable sort: passages with equal rank keep the order of the text.
-        candidates.sort_by_key(|passage| Reverse((passage.different, passage.marks.len())));
+        charged_sort::stable(&mut candidates, |a, b| {
+            (b.different, b.marks.len()).cmp(&(a.different, a.marks.len()))
+        });
         let mut chosen: Vec<Passage> = Vec::new();
         for passage in candidates {
             if chosen.len() >= self.options.fragments {
                 break;
             }
+            meter::charge(2 * chosen.len());
             if !chosen.iter().any(|other| other.overlaps(&passage)) {
                 chosen.push(passage);
             }
@@ -190,10 +203,13 @@ impl<'a> FieldHighlighter<'a> {
         let rendered = chosen.into_iter().map(|Passage { text, marks: range, different }| {
             (different, self.render(&texts[text], &marks[text][range]))
         });
-        rendered.collect()
+        let rendered = rendered.collect();
+        meter::release(mark_count * MARK_BYTES);
+        rendered
     }
 
     fn texts(&self, payload: &BTreeMap<String, v1::Value>) -> Vec<String> {
+        meter::charge(10 * payload.len());
         let mut texts = Vec::new();
         let searched = payload.iter().filter(|(name, _)| is_on_path(name, &self.path));
         let searched: Payload = searched
@@ -208,14 +224,16 @@ impl<'a> FieldHighlighter<'a> {
         texts
     }
 
-    /// Returns the matching words of a text, and those of whole phrases.
+    /// Returns the matching words of a text, and those of whole phrases. The caller releases their memory.
     fn marks(&self, text: &str) -> Vec<Mark> {
         let mut marks = Vec::new();
         Tokenizer::new(&self.field.analyzer).for_each(text, |token| {
+            meter::charge(50);
             let term = self.field.analyzer.stem(token.form);
             for key in [(&*term, false), (token.form, true)] {
                 let Some(&word_id) = self.word_ids.get(&key) else { continue };
                 let bits = self.clause_bits[word_id];
+                meter::reserve(MARK_BYTES);
                 marks.push(Mark {
                     bytes: token.range.clone(),
                     chars: 0..0,
@@ -225,18 +243,42 @@ impl<'a> FieldHighlighter<'a> {
                 });
             }
         });
-        self.phrases.iter().for_each(|phrase| phrase.mark_occurrences(&mut marks));
+        let reserved_count = marks.len();
+        self.mark_phrases(&mut marks);
         marks.retain(|mark| mark.bits != 0);
-        let mut marks = join_overlapping(marks);
+        join_overlapping(&mut marks);
+        meter::release((reserved_count - marks.len()) * MARK_BYTES);
         let mut byte = 0;
         let mut char = 0;
         for mark in &mut marks {
+            meter::charge(20);
             let start = char + text.get(byte..mark.bytes.start).map_or(0, |between| between.chars().count());
             char = start + text.get(mark.bytes.clone()).map_or(0, |word| word.chars().count());
             byte = mark.bytes.end;
             mark.chars = start..char;
         }
         marks
+    }
+
+    /// Sets the bits of the phrases. Only a phrase with all its words in the text needs a pass over the
+    /// marks.
+    fn mark_phrases(&self, marks: &mut [Mark]) {
+        if self.phrases.is_empty() || marks.len() < 2 {
+            return;
+        }
+        meter::charge(self.clause_bits.len() + marks.len());
+        let mut is_in_text = vec![false; self.clause_bits.len()];
+        marks.iter().for_each(|mark| is_in_text[mark.word_id] = true);
+        let mut slot_bits = vec![0; self.clause_bits.len()];
+        for phrase in &self.phrases {
+            meter::charge(10 * phrase.slot_bits.len());
+            let present = phrase.slot_bits.iter().filter(|(id, _)| is_in_text[**id]);
+            if present.fold(0_u64, |all, (_, bits)| all | bits).count_ones() as usize == phrase.len {
+                phrase.slot_bits.iter().for_each(|(id, bits)| slot_bits[*id] = *bits);
+                mark_occurrences(marks, &slot_bits, phrase.len);
+                phrase.slot_bits.keys().for_each(|id| slot_bits[*id] = 0);
+            }
+        }
     }
 
     /// Returns the passage around these marks. Requires at least one mark.
@@ -248,7 +290,10 @@ impl<'a> FieldHighlighter<'a> {
         let start = expand_left(text, first.bytes.start, (remaining / 2).max(remaining - behind));
         let used = text.get(start..first.bytes.start).map_or(0, |before| before.chars().count());
         let end = expand_right(text, last.bytes.end, remaining - used.min(remaining));
-        let mut output = String::new();
+        let capacity = end - start + marks.len() * (self.options.before.len() + self.options.after.len());
+        meter::charge(capacity);
+        meter::reserve(capacity);
+        let mut output = String::with_capacity(capacity);
         let mut offset = start;
         // Words without a separator, such as the parts of `JavaScript`, share one pair of marks.
         for adjoining in marks.chunk_by(|a, b| a.bytes.end == b.bytes.start) {
@@ -264,66 +309,65 @@ impl<'a> FieldHighlighter<'a> {
     }
 }
 
-impl Phrase {
-    /// Sets bits in the marks that belong to an occurrence of the phrase.
-    fn mark_occurrences(&self, marks: &mut [Mark]) {
-        let found =
-            marks.iter().map(|mark| (mark.position, self.slot_bits.get(&mark.word_id).copied().unwrap_or(0)));
-        let found: Vec<(u32, u64)> = found.collect();
-        let ends: Vec<u32> = phrase_ends(&found, self.len).collect();
-        for (mark, (position, slot_bits)) in marks.iter_mut().zip(found) {
-            let following = &ends[ends.partition_point(|end| *end < position)..];
-            for slot in
-                following.iter().map_while(|end| (self.len - 1).checked_sub((end - position) as usize))
-            {
-                mark.bits |= slot_bits & 1 << slot;
-            }
+/// Sets bits in the marks that belong to an occurrence of a phrase with `len` words. `slot_bits` contains the
+/// positions of each word in the phrase.
+fn mark_occurrences(marks: &mut [Mark], slot_bits: &[u64], len: usize) {
+    let found: Vec<(u32, u64)> = marks.iter().map(|mark| (mark.position, slot_bits[mark.word_id])).collect();
+    let mut starts = phrase_ends(&found, len).map(|end| end - (len as u32 - 1)).peekable();
+    let mut last_start = 0;
+    // Bit `n` is set if an occurrence starts `n` positions before the last one.
+    let mut started = 0_u64;
+    for (mark, &(position, bits)) in marks.iter_mut().zip(&found) {
+        meter::charge(10);
+        while let Some(start) = starts.next_if(|start| *start <= position) {
+            started = started.unbounded_shl(start - last_start) | 1;
+            last_start = start;
         }
+        mark.bits |= bits & started.unbounded_shl(position - last_start);
     }
 }
 
 /// Joins marks that overlap: identifiers and their parts, and pairs of characters in scripts without spaces
 /// between words.
-fn join_overlapping(marks: Vec<Mark>) -> Vec<Mark> {
-    let mut joined: Vec<Mark> = Vec::with_capacity(marks.len());
-    for mark in marks {
-        match joined.last_mut().filter(|last| mark.bytes.start < last.bytes.end) {
-            Some(last) => {
-                last.bytes.end = last.bytes.end.max(mark.bytes.end);
-                last.bits |= mark.bits;
-            }
-            None => joined.push(mark),
+fn join_overlapping(marks: &mut Vec<Mark>) {
+    marks.dedup_by(|mark, last| {
+        let overlaps = mark.bytes.start < last.bytes.end;
+        if overlaps {
+            last.bytes.end = last.bytes.end.max(mark.bytes.end);
+            last.bits |= mark.bits;
         }
-    }
-    joined
+        overlaps
+    });
 }
 
 /// Adds one passage per mark: it starts with this mark and contains as many further ones as fit.
 fn collect_passages(text: usize, marks: &[Mark], length: usize, passages: &mut Vec<Passage>) {
     let mut end = 0;
     let mut counts = [0_u32; 64];
+    let mut different = 0;
     for (start, first) in marks.iter().enumerate() {
-        let mut different = count_clauses(&mut counts, 0, true);
         while let Some(next) = marks.get(end) {
             if end > start && next.chars.end - first.chars.start > length {
                 break;
             }
-            different = count_clauses(&mut counts, next.bits, true);
+            different += count_clauses(&mut counts, next.bits, true);
             end += 1;
         }
         passages.push(Passage { text, marks: start..end, different });
-        count_clauses(&mut counts, first.bits, false);
+        different -= count_clauses(&mut counts, first.bits, false);
     }
 }
 
-/// Counts the clauses in `bits` up or down. Returns the number of clauses that occur afterwards.
-fn count_clauses(counts: &mut [u32; 64], bits: u64, up: bool) -> u32 {
-    for (bit, count) in counts.iter_mut().enumerate() {
-        if bits >> bit & 1 == 1 {
-            *count = if up { *count + 1 } else { count.saturating_sub(1) };
-        }
+/// Counts the clauses in `bits` up or down. Returns the number of clauses that appear or disappear.
+fn count_clauses(counts: &mut [u32; 64], mut bits: u64, up: bool) -> u32 {
+    meter::charge(30);
+    let mut changed = 0;
+    while let Some(count) = counts.get_mut(bits.trailing_zeros() as usize) {
+        *count = if up { *count + 1 } else { *count - 1 };
+        changed += u32::from(*count == u32::from(up));
+        bits &= bits - 1;
     }
-    counts.iter().filter(|count| **count > 0).count() as u32
+    changed
 }
 
 /// Returns the byte offset at most `chars` characters before `anchor`, moved to the right if it would split a
@@ -437,6 +481,20 @@ mod tests {
         let show = |query: &str, text: &str| marked(query, MatchMode::Phrase, &highlight(1, 80), text.into());
         assert_eq!(show("disk full", "full disk, disk full, full"), ["full disk, [disk] [full], full"]);
         assert_eq!(show("a a", "a a a b a"), ["[a] [a] [a] b a"]);
+    }
+
+    #[test]
+    fn long_repetitive_phrase_takes_linear_work_and_reserves_its_marks() {
+        let text = format!("{}b {}", "a ".repeat(63), "a ".repeat(10_000));
+        let phrase = ["a"; 64].join(" ");
+        let show = || marked(&phrase, MatchMode::Phrase, &highlight(1, 5), text.as_str().into());
+        assert_eq!(meter::within(500 * text.len(), show).unwrap(), ["[a] [a] [a]"]);
+        let supervisor = |usage: meter::Usage| {
+            if usage.memory_bytes > 100_000 {
+                meter::stop(());
+            }
+        };
+        assert!(meter::catch::<(), _>(|| meter::supervise(supervisor, show)).is_err());
     }
 
     #[test]

@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use flotilla_meter as meter;
+use flotilla_model::charged_sort;
 use flotilla_model::filter::Filter;
 use flotilla_model::fulltext::TermQuery;
 use flotilla_model::limits::{LIMIT_MAX, PARTITION_SEARCHES_MAX};
@@ -42,10 +44,11 @@ impl RecordScope {
     /// Restricts the scope to the records of these hits.
     pub(super) fn among<'a>(self, hits: impl IntoIterator<Item = &'a Candidate>) -> RecordScope {
         let mut hits: Vec<&Candidate> = hits.into_iter().collect();
-        hits.sort_unstable_by_key(|hit| &hit.key);
+        charged_sort::unstable(&mut hits, |a, b| a.key.cmp(&b.key));
         hits.dedup_by_key(|hit| &hit.key);
         let mut keys: BTreeMap<usize, Vec<Key>> = BTreeMap::new();
         for hit in hits {
+            meter::charge(50);
             keys.entry(hit.partition).or_default().push(hit.key.clone());
         }
         RecordScope { keys: Some(Arc::new(keys)), ..self }
@@ -212,6 +215,7 @@ pub(super) fn partition_hits(
     partition: usize,
     hits: Vec<shard::PartialHit>,
 ) -> Result<Vec<CandidateHit>, Status> {
+    meter::charge(30 * hits.len());
     let mut converted = Vec::with_capacity(hits.len());
     for hit in hits {
         let key = key_from_wire("hits.key", hit.key).map_err(invalid_response)?;

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use flotilla_meter as meter;
 use flotilla_model::limits::LIMIT_MAX;
 use flotilla_model::query::Candidate;
 use flotilla_model::record::Key;
@@ -32,6 +33,7 @@ impl Ranking {
             if self.hits.len() >= len_max {
                 break;
             }
+            meter::charge(100);
             if self.keys.insert(hit.key.clone()) {
                 self.hits.push(hit);
             }

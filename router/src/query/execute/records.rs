@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
 
 use bytes::Bytes;
+use flotilla_meter as meter;
 use flotilla_model::Violation;
 use flotilla_model::query::Candidate;
 use flotilla_model::record::{Key, Record};
@@ -90,6 +91,7 @@ pub(super) async fn read(
     parts: &shard::GetRequest,
     keys: &[(usize, &Key)],
 ) -> Result<HashMap<Key, Bytes>, Interruption> {
+    meter::charge(200 * keys.len());
     let mut keys_by_partition: BTreeMap<usize, Vec<v1::Key>> = BTreeMap::new();
     for (partition, key) in keys {
         keys_by_partition.entry(*partition).or_default().push(key_to_wire(key));

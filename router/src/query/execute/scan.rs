@@ -28,16 +28,13 @@ pub(super) async fn first_records(
         let last = page.last().map(|(position, _)| position);
         // An even share of the remaining records, with a reserve.
         let limit = (2 * capacity.records.div_ceil(runs.len()) + 8).min(capacity.records);
-        let mut requests = Vec::new();
-        for partition in
-            (0..runs.len()).filter(|partition| runs[*partition].records.is_empty() && runs[*partition].more)
-        {
-            let filter = scope.filter_for(partition);
-            let request = shard::ScanRequest { filter, limit: limit as u32, ..scan_to_wire(order) };
-            requests.push((partition, starting_after(request, last)));
-        }
-        let responses = execution.views.call("scan", &requests, |request, view, shard, call| {
-            shard.scan(call, shard::ScanRequest { view, ..request.clone() })
+        let called =
+            (0..runs.len()).filter(|partition| runs[*partition].records.is_empty() && runs[*partition].more);
+        let requests: Vec<_> = called.map(|partition| (partition, partition)).collect();
+        let responses = execution.views.call("scan", &requests, |partition, view, shard, call| {
+            let filter = scope.filter_for(*partition);
+            let request = shard::ScanRequest { filter, limit: limit as u32, view, ..scan_to_wire(order) };
+            shard.scan(call, starting_after(request, last))
         });
         let responses = responses.await?;
         for (&(partition, _), response) in requests.iter().zip(responses) {

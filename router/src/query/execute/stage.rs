@@ -11,14 +11,18 @@ use flotilla_model::query::examples::{Examples, Objective, average};
 use flotilla_model::query::fuse::RankedList;
 use flotilla_model::query::{Candidate, Operation, Source, Stage};
 use flotilla_port::budget::RequestAccount;
+use flotilla_port::schedule;
 use flotilla_proto::convert::key_to_wire;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::execution::Execution;
+use super::execution::{Execution, candidate_bytes};
 use super::node_search::{self, NodeSearch, RecordScope};
 use super::views::Interruption;
 use super::{examples, scan};
+
+/// The work of a stage for each hit of its inputs, mostly to sort them.
+const HIT_WORK: usize = 500;
 
 /// The hits of a stage.
 pub(super) type Hits = Result<Vec<Candidate>, Interruption>;
@@ -57,7 +61,7 @@ pub(super) fn run<'a, 'e>(
             }
             Operation::Diversify(diversity) => {
                 let hits = input_hits(execution, stage).await?.concat();
-                diversify::select(execution, diversity, &stage.path, hits, count).await?
+                diversify::select(execution, diversity, hits, count).await?
             }
         };
         hits.retain(|hit| execution.views.is_available(hit.partition) && stage.accepts(hit.score));
@@ -112,9 +116,10 @@ pub(super) async fn prepare<'a>(
             field,
             examples @ Examples { objective: Objective::Average(positive), .. },
         )) => {
-            let vectors = Box::pin(examples::read_vectors(execution, field, examples)).await?;
+            let (vectors, _memory) = Box::pin(examples::read_vectors(execution, field, examples)).await?;
             let vector = average(&field.spec, &vectors[..*positive], &vectors[*positive..]);
             let vector = vector.map_err(|violation| violation.with_prefix(&examples.path))?;
+            execution.reserve(size_of::<f32>() * vector.value_count())?;
             let mut search = NodeSearch::nearest(execution, field, vector).await?;
             search.without = examples.keys().iter().map(key_to_wire).collect();
             search
@@ -191,7 +196,9 @@ async fn run_inputs<'a>(
             batch.push(prepare(execution, input, filtered_scope(input), *limit).await?);
         }
         if batch.is_empty() {
-            found.push(run(execution, next, limits[found.len()]).await?);
+            let hits = run(execution, next, limits[found.len()]).await?;
+            execution.reserve(candidate_bytes(&hits))?;
+            found.push(hits);
             searches.push(None);
             continue;
         }
@@ -199,11 +206,13 @@ async fn run_inputs<'a>(
         for (hits, search) in lists.into_iter().zip(batch) {
             execution.add_stage(stage.inputs[found.len()].kind(), started, hits.len());
 
+            execution.reserve(candidate_bytes(&hits))?;
             searches.push(Some(search));
             found.push(hits);
         }
     }
     RequestAccount::set_stage(stage.kind());
+    schedule::prepare(HIT_WORK * found.iter().map(Vec::len).sum::<usize>()).await;
     let mut lists = Vec::with_capacity(found.len());
     for ((mut hits, input), limit) in found.into_iter().zip(&stage.inputs).zip(limits) {
         let is_cut = hits.len() >= limit;

@@ -12,6 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_meter as meter;
 use flotilla_model::filter::Filter;
 use flotilla_model::fulltext::{Clause, FieldTotals, TermQuery, bm25};
 use flotilla_model::query::text::FieldCounts;
@@ -112,6 +113,7 @@ fn add_counts(counts: &mut FieldCounts, stats: shard::SourceStats) {
         *sum = sum.saturating_add(more);
     }
     for (sums, list) in counts.expansions.iter_mut().zip(stats.expansions) {
+        meter::charge(100 * list.words.len());
         for word in list.words {
             let sum = sums.entry(word.word).or_default();
             *sum = sum.saturating_add(word.records);

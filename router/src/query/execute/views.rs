@@ -4,8 +4,12 @@
 
 use flotilla_model::Violation;
 use flotilla_model::ids::{LogIndex, NodeId};
+use flotilla_port::budget::Reservation;
+use flotilla_port::schedule;
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::{legacy_text, shard, v1};
+use parking_lot::Mutex;
+use prost::Message as _;
 use tonic::{Code, Response, Status};
 
 use crate::nodes::coverage::{CoverageBuilder, PartitionResponse};
@@ -40,23 +44,51 @@ pub(super) fn invalid_response(reason: impl std::fmt::Display) -> Status {
 /// A response that was read from a view.
 pub(super) trait ViewResponse {
     fn log_index(&self) -> LogIndex;
+
+    /// Returns the approximate memory of the parts that have no reservation of their own.
+    fn list_bytes(&self) -> usize;
 }
 
 macro_rules! impl_view_response {
-    ($($message:ident),*) => {
+    ($($message:ident => $list_bytes:expr),* $(,)?) => {
         $(impl ViewResponse for shard::$message {
             fn log_index(&self) -> LogIndex {
                 self.log_index
+            }
+
+            fn list_bytes(&self) -> usize {
+                let list_bytes: fn(&Self) -> usize = $list_bytes;
+                list_bytes(self)
             }
         })*
     };
 }
 
-impl_view_response!(AggregateResponse, GetResponse, ScanResponse, SearchResponse, TextStatsResponse);
+impl_view_response!(
+    AggregateResponse => |_| 0,
+    GetResponse => |response| size_of_val(response.records.as_slice()),
+    ScanResponse => |response| response.positions.iter().map(Vec::len).sum(),
+    SearchResponse => |response| {
+        let groups = response.groups.iter().map(|group| hit_bytes(&group.hits) + group.encoded_len());
+        hit_bytes(&response.hits) + 2 * groups.sum::<usize>()
+    },
+    // A short word takes much more memory than its encoding, and the sums contain copies.
+    TextStatsResponse => |response| 10 * response.encoded_len(),
+);
+
+fn hit_bytes(hits: &[shard::PartialHit]) -> usize {
+    let keys = hits.iter().filter_map(|hit| hit.key.as_ref()?.kind.as_ref());
+    let texts = keys.map(|key| if let v1::key::Kind::Text(text) = key { text.len() } else { 0 });
+    size_of_val(hits) + texts.sum::<usize>()
+}
 
 impl ViewResponse for shard::SearchBatchResponse {
     fn log_index(&self) -> LogIndex {
         self.responses.first().map_or(0, |response| response.log_index)
+    }
+
+    fn list_bytes(&self) -> usize {
+        self.responses.iter().map(ViewResponse::list_bytes).sum()
     }
 }
 
@@ -75,12 +107,20 @@ pub(super) struct PinnedViews<'a> {
     pub(super) has_older_node: bool,
     partitions: Vec<PartitionState>,
     has_changed: bool,
+    /// For the responses of the latest call.
+    pub(super) memory: Reservation,
 }
 
 impl<'a> PinnedViews<'a> {
     pub(super) fn new(context: ReadContext<'a>, has_older_node: bool) -> PinnedViews<'a> {
         let partitions = vec![PartitionState::NotCalled; context.placement.partitions.len()];
-        PinnedViews { context, has_older_node, partitions, has_changed: false }
+        PinnedViews {
+            context,
+            has_older_node,
+            partitions,
+            has_changed: false,
+            memory: Reservation::default(),
+        }
     }
 
     pub(super) fn partition_count(&self) -> usize {
@@ -129,6 +169,8 @@ impl<'a> PinnedViews<'a> {
     {
         let context = self.context;
         let send = &send;
+        // The first responses wait for the others, and all of them together can be large.
+        let memory = (requests.len() > 1).then(|| Mutex::new(Reservation::empty()));
         let mut calls = Vec::with_capacity(requests.len());
         let mut called = Vec::with_capacity(requests.len());
         let mut uses_views = false;
@@ -140,9 +182,16 @@ impl<'a> PinnedViews<'a> {
             };
             uses_views |= view != 0;
             let id = context.placement.partitions[*partition].id;
-            calls.push(
-                context.call_by(operation, id, replicas, move |shard, call| send(request, view, shard, call)),
-            );
+            let mut call =
+                context.call_by(operation, id, replicas, move |shard, call| send(request, view, shard, call));
+            if let Some(memory) = &memory {
+                call = Box::pin(async move {
+                    let response = call.await?;
+                    memory.lock().grow(response.value.list_bytes()).map_err(Status::from)?;
+                    Ok(response)
+                });
+            }
+            calls.push(call);
             called.push(position);
         }
         let results = context.gather(calls).await.map_err(|error| match error {
@@ -156,6 +205,12 @@ impl<'a> PinnedViews<'a> {
             CallError::Failed(status) if legacy_text::is_rejection(&status) => Interruption::OlderNode,
             CallError::Failed(status) => Interruption::Failed(status),
         })?;
+        if uses_views || memory.is_some() {
+            self.memory =
+                memory.as_ref().map(|memory| std::mem::take(&mut *memory.lock())).unwrap_or_default();
+            // The node in this process can answer any number of calls within one poll.
+            schedule::prepare(2 * self.memory.bytes()).await;
+        }
         let mut responses: Vec<Option<T>> = requests.iter().map(|_| None).collect();
         for (position, result) in called.into_iter().zip(results) {
             responses[position] = self.record(requests[position].0, result);

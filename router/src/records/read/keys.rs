@@ -9,11 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flotilla_meter as meter;
 use flotilla_model::action::{Count, Get, RecordContent, Scan};
 use flotilla_model::filter::Filter;
 use flotilla_model::ids::KeyRule;
 use flotilla_model::limits::{BATCH_MAX, CONFLICTS_MAX};
 use flotilla_model::record::Key;
+use flotilla_port::schedule;
 use flotilla_proto::api_error::invalid;
 use flotilla_proto::convert::{decode_key, with_key};
 use tonic::Status;
@@ -63,7 +65,9 @@ pub(crate) async fn convert(
     if keys.is_empty() {
         return Ok(Vec::new());
     }
+    let work = 1_000 * keys.len();
     let records = Box::pin(StoredNotations::read(context, keys.into_iter().collect())).await?;
+    schedule::prepare(work).await;
     visit_request(request, &mut |key, role| {
         Some(records.stored_key(&key, role)).filter(|stored| *stored != key)
     });
@@ -87,6 +91,7 @@ impl StoredNotations {
         let mut found: BTreeMap<Key, BTreeSet<Key>> = BTreeMap::new();
         let mut placement = context.placement.clone();
         for uuids in uuids.chunks(BATCH_MAX) {
+            meter::charge(1_000 * uuids.len());
             let keys: Vec<Key> = uuids.iter().flat_map(Key::notations).collect();
             let get = Get { keys, content: RecordContent::default() };
             for record in get_for_step(context, &mut placement, &get).await? {
@@ -98,6 +103,7 @@ impl StoredNotations {
     }
 
     fn stored_key(&self, key: &Key, role: KeyRole) -> Key {
+        meter::charge(1_000);
         let canonical = key.canonical();
         let existing = self.0.get(&canonical);
         let stored =
@@ -129,6 +135,7 @@ fn visit_request(request: &mut RecordRequest<dyn Action>, visit: &mut KeyVisitor
 }
 
 pub(crate) fn visit_key(key: &mut Key, role: KeyRole, visit: &mut KeyVisitor<'_>) {
+    meter::charge(50);
     if key.uuid().is_some()
         && let Some(stored) = visit(key.clone(), role)
     {

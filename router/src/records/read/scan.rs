@@ -26,6 +26,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flotilla_meter as meter;
 use flotilla_model::Violation;
 use flotilla_model::action::Scan;
 use flotilla_model::ids::{CollectionId, LogIndex, NodeId, PartitionId};
@@ -33,6 +34,7 @@ use flotilla_model::limits::{LIMIT_MAX, MESSAGE_BYTES_MAX, PAGE_DEFAULT};
 use flotilla_model::projection::Projection;
 use flotilla_model::record::Key;
 use flotilla_model::schema::check_key_prefix;
+use flotilla_port::schedule;
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{decode_key, key_to_wire, scan_to_wire};
 use flotilla_proto::{passed, shard};
@@ -235,7 +237,7 @@ impl ScanState {
         loop {
             let cursors = match self.cursors.take() {
                 Some(cursors) => cursors,
-                None => self.open(placements.next().await?)?,
+                None => self.open(placements.next().await?).await?,
             };
             let cursors = self.cursors.insert(cursors);
             match merge::page(&mut cursors.runs, &mut page, &mut capacity, Bytes::len) {
@@ -251,7 +253,7 @@ impl ScanState {
                     self.record_views();
                     self.keep_views(router, deadline).await;
                 }
-                Err(CallError::StalePlacement) => self.change_placement(placements.next().await?)?,
+                Err(CallError::StalePlacement) => self.change_placement(placements.next().await?).await?,
                 Err(CallError::Failed(status)) => return Err(status),
             }
         }
@@ -291,6 +293,7 @@ impl ScanState {
         });
         let results: Vec<Result<PartitionResponse<shard::ScanResponse>, Status>> =
             context.gather(calls.collect()).await?;
+        schedule::prepare(capacity.records * (100 + 10 * cursors.runs.len())).await;
         for (ordinal, result) in called.into_iter().zip(results) {
             let id = cursors.placement.partitions[ordinal].id;
             match result {
@@ -342,18 +345,18 @@ impl ScanState {
 
     /// Continues with a newer placement. The fetched records remain valid if each key belongs to the same
     /// partition as before.
-    fn change_placement(&mut self, placement: PinnedPlacement) -> Result<(), Status> {
+    async fn change_placement(&mut self, placement: PinnedPlacement) -> Result<(), Status> {
         let cursors = match self.cursors.take() {
             Some(cursors) if placement.has_layout_of(&cursors.placement) => cursors.with_placement(placement),
-            _ => self.open(placement)?,
+            _ => self.open(placement).await?,
         };
         self.cursors = Some(cursors);
         Ok(())
     }
 
     /// Starts the scan with `placement`, or restarts it after the last returned record.
-    fn open(&mut self, placement: PinnedPlacement) -> Result<Cursors, Status> {
-        self.request.check_filter(&placement.spec)?;
+    async fn open(&mut self, placement: PinnedPlacement) -> Result<Cursors, Status> {
+        self.request.check_filter(&placement.spec).await?;
         let Scan { order, next, from_key, .. } = &self.request.action;
         order.check(&placement.spec).map_err(invalid)?;
         match self.collection {
@@ -482,6 +485,7 @@ pub(crate) fn check_page(
     last: Option<&RecordPosition>,
     is_ordered: bool,
 ) -> Result<FetchedRecords<RecordPosition, Bytes>, Violation> {
+    meter::charge(100 * response.records.len());
     let mut run =
         FetchedRecords { records: VecDeque::with_capacity(response.records.len()), more: response.more };
     let mut positions = response.positions.into_iter();

@@ -11,7 +11,7 @@ use flotilla_model::limits::LIMIT_MAX;
 use flotilla_model::query::fuse::{Fusion, FusionMethod, RankedList, add_scores, unscored};
 use flotilla_model::query::{Candidate, Stage};
 
-use crate::query::execute::execution::Execution;
+use crate::query::execute::execution::{Execution, candidate_bytes};
 use crate::query::execute::node_search::{self, NodeSearch, RecordScope};
 use crate::query::execute::ranking::{Ranking, next_count};
 use crate::query::execute::views::Interruption;
@@ -94,7 +94,9 @@ impl<'a> FusedRanking<'a> {
                 let mut search = search.clone();
                 search.set_scope(RecordScope::matching(own_filters).among(hits.iter().copied()));
                 search.set_limit(hits.len());
-                scored[index].extend(node_search::search(execution, &search).await?);
+                let hits = node_search::search(execution, &search).await?;
+                execution.reserve(candidate_bytes(&hits))?;
+                scored[index].extend(hits);
             }
         }
         Ok(scored)
