@@ -55,14 +55,14 @@ fn long_requests_end_with_their_timeout_or_their_client() {
     let vectors = json!({"size": 1, "distance": "Dot", "multivector_config": {"comparator": "max_sim"}});
     rest.result("PUT /collections/c", json!({"vectors": vectors}));
     let members = vec![[1]; 1_000];
-    let text = format!("{} needle", "a".repeat(5_000));
+    let text = format!("{}needle", "Ä ".repeat(2_500));
     let point = |id: u64| json!({"id": id, "vector": members, "payload": {"t": text}});
     rest.write("PUT /collections/c/points", json!({"points": (0..200).map(point).collect::<Vec<_>>()}));
     wait_until_idle(&server, "the upsert");
 
     let absent = json!({"key": "t", "match": {"text": "absent"}});
-    // The matcher compares each character of the text with each `a` of the pattern.
-    let slow = json!({"key": "t", "match": {"substring": format!("{} needle", "a".repeat(200))}});
+    // Each condition converts all words of the text.
+    let slow = json!({"key": "t", "match": {"phrase": "ä needle"}});
     let filter = json!({"must": vec![&slow; 900], "must_not": absent});
     let formula =
         json!({"query": {"formula": {"sum": vec![&slow; 400]}}, "prefetch": {"query": [[1]], "limit": 200}});

@@ -43,8 +43,8 @@ impl Projection {
         check_max("fields", "paths", PROJECTION_MAX, paths.len())?;
         let mut root = PathTree::default();
         for path in paths {
-            meter::charge(50 * path.len());
             check_path("fields", path)?;
+            meter::charge(50 * path.len());
             let mut node = &mut root;
             for step in path.split('.') {
                 node = node.children.entry(step.to_owned()).or_default();

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use flotilla_meter as meter;
 
 use crate::charged_sort;
-use crate::filter::{CompiledFilter, text};
+use crate::filter::{CompiledFilter, Filter, text};
 use crate::fulltext::{Analyzer, QdrantRules, QdrantSplit, Tokenizer};
 use crate::json_path::JsonPath;
 use crate::limits::PAYLOAD_BYTES_MAX;
@@ -52,6 +52,8 @@ fn large_filters_and_sorts_charge() {
     assert_checkpoints("parse", || text::parse(&source));
     let filter = text::parse(&source).unwrap();
     assert_checkpoints("compile", || CompiledFilter::new(&filter, &CollectionSpec::default()));
+    let start = text::print_start(&Filter::All(vec![filter; 10]), 1 << 20);
+    assert!(start.starts_with("(a = 1 or") && start.ends_with("...") && start.len() < 200_000);
     let mut numbers: Vec<u32> = (0..10_000).map(|n| n * 7_919 % 10_007).collect();
     assert_checkpoints("sort", || charged_sort::stable(&mut numbers, u32::cmp));
     assert!(numbers.is_sorted());

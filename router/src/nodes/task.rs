@@ -11,7 +11,10 @@ const RESERVED_BYTES_MIN: usize = 64 << 10;
 
 /// Runs a pure function that is usually short. If it is not, repeats it on a thread for long work.
 pub(crate) async fn run_repeatable<T>(mut work: impl FnMut() -> T) -> T {
-    if let Some(result) = schedule::try_inline(&mut work) {
+    // A large result would be copied in each layer that returns it.
+    let mut result = None;
+    schedule::try_inline(|| result = Some(work()));
+    if let Some(result) = result {
         return result;
     }
     schedule::prepare(usize::MAX).await;

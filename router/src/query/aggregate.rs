@@ -1,6 +1,7 @@
 //! Aggregations over the records that match a filter. Each partition aggregates its own records, and the
 //! router merges the results.
 
+use flotilla_meter as meter;
 use flotilla_model::aggregate::{NamedAggregation, PartialResult, ignored_values};
 use flotilla_model::filter::Filter;
 use flotilla_port::budget::RequestAccount;
@@ -10,12 +11,8 @@ use flotilla_proto::{shard, v1};
 use tonic::Status;
 
 use crate::nodes::fanout::unless_stale;
-use crate::nodes::task::TimeSlice;
+use crate::nodes::task::{MemoryGrowth, run_repeatable};
 use crate::request::read_context::ReadContext;
-
-/// A partial result, its decoded form and its part of the response together take about this multiple of its
-/// encoded size.
-const RESULT_FACTOR: usize = 4;
 
 /// Computes the aggregations. Returns `None` if the placement is stale.
 pub(crate) async fn aggregate(
@@ -39,16 +36,27 @@ pub(super) async fn merge(
     responses: Vec<shard::AggregateResponse>,
     warnings: &mut Vec<String>,
 ) -> Result<v1::AggregateResponse, Status> {
+    let (growth, merged) =
+        run_repeatable(|| (MemoryGrowth::start(), merge_results(aggregations, &responses))).await;
+    let (response, ignored) = merged?;
+    RequestAccount::reserve_for_response(growth.bytes())?;
+    warnings.extend(ignored);
+    Ok(response)
+}
+
+fn merge_results(
+    aggregations: &[NamedAggregation],
+    responses: &[shard::AggregateResponse],
+) -> Result<(v1::AggregateResponse, Vec<String>), Status> {
     let mut merged = PartialResult::new(aggregations);
-    let mut slice = TimeSlice::start();
     for response in responses {
-        slice.yield_if_over().await;
-        RequestAccount::reserve_for_response(response.counted.len() * RESULT_FACTOR)?;
+        meter::charge(2 * response.counted.len());
         let partial = PartialResult::decode(&response.counted, aggregations).map_err(invalid_result)?;
         merged.merge(partial).map_err(invalid_result)?;
     }
-    warnings.extend(ignored_values(aggregations, &merged.aggregations).into_iter().map(ignored_warning));
-    aggregate_response_to_wire(aggregations, merged).map_err(invalid)
+    let warnings =
+        ignored_values(aggregations, &merged.aggregations).into_iter().map(ignored_warning).collect();
+    Ok((aggregate_response_to_wire(aggregations, merged).map_err(invalid)?, warnings))
 }
 
 fn invalid_result(error: impl std::fmt::Display) -> Status {

@@ -58,7 +58,7 @@ const CHANGED_VIEWS: &str = "the collection changed too fast to keep one state f
 /// Runs one attempt of a query.
 pub(super) async fn execute(attempt: Attempt<'_>) -> Result<passed::SearchResponse, Interruption> {
     let mut execution = Execution::new(attempt);
-    summary::check(&execution)?;
+    summary::check(&execution).await?;
     // The rare steps are boxed, so that plain searches do not reserve space for them.
     let mut embed_plan = None;
     if !attempt.context.placement.spec.embeddings.is_empty() {

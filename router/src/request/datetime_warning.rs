@@ -1,7 +1,6 @@
 //! Warns about an integer for a datetime that is probably not a number of milliseconds, in conditions and in
 //! writes.
 
-
 use flotilla_meter as meter;
 use flotilla_model::filter::Filter;
 use flotilla_model::payload_change::PayloadChange;

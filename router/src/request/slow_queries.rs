@@ -230,12 +230,7 @@ fn stage_ms(stages: &[v1::StagePlan], kind: &str) -> Option<u64> {
 
 /// Formats a filter, shortened to [`FILTER_CHARS_MAX`].
 fn filter_text(filter: &Filter) -> String {
-    let mut text = text::print(filter);
-    if let Some((end, _)) = text.char_indices().nth(FILTER_CHARS_MAX) {
-        text.truncate(end);
-        text.push_str("...");
-    }
-    text
+    text::print_start(filter, FILTER_CHARS_MAX)
 }
 
 fn millis(time: Duration) -> u64 {

@@ -10,6 +10,7 @@ use tonic::Status;
 
 use super::decode::{Aggregate, SearchAction};
 use crate::nodes::deadline::Deadline;
+use crate::nodes::task::{MemoryGrowth, run_repeatable};
 use crate::query::search::{Attempts, SharedWork};
 use crate::records::read::keys;
 use crate::request::read_context::ReadContext;
@@ -39,7 +40,11 @@ pub(super) async fn search_with(
     let mut placement = placements.next().await?;
     let mut attempts = Attempts::default();
     loop {
-        let query = action.check(filter.as_ref(), &placement.spec).map_err(invalid)?;
+        let (growth, query) =
+            run_repeatable(|| (MemoryGrowth::start(), action.check(filter.as_ref(), &placement.spec))).await;
+        let query = query.map_err(invalid)?;
+        // The query contains analyzed texts, and the compiled conditions of formulas.
+        let _memory = growth.reserve()?;
         loop {
             let context = ReadContext { router, placement: &placement, options: read, deadline };
             if let Some(mut response) =
@@ -70,7 +75,7 @@ pub(super) async fn aggregate(
     let mut placements = router.placement.sequence(&request.collection, deadline);
     let mut placement = placements.next().await?;
     loop {
-        request.check_filter(&placement.spec)?;
+        request.check_filter(&placement.spec).await?;
         let aggregations = CheckedAggregations::new(&request.action.0, &placement.spec).map_err(invalid)?;
         loop {
             let context = ReadContext { router, placement: &placement, options: &request.read, deadline };

@@ -82,7 +82,7 @@ mod printer;
 use std::fmt;
 
 pub use lexer::backquoted_name;
-pub use printer::print;
+pub use printer::{print, print_start};
 
 use super::Filter;
 use crate::limits::FILTER_TEXT_BYTES_MAX;

@@ -11,10 +11,11 @@ use flotilla_model::query::matches::{self, ListedPart};
 use flotilla_proto::convert::CheckedAggregations;
 use flotilla_proto::v1;
 
-use super::execution::Execution;
+use super::execution::{Execution, candidate_bytes};
 use super::node_search::RecordScope;
 use super::stage;
 use super::views::Interruption;
+use crate::nodes::task::run_repeatable;
 use crate::query::aggregate::merge;
 
 /// Adds the requested total and aggregations to the response. `fetched` are its hits.
@@ -50,11 +51,12 @@ pub(super) async fn add(
 }
 
 /// Checks that the condition for the matches is a valid filter, if the response needs it.
-pub(super) fn check(execution: &Execution<'_>) -> Result<(), Violation> {
+pub(super) async fn check(execution: &Execution<'_>) -> Result<(), Violation> {
     let requested = execution.output;
     if requested.with_total || !(requested.aggregations.list.is_empty() || execution.output.aggregates_hits) {
         let filter = matches::filter(&execution.query.root, &mut |_| Vec::new());
-        CompiledFilter::new(&filter, &execution.views.context.placement.spec).map_err(|violation| {
+        let spec = &execution.views.context.placement.spec;
+        run_repeatable(|| CompiledFilter::new(&filter, spec).map(drop)).await.map_err(|violation| {
             let field = if requested.with_total { "with_total" } else { "aggregations" };
             Violation::new(
                 field,
@@ -87,6 +89,7 @@ async fn find_matches(execution: &mut Execution<'_>) -> Result<Filter, Interrupt
             }
         };
         execution.response.matches_truncated |= hits.len() >= count || execution.has_cut_input;
+        execution.reserve(candidate_bytes(&hits))?;
         lists.push_back(hits.into_iter().map(|hit| hit.key).collect());
     }
     execution.response.stages.truncate(stage_count);

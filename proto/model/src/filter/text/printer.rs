@@ -2,6 +2,8 @@
 
 use std::fmt::{self, Write as _};
 
+use flotilla_meter as meter;
+
 use super::lexer::{Keyword, is_in_name, starts_path};
 use crate::filter::glob::is_special;
 use crate::filter::{Bounds, Filter};
@@ -23,6 +25,21 @@ pub fn print(filter: &Filter) -> String {
     text
 }
 
+/// Returns at most the first `chars_max` characters of the text, and `...` if it has more. Takes a few
+/// milliseconds at most, and never stops a request.
+pub fn print_start(filter: &Filter, chars_max: usize) -> String {
+    let mut text = String::new();
+    let written = meter::uninterrupted(|| {
+        meter::within(3 * meter::MILLISECOND, || write(&mut text, filter, Parent::Alone))
+    });
+    let end = text.char_indices().nth(chars_max).map(|(end, _)| end);
+    if end.is_some() || written.is_none() {
+        text.truncate(end.unwrap_or(text.len()));
+        text.push_str("...");
+    }
+    text
+}
+
 /// The parent of a condition.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Parent {
@@ -33,6 +50,7 @@ enum Parent {
 }
 
 fn write(text: &mut String, filter: &Filter, parent: Parent) -> fmt::Result {
+    meter::charge(200);
     match filter {
         Filter::All(parts) => write_joined(text, parts, "true", " and ", Parent::All, parent),
         Filter::Any(parts) => write_joined(text, parts, "false", " or ", Parent::Any, parent),
@@ -180,12 +198,14 @@ fn write_range(text: &mut String, field: &str, bounds: &Bounds) -> fmt::Result {
 }
 
 fn list<T>(items: &[T], item: impl Fn(&T) -> String) -> String {
+    meter::charge(50 * items.len());
     let items: Vec<String> = items.iter().map(item).collect();
     format!("({})", items.join(", "))
 }
 
 /// Formats a path, with backquotes where necessary.
 pub(super) fn path_text(path: &str) -> String {
+    meter::charge(10 * path.len());
     let steps: Vec<&str> = path.split('.').collect();
     let is_word = steps.len() == 1 && Keyword::of(path).is_some();
     let names = steps.iter().enumerate().map(|(index, name)| {
@@ -263,6 +283,7 @@ fn pattern_text(pattern: &str) -> String {
 }
 
 fn push_char(quoted: &mut String, char: char) {
+    meter::charge(2);
     match char {
         '"' => quoted.push_str("\\\""),
         '\\' => quoted.push_str("\\\\"),
