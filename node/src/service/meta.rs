@@ -10,6 +10,7 @@ use flotilla_model::limits::{PARTITIONS_MAX, REPLICATION_FACTOR_DEFAULT};
 use flotilla_model::placement::{CollectionPlacement, PlacementMap};
 use flotilla_model::schema::{Hnsw, IndexKind, Quantization, TargetRecall};
 use flotilla_model::tenant::{TenantClass, check_tenant};
+use flotilla_port::schedule;
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{
     alias_changes_from_wire, collection_change_from_wire, collection_to_wire, limits_to_wire, map_to_wire,
@@ -187,6 +188,7 @@ impl meta_server::Meta for MetaService {
         let spec = spec_from_wire(spec).map_err(invalid)?;
         let owner = tenancy.map(tenancy_from_wire).transpose().map_err(invalid)?.map(Owner::from);
         respond(timeout, async {
+            schedule::prepare(200 * spec.word_list_bytes()).await;
             let placement = self.node.meta.create(spec, owner).await?;
             self.node.registry.wait_for_epoch(placement.epoch, timeout).await?;
             let warnings = replica_warning(&placement, shard_nodes).into_iter().collect();

@@ -8,7 +8,6 @@ pub mod action;
 pub mod aggregate;
 mod analyzer;
 pub mod backup;
-pub mod cancellation;
 pub mod charged_sort;
 mod checks;
 pub mod copy_on_write;

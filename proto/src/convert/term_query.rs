@@ -1,7 +1,6 @@
 //! The analyzed full-text queries that routers send to nodes. A node checks their limits, like those of any
 //! other request.
 
-
 use flotilla_meter as meter;
 use flotilla_model::Violation;
 use flotilla_model::fulltext::{

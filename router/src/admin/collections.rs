@@ -44,6 +44,7 @@ pub(crate) async fn create(
     record_models(router, "spec.vectors", &mut spec.vectors, deadline).await?;
     let request = shard::CreateRequest { spec: Some(spec.clone()), tenancy };
     let spec = spec_from_wire(spec).map_err(invalid)?;
+    schedule::prepare(200 * spec.word_list_bytes()).await;
     spec.check().map_err(invalid)?;
     let response = router.fanout.meta(deadline, ResendPolicy::IfNotReceived, request, rpc!(create)).await?;
     check_text_options_applied(&spec.fields, spec.text_settings, response.collection.as_ref())?;

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use flotilla_meter as meter;
 use flotilla_model::filter::{Filter, text};
 use flotilla_port::budget::{RequestAccount, RequestLabel, TRANSFER_STAGE};
 use flotilla_port::schedule;
@@ -154,8 +153,7 @@ impl ObservedQuery<'_> {
         let cost = cost.unwrap_or_default();
         let progress = self.account.as_ref().and_then(RequestAccount::progress);
         let stage = progress.map_or("", |progress| progress.longest_stage());
-        // A checkpoint would stop a cancelled request again.
-        let filter = meter::uninterrupted(|| self.filter.as_deref().map(filter_text));
+        let filter = self.filter.as_deref().map(filter_text);
         let plan = PlanSummary::new(outcome.plans);
         tracing::warn!(
             operation = label.operation,
