@@ -176,6 +176,13 @@ pub enum Change {
     RestoreOver(restore::RestoredCollection, CollectionId),
     /// Marks the derived vector in this column as complete, if it still exists.
     CompleteFill(CollectionId, String),
+    /// Makes each node lock a command set. Activates the set if all nodes have already locked it.
+    RaiseCommandSet {
+        /// The newest set that all nodes support.
+        command_set: u32,
+        /// The nodes that have reported their lock.
+        locked: Vec<NodeId>,
+    },
 }
 
 /// The tenant that owns a new collection.
@@ -278,6 +285,9 @@ pub struct Catalogue {
     pub classes: ClassLimits,
     /// The requested number of shard nodes.
     pub scaling: ScaleTarget,
+    /// The active command set; 0 before the first [`Change::RaiseCommandSet`].
+    #[serde(skip)]
+    pub command_set: u32,
     #[default(1)]
     next_partition: u64,
     #[default(1)]
@@ -337,6 +347,13 @@ impl Catalogue {
             Change::EndMove { id, failure } => self.end_move(id, failure),
             Change::ReportMove { id, permille, note } => self.report(id, permille, note),
             Change::ControlMoves(control) => self.control(control),
+            Change::RaiseCommandSet { command_set, locked } => {
+                // A node can have joined since the leader collected the reports.
+                if self.map.nodes.iter().all(|node| locked.contains(&node.id)) {
+                    self.command_set = self.command_set.max(command_set);
+                }
+                Ok(Outcome::Epoch(self.map.epoch))
+            }
             Change::ReadEpoch => Ok(Outcome::Epoch(self.map.epoch)),
             Change::Grow { name, partitions, alive, splits } => self.grow(&name, partitions, &alive, splits),
             Change::Replace { collection, id, turn } => self.replace(collection, id, turn),

@@ -1,5 +1,14 @@
 //! The command sets of the catalogue: the versions that can apply a change, and the means that keep it from
 //! older ones. The sets share their numbers with those of partitions, in `node/src/machine/log_format.rs`.
+//!
+//! From set 9 on, the cluster has a durable version, which [`Change::RaiseCommandSet`] raises in two phases:
+//!
+//! 1. When all nodes run a program with the set, each of them **locks** it: the file `CATALOGUE` gets a
+//!    format that older programs do not open, and such programs cannot join. Until then, a node can be
+//!    downgraded.
+//! 2. When all nodes have reported their lock, the set becomes **active**, and leaders write it.
+//!
+//! A further set needs a higher [`COMMAND_SET`], and a guard with a new format.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +18,10 @@ use flotilla_model::schema::{CollectionChange, CollectionSpec, FieldType};
 use crate::catalogue::encoding::Extended as _;
 use crate::catalogue::{Change, restore};
 
+/// The newest set of commands that this version can apply. Replicas report it to their leaders.
+pub const COMMAND_SET: u32 = 9;
+/// The first command set that nodes lock.
+const LOCKED_COMMAND_SET_MIN: u32 = 9;
 /// The first command set with the current text rules, and with text settings.
 pub(crate) const TEXT_COMMAND_SET: u32 = 5;
 const ANNOTATIONS_COMMAND_SET: u32 = 6;
@@ -16,7 +29,7 @@ const EMBEDDINGS_COMMAND_SET: u32 = 7;
 
 /// The formats of the file `CATALOGUE`. All have the same layout.
 pub(crate) const COMPATIBLE_FORMAT: u32 = 8;
-pub(crate) const FORMAT: u32 = 11;
+pub(crate) const FORMAT: u32 = 12;
 
 /// Protects the changes of a command set from older versions, which would skip them or apply only a part.
 pub(crate) struct SetGuard {
@@ -25,20 +38,34 @@ pub(crate) struct SetGuard {
     /// decode it, and all of them reject it.
     pub prefix: u8,
     /// The format of the file `CATALOGUE` after the first such change, which older versions do not open.
-    pub format: u32,
+    format: u32,
 }
 
-const GUARDS: [SetGuard; 3] = [
+const GUARDS: [SetGuard; 4] = [
     SetGuard { command_set: TEXT_COMMAND_SET, prefix: 0xff, format: 9 },
     SetGuard { command_set: ANNOTATIONS_COMMAND_SET, prefix: 0xfe, format: 10 },
-    SetGuard { command_set: EMBEDDINGS_COMMAND_SET, prefix: 0xfd, format: FORMAT },
+    SetGuard { command_set: EMBEDDINGS_COMMAND_SET, prefix: 0xfd, format: 11 },
+    SetGuard { command_set: LOCKED_COMMAND_SET_MIN, prefix: 0xfc, format: FORMAT },
 ];
+
+/// Returns the format of the file `CATALOGUE` that only programs with this command set open; 0 for none.
+pub(crate) fn format_of(command_set: u32) -> u32 {
+    GUARDS.iter().rfind(|guard| command_set >= guard.command_set).map_or(0, |guard| guard.format)
+}
+
+/// Returns the command set that a file of this format locks; 0 for none.
+pub(crate) fn locked_by(format: u32) -> u32 {
+    let guard =
+        GUARDS.iter().rfind(|guard| format >= guard.format && guard.command_set >= LOCKED_COMMAND_SET_MIN);
+    guard.map_or(0, |guard| guard.command_set)
+}
 
 impl Change {
     /// Returns the first command set that applies the whole change.
     pub fn command_set(&self) -> u32 {
         let (target_recalls, text_settings, annotations, embeddings) = self.extension();
         match self {
+            Change::RaiseCommandSet { command_set, .. } => *command_set,
             Change::RestoreOver(..) | Change::CompleteFill(..) => EMBEDDINGS_COMMAND_SET,
             _ if !embeddings.is_empty() => EMBEDDINGS_COMMAND_SET,
             _ if !annotations.is_empty() => ANNOTATIONS_COMMAND_SET,
@@ -70,7 +97,7 @@ pub(crate) fn without_prefix(command: &Bytes) -> Bytes {
 /// Whether the collection proves that all nodes had the command set when it was created or changed.
 pub(crate) fn is_proven_by(spec: &CollectionSpec, command_set: u32) -> bool {
     let has_text_options = has_current_text_rules(&spec.fields) || !spec.text_settings.is_empty();
-    !spec.embeddings.is_empty()
+    (!spec.embeddings.is_empty() && command_set <= EMBEDDINGS_COMMAND_SET)
         || (!spec.annotations.is_empty() && command_set <= ANNOTATIONS_COMMAND_SET)
         || (has_text_options && command_set <= TEXT_COMMAND_SET)
 }

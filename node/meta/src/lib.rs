@@ -45,6 +45,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use self::catalogue::{Catalogue, Change, Outcome, Owner, replica_placement};
+pub use self::command_sets::COMMAND_SET;
 use self::command_sets::{TEXT_COMMAND_SET, is_proven_by, without_prefix};
 pub use self::leader_report::LeaderReport;
 use self::leases::{LeaseGrant, RateLeases};
@@ -83,7 +84,8 @@ impl MetaGroup {
         start: GroupStart,
         node_context: NodeContext,
     ) -> Result<MetaGroup, Fault> {
-        let published = PublishedCatalogue::default();
+        let published =
+            PublishedCatalogue { version: node_context.peers.version().clone(), ..Default::default() };
         let group = open_group(folder, &lanes, start, &node_context, published.clone()).await?;
         let checkpointed = AtomicU64::new(group.applied());
         Ok(MetaGroup {
@@ -131,10 +133,33 @@ impl MetaGroup {
     pub async fn register_single_node(&self, node: Node) -> Result<(), ApiError> {
         self.group().wait_ready(Duration::from_secs(60)).await?;
         self.read_fence().await?;
+        // The node must also start on a full disk. Its controller then retries.
+        let _ = tokio::time::timeout(NODE_CONTACT_TIMEOUT, self.raise_command_set()).await;
         let existing = self.map().node(node.id).cloned();
         let is_unchanged =
             existing.is_some_and(|existing| Node { state: existing.state, ..node.clone() } == existing);
         if is_unchanged { Ok(()) } else { self.change(Change::AddNode(node)).await.map(drop) }
+    }
+
+    /// Proposes the next phase of an upgrade to [`COMMAND_SET`], if all nodes respond and support it. Only
+    /// the leader can do this.
+    pub async fn raise_command_set(&self) -> Result<(), ApiError> {
+        let peers = &self.node_context.peers;
+        if peers.version().active.load(Ordering::SeqCst) >= COMMAND_SET {
+            return Ok(());
+        }
+        let mut nodes: Vec<NodeId> = self.map().nodes.iter().map(|node| node.id).collect();
+        let mut others = nodes.iter().filter(|node| **node != peers.node());
+        if !others
+            .all(|node| self.group().is_responsive(*node) && peers.command_set(*node) >= Some(COMMAND_SET))
+        {
+            return Ok(());
+        }
+        // The only node locks the set when it applies this change, so it needs no first phase.
+        if nodes != [peers.node()] {
+            nodes.retain(|node| peers.locked_command_set(*node) >= COMMAND_SET);
+        }
+        self.change(Change::RaiseCommandSet { command_set: COMMAND_SET, locked: nodes }).await.map(drop)
     }
 
     /// Returns a receiver for the current map and all newer ones.

@@ -8,19 +8,21 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use flotilla_env::{Fault, fs};
 use flotilla_model::ids::LogIndex;
 use flotilla_model::placement::PlacementMap;
 use flotilla_raft::machine::{Machine, Reply};
+use flotilla_raft::peers::ClusterVersion;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::catalogue::encoding::{self, Extended};
 use super::catalogue::{Catalogue, Change};
-use super::command_sets::{COMPATIBLE_FORMAT, FORMAT};
+use super::command_sets::{COMPATIBLE_FORMAT, FORMAT, format_of, locked_by};
 use super::derived::DerivedStore;
 
 const MAGIC: &[u8; 8] = b"FLOTCATA";
@@ -57,10 +59,13 @@ impl Extended for CatalogueState {
 pub struct PublishedCatalogue {
     pub map: watch::Sender<Arc<PlacementMap>>,
     pub catalogue: Arc<RwLock<Catalogue>>,
+    pub version: Arc<ClusterVersion>,
 }
 
 impl PublishedCatalogue {
-    fn publish(&self, catalogue: &Catalogue) {
+    fn publish(&self, CatalogueState { catalogue, format, .. }: &CatalogueState) {
+        self.version.locked.fetch_max(locked_by(*format), Ordering::SeqCst);
+        self.version.active.fetch_max(catalogue.command_set, Ordering::SeqCst);
         *self.catalogue.write() = catalogue.clone();
         self.map.send_if_modified(|map| {
             let is_newer = map.epoch < catalogue.map.epoch;
@@ -104,6 +109,8 @@ impl MetaMachine {
             .and_then(|bytes| encoding::decode::<CatalogueState>(&bytes).ok())
             .filter(|state| Some(state.applied) <= log_last);
         let durable_mark = from_file.as_ref().map(|state| state.mark.clone()).unwrap_or_default();
+        // A Raft snapshot can have replaced the file after this node reported its lock.
+        let locked = published.version.locked.load(Ordering::SeqCst);
         let state = match (from_derived, from_file) {
             (Some(derived), Some(file)) if derived.applied >= file.applied => {
                 CatalogueState { format: file.format, ..derived }
@@ -112,8 +119,23 @@ impl MetaMachine {
             (Some(derived), None) => derived,
             (None, None) => CatalogueState::default(),
         };
-        published.publish(&state.catalogue);
-        Ok(MetaMachine { state, durable_mark, derived, derived_bytes: 0, derived_age: 0, file, published })
+        published.publish(&state);
+        let mut machine =
+            MetaMachine { state, durable_mark, derived, derived_bytes: 0, derived_age: 0, file, published };
+        machine.raise_format(locked)?;
+        Ok(machine)
+    }
+
+    /// Keeps programs without this command set from opening the folder.
+    fn raise_format(&mut self, command_set: u32) -> Result<(), Fault> {
+        let format = format_of(command_set);
+        if format > self.state.format {
+            // The file keeps its content, because the current state can be ahead of the durable log.
+            let stored = read_file(&self.file)?.unwrap_or_default();
+            write_file(&self.file, &CatalogueState { format, ..stored })?;
+            self.state.format = format;
+        }
+        Ok(())
     }
 }
 
@@ -152,7 +174,7 @@ fn read_file(file: &Path) -> Result<Option<CatalogueState>, Fault> {
 
 fn write_file(file: &Path, state: &CatalogueState) -> Result<(), Fault> {
     let body = encode(state)?;
-    let format = state.format.max(COMPATIBLE_FORMAT);
+    let format = state.format.max(COMPATIBLE_FORMAT).max(format_of(state.catalogue.command_set));
     let bytes = [&MAGIC[..], &format.to_le_bytes(), &crc32fast::hash(&body).to_le_bytes(), &body].concat();
     fs::write_atomic(file, &bytes).map_err(|e| io_fault(file, &e))
 }
@@ -172,13 +194,15 @@ impl Machine for MetaMachine {
     }
 
     fn apply(&mut self, _index: LogIndex, command: &Bytes) -> Result<Reply, Fault> {
-        let format =
-            Change::decode(command).ok().and_then(|change| change.guard()).map_or(0, |guard| guard.format);
-        if format > self.state.format {
-            // The file keeps its content, because the current state can be ahead of the durable log.
-            let stored = read_file(&self.file)?.unwrap_or_default();
-            write_file(&self.file, &CatalogueState { format, ..stored })?;
-            self.state.format = format;
+        let mut to_lock = self.state.catalogue.command_set;
+        match Change::decode(command) {
+            Ok(Change::RaiseCommandSet { command_set, .. }) => to_lock = command_set,
+            Ok(change) => self.raise_format(change.command_set())?,
+            Err(_) => {}
+        }
+        // A full disk only delays the lock: the leader repeats its change until this node reports it.
+        if let Err(fault) = self.raise_format(to_lock) {
+            tracing::warn!(%fault, "could not lock the data folder against older versions: retrying");
         }
         let reply = self.state.catalogue.apply(command).map_err(|e| open_fault("catalogue", e))?;
         Ok(Reply::Catalogue(reply))
@@ -197,7 +221,7 @@ impl Machine for MetaMachine {
                 tracing::warn!(error, "could not write the catalogue to the derived store");
             }
         }
-        self.published.publish(&self.state.catalogue);
+        self.published.publish(&self.state);
         Ok(())
     }
 
@@ -286,7 +310,32 @@ mod tests {
         assert_eq!(stored_format(), 10);
         let id = "0".repeat(32).parse().unwrap();
         reopened.apply(4, &Change::CompleteFill(id, "v".into()).encode().unwrap()).unwrap();
-        assert_eq!(stored_format(), FORMAT);
+        assert_eq!(stored_format(), 11);
+    }
+
+    #[test]
+    fn command_set_becomes_active_after_all_nodes_have_locked_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let open = || MetaMachine::open(folder.path(), None, PublishedCatalogue::default()).unwrap();
+        let sets = |machine: &MetaMachine| {
+            let ClusterVersion { locked, active } = &*machine.published.version;
+            [locked, active].map(|set| set.load(Ordering::SeqCst))
+        };
+        let mut machine = open();
+        step(&mut machine, 1);
+        step(&mut machine, 2);
+        assert_eq!(sets(&machine), [0, 0]);
+        for (nodes, expected) in [(1, [9, 0]), (2, [9, 9])] {
+            let change =
+                Change::RaiseCommandSet { command_set: 9, locked: (1..=nodes).map(NodeId).collect() };
+            machine.apply(2 + nodes, &change.encode().unwrap()).unwrap();
+            machine.publish(2 + nodes, vec![0]).unwrap();
+            assert_eq!(sets(&machine), expected);
+            assert_eq!(read_file(&machine.file).unwrap().unwrap().format, 12);
+        }
+        machine.checkpoint().unwrap();
+        drop(machine);
+        assert_eq!(sets(&open()), [9, 9]);
     }
 
     #[test]

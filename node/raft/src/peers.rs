@@ -18,7 +18,7 @@ pub mod connect;
 pub mod contacts;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
@@ -60,6 +60,16 @@ pub struct Peers {
     contacts: Contacts,
     guard: Arc<RollbackGuard>,
     wakeups: AtomicU64,
+    version: Arc<ClusterVersion>,
+}
+
+/// The command sets that the meta group has established on this node. Both only increase.
+#[derive(Debug, Default)]
+pub struct ClusterVersion {
+    /// Programs without this set do not open the data folder of this node.
+    pub locked: AtomicU32,
+    /// All nodes have locked this set, so leaders write it.
+    pub active: AtomicU32,
 }
 
 /// A node with the address that it has announced.
@@ -96,7 +106,23 @@ impl Peers {
             contacts: Contacts::default(),
             guard: Arc::new(RollbackGuard::new(node)),
             wakeups: AtomicU64::new(0),
+            version: Arc::default(),
         }
+    }
+
+    /// Returns the command sets of this node and of its cluster.
+    pub fn version(&self) -> &Arc<ClusterVersion> {
+        &self.version
+    }
+
+    /// Returns the [locked](ClusterVersion::locked) command set of any node; 0 if it is unknown.
+    pub fn locked_command_set(&self, node: NodeId) -> u32 {
+        if node == self.node {
+            return self.version.locked.load(Ordering::SeqCst);
+        }
+        let locked =
+            self.with_peer(node, |peer| peer.append_queues.iter().map(AppendQueue::locked_command_set).max());
+        locked.ok().flatten().unwrap_or(0)
     }
 
     /// Returns a number that increases whenever a group of this node opens or needs attention after a

@@ -3,6 +3,8 @@
 //! A command contains everything that determines its result:
 //! rows in their stored form, and the field types that the leader used to interpret a filter. The replicas
 //! cannot use their own types, because they apply changes to the collection's fields at different times.
+//!
+//! These types are also the newest layout of the log, so a change of their fields needs a new command set.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +26,7 @@ use crate::machine::request_id::RequestId;
 const FAST_CONDITIONS_MAX: usize = 32;
 
 /// A command in a partition's log.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub struct Command {
     /// The collection that the command was made for. Other incarnations of the collection reject it.
     pub collection: CollectionId,
@@ -38,7 +40,7 @@ pub struct Command {
 }
 
 /// The operation of a command.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub enum Operation {
     /// Inserts or replaces records.
     Upsert(Upsert),
@@ -69,7 +71,7 @@ pub enum Operation {
 pub type FieldTypes = BTreeMap<String, FieldType>;
 
 /// Rows to write, in order. The last row of each key wins.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub struct Upsert {
     /// The records in their stored form.
     pub rows: Vec<StoredRow>,
@@ -86,7 +88,7 @@ impl From<Vec<StoredRow>> for Upsert {
 }
 
 /// The conditions of an upsert on the existing records.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct UpsertConditions {
     /// One condition for each row.
     pub by_row: Vec<WriteCondition>,
@@ -97,7 +99,7 @@ pub struct UpsertConditions {
 }
 
 /// The records that a patch changes.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub enum PatchTarget {
     /// Single records, in order. The options contain a condition and a change for all of them.
     Keys(Vec<PatchRow>, PatchOptions, Author),
@@ -106,7 +108,7 @@ pub enum PatchTarget {
 }
 
 /// The origin of a patch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Author {
     /// The records get new versions.
     User,
@@ -115,7 +117,7 @@ pub enum Author {
 }
 
 /// The records that a delete removes.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub enum DeleteTarget {
     /// The records with these keys.
     Keys(Vec<Key>),
@@ -165,7 +167,7 @@ impl Operation {
 }
 
 /// Changes all records that match the filter, unless `layout` has changed.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FilterPatch {
     /// Selects the records.
     pub filter: Filter,

@@ -1,14 +1,14 @@
 //! Converts commands to and from log entries. No other code for partitions depends on the layouts and command
 //! sets of older versions.
 //!
-//! An entry is a version byte, followed by postcard. Several versions have added layouts for upserts and
-//! patches. Decoding translates all of them to the single form in [`command`](super::command). Encoding
-//! chooses the oldest layout that can express the command, so most writes continue while a cluster is
-//! upgraded node by node.
+//! An entry is a version byte, followed by postcard. The newest layout is that of the types in
+//! [`command`](super::command), with one upsert, one patch and one delete. Decoding translates all older
+//! layouts.
 //!
-//! A replica skips an entry that it cannot decode, and then differs from the others. So a new capability
-//! needs a new layout at the end of `LogOperation` and a new command set. [`VersionGate`] rejects it while a
-//! replica reports an older set.
+//! A replica skips an entry that it cannot decode, and then differs from the others. So a leader writes a new
+//! layout only after the meta group has activated its command set, which excludes older programs for good.
+//! During an upgrade, it writes the oldest layout that can express the command, and [`VersionGate`] rejects
+//! the command if a replica lacks even that one.
 //!
 //! | set | partitions | catalogue ([`flotilla_meta`]) |
 //! |---|---|---|
@@ -20,8 +20,11 @@
 //! | 6 | slices, higher limits of filters | annotations |
 //! | 7 | empty sparse vectors, derived vectors | derived vectors, restores over a collection |
 //! | 8 | writes that keep versions, replacements of any size, JSON paths | |
+//! | 9 | one layout for each operation | the version of the cluster |
 
 mod long_words;
+
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use flotilla_model::filter::Filter;
@@ -45,8 +48,7 @@ use super::derived_vectors::DerivedVectors;
 use super::moves::MoveStep;
 use super::replacements::ReplacementStep;
 
-/// The newest set of commands that this version can apply. Replicas report it to their leaders.
-pub const COMMAND_SET: u32 = 8;
+const SINGLE_LAYOUT_COMMAND_SET: u32 = 9;
 const ROW_VERSIONS_COMMAND_SET: u32 = 8;
 
 const VERSION: u8 = 4;
@@ -54,10 +56,11 @@ const VERSION: u8 = 4;
 const VERSION_WITH_LONG_WORDS: u8 = 5;
 /// Older programs would misread rows with versions.
 const VERSION_WITH_ROW_VERSIONS: u8 = 6;
+pub(super) const NEWEST_VERSION: u8 = 7;
 
 type ConditionalRows = Vec<(WriteCondition, StoredRow)>;
 
-/// An [`Operation`] in the log. The positions of the variants and of their fields must never change.
+/// An [`Operation`] up to command set 8. The positions of the variants and of their fields must never change.
 #[derive(Serialize, Deserialize)]
 enum LogOperation {
     Upsert(Vec<StoredRow>),
@@ -178,7 +181,7 @@ fn upsert_if(
 }
 
 impl Command {
-    /// Encodes the command for the log.
+    /// Encodes the command in the oldest layout that can express it.
     pub fn encode(mut self) -> Result<Bytes, postcard::Error> {
         let derived = match &mut self.body {
             Operation::Patch(_, rules) => std::mem::take(&mut rules.derived),
@@ -192,20 +195,19 @@ impl Command {
             _ => VERSION,
         };
         let entry = (version, self.collection, self.request, body, self.vectors);
-        // A buffer that grows would copy the records of a large command again.
-        let size: usize = postcard::serialize_with_flavor(&entry, postcard::ser_flavors::Size::default())?;
-        let mut bytes = postcard::to_extend(&entry, Vec::with_capacity(size))?;
-        // At the end, where version 0.1.0 ignores them.
-        if derived != DerivedVectors::default() {
-            bytes = postcard::to_extend(&derived, bytes)?;
-        }
-        Ok(bytes.into())
+        encode_entry(&entry, Some(&derived))
+    }
+
+    /// Encodes the command in the newest layout: see [`VersionGate::allows_newest`].
+    pub fn encode_newest(&self) -> Result<Bytes, postcard::Error> {
+        let derived = if let Operation::Patch(_, rules) = &self.body { Some(&rules.derived) } else { None };
+        encode_entry(&(NEWEST_VERSION, self), derived)
     }
 
     /// Decodes an entry of this or any older version. All replicas reject an entry that they cannot decode.
     pub fn decode(bytes: &[u8]) -> Result<Command, Rejection> {
         match bytes.split_first() {
-            Some((&version @ VERSION..=VERSION_WITH_ROW_VERSIONS, entry)) => {
+            Some((&version @ VERSION..=NEWEST_VERSION, entry)) => {
                 decode_entry(version, entry).map_err(|error| Rejection::Unreadable(error.to_string()))
             }
             Some((version, _)) => Err(Rejection::Unreadable(format!("unknown command version {version}"))),
@@ -214,18 +216,37 @@ impl Command {
     }
 }
 
-fn decode_entry(version: u8, entry: &[u8]) -> Result<Command, postcard::Error> {
-    let ((collection, request, mut body, vectors), rest) = postcard::take_from_bytes(entry)?;
-    if let Some(filter) = LogOperation::original_filter(&mut body).filter(|_| version == VERSION) {
-        long_words::remove_from(filter);
+fn encode_entry(entry: &impl Serialize, derived: Option<&DerivedVectors>) -> Result<Bytes, postcard::Error> {
+    // A buffer that grows would copy the records of a large command again.
+    let mut bytes = postcard::to_extend(entry, Vec::with_capacity(encoded_size(entry)))?;
+    // At the end, where version 0.1.0 ignores them.
+    if let Some(derived) = derived.filter(|derived| **derived != DerivedVectors::default()) {
+        bytes = postcard::to_extend(derived, bytes)?;
     }
-    let mut body = body.translate();
-    if let Operation::Patch(_, rules) = &mut body
+    Ok(bytes.into())
+}
+
+/// Returns the size of a value in a log entry, in bytes.
+pub(crate) fn encoded_size(value: &impl Serialize) -> usize {
+    postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default()).unwrap_or(0)
+}
+
+fn decode_entry(version: u8, entry: &[u8]) -> Result<Command, postcard::Error> {
+    let (mut command, rest) = if version == NEWEST_VERSION {
+        postcard::take_from_bytes::<Command>(entry)?
+    } else {
+        let ((collection, request, mut body, vectors), rest) = postcard::take_from_bytes(entry)?;
+        if let Some(filter) = LogOperation::original_filter(&mut body).filter(|_| version == VERSION) {
+            long_words::remove_from(filter);
+        }
+        (Command { vectors, ..Command::new(collection, request, body.translate()) }, rest)
+    };
+    if let Operation::Patch(_, rules) = &mut command.body
         && !rest.is_empty()
     {
         rules.derived = postcard::from_bytes(rest)?;
     }
-    Ok(Command { collection, request, body, vectors })
+    Ok(command)
 }
 
 impl Operation {
@@ -265,7 +286,7 @@ fn has_empty(vectors: &[StoredVector]) -> bool {
     vectors.iter().any(|vector| vector.values.is_empty())
 }
 
-/// Returns the first [`COMMAND_SET`] that accepts the filter.
+/// Returns the first command set that accepts the filter.
 fn filter_command_set(filter: &Filter) -> u32 {
     let mut command_set = 0;
     let mut remaining = vec![filter];
@@ -290,6 +311,15 @@ pub(crate) struct VersionGate<'a> {
 }
 
 impl VersionGate<'_> {
+    /// Whether all present and future replicas can decode [`Command::encode_newest`].
+    pub fn allows_newest(&self) -> bool {
+        self.is_active(SINGLE_LAYOUT_COMMAND_SET)
+    }
+
+    fn is_active(&self, command_set: u32) -> bool {
+        self.peers.version().active.load(Ordering::SeqCst) >= command_set
+    }
+
     /// Adds the derived vectors of `spec` to a patch, and checks that the replicas can apply the operation.
     pub fn prepare(&self, operation: &mut Operation, spec: &CollectionSpec) -> Result<(), ApiError> {
         // A replica with an older version checks the number of vectors only if one of them is derived.
@@ -297,6 +327,9 @@ impl VersionGate<'_> {
             && (!spec.embeddings.is_empty() || self.check_row_versions().is_ok())
         {
             rules.derived.update(spec);
+        }
+        if self.allows_newest() {
+            return Ok(());
         }
         match operation.command_set() {
             0 => Ok(()),
@@ -310,6 +343,9 @@ impl VersionGate<'_> {
     }
 
     fn check(&self, command_set: u32) -> Result<(), ApiError> {
+        if self.is_active(command_set) {
+            return Ok(());
+        }
         let Some(node) = self.peers.find_outdated(self.group.replica_nodes(), command_set) else {
             return Ok(());
         };

@@ -122,6 +122,12 @@ impl ReplicaTestNode {
             resources: resources.clone(),
             quotas: Arc::default(),
         };
+        shared
+            .home
+            .peers
+            .version()
+            .active
+            .store(flotilla_meta::COMMAND_SET, std::sync::atomic::Ordering::SeqCst);
         let registry = Arc::new(Registry::new(dir.join("partitions"), lanes.clone(), shared));
         ReplicaTestNode { lanes, registry, permits, resources, query_cache }
     }

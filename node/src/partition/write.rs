@@ -157,7 +157,9 @@ impl Replica {
         let request = request.or_else(|| is_internal.then(|| RequestId::new(flotilla_env::random::u64(), 1)));
         let vectors = spec.vector_slots.clone();
         let command = Command { collection: self.collection, request, body, vectors };
-        let command = command.encode().map_err(|e| ApiError::Internal(e.to_string()))?;
+        let command =
+            if self.version_gate().allows_newest() { command.encode_newest() } else { command.encode() };
+        let command = command.map_err(|e| ApiError::Internal(e.to_string()))?;
         self.shared.resources.count_write(command.len() as u64);
         let span = flotilla_trace::step!("propose", partition = self.id.0 as i64, affected = affected as i64);
         #[cfg(feature = "sim")]

@@ -139,6 +139,7 @@ fn request(node: &Node, membership: Option<Membership>, boot: u64) -> peer::Join
         cluster: membership.map(|membership| membership.cluster.to_string()).unwrap_or_default(),
         hash_version: u32::from(HASH_VERSION),
         boot,
+        command_set: flotilla_meta::COMMAND_SET,
     }
 }
 
@@ -439,6 +440,10 @@ async fn announce_to_leader(
     let map =
         map.map_err(|_| ApiError::Unavailable("the leader of the meta group does not answer".to_owned()))??;
     check_former_process(&map, peers, member, boot).await?;
+    if map.nodes.is_empty() {
+        // A new cluster never writes older layouts.
+        meta.raise_command_set().await?;
+    }
     meta.submit(Change::AddNode(member.clone()), PAUSE * 5).await.map(drop)
 }
 

@@ -102,6 +102,7 @@ impl MetaController {
             });
             for result in [
                 self.reconcile_meta_group(state).await,
+                self.node.meta.raise_command_set().await,
                 self.update_tenant_classes().await,
                 self.abort_impossible_moves(state).await,
                 self.start_moves(state).await,

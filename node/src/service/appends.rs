@@ -8,6 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use flotilla_env::task;
+use flotilla_meta::COMMAND_SET;
 use flotilla_model::ids::PartitionId;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::peer;
@@ -19,7 +20,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::node_handles::{NodeHandles, check_target};
-use crate::machine::log_format::COMMAND_SET;
 
 /// Maximum number of unanswered appends per stream.
 const UNANSWERED_MAX: usize = 512;
@@ -68,7 +68,9 @@ async fn serve(
                     ready.push(next);
                 }
                 let mark = Some(groups.registry.folder_mark());
-                if results.send(Ok(peer::Appended { answers: ready, command_set: COMMAND_SET, mark })).await.is_err() {
+                let locked_command_set = groups.peers.locked_command_set(groups.peers.node());
+                let appended = peer::Appended { answers: ready, command_set: COMMAND_SET, mark, locked_command_set };
+                if results.send(Ok(appended)).await.is_err() {
                     return Ok(());
                 }
             }

@@ -26,6 +26,17 @@ pub(crate) struct PeerService {
 }
 
 impl PeerService {
+    /// Rejects a program that would skip log entries of this cluster.
+    fn check_command_set(&self, supported: u32) -> Result<(), Violation> {
+        if supported >= self.node.peers.locked_command_set(self.node.peers.node()) {
+            return Ok(());
+        }
+        Err(Violation::new(
+            "command_set",
+            "the node runs an older version than the cluster: upgrade the node",
+        ))
+    }
+
     async fn add_node(&self, request: peer::JoinRequest) -> Result<peer::JoinResponse, ApiError> {
         let node = request.node.ok_or_else(|| Violation::new("node", "is missing"))?;
         let cluster = self.node.peers.cluster().to_string();
@@ -41,6 +52,7 @@ impl PeerService {
             );
             return Err(Violation::new("hash_version", reason).into());
         }
+        self.check_command_set(request.command_set)?;
         let mut node = node_from_wire(node)?;
         node.state = NodeState::Active;
         let map = self.node.meta.map();
@@ -63,6 +75,8 @@ impl PeerService {
                 // Return a current map, not this node's possibly outdated one. The joining node deletes
                 // replicas that the map does not assign to it.
                 let placement = Some(map_to_wire(&*self.node.meta.read_map(JOIN_TIMEOUT).await?));
+                // This node may have applied the lock only now.
+                self.check_command_set(request.command_set)?;
                 Ok(peer::JoinResponse { id: id.0, cluster, placement })
             }
             other => Err(ApiError::Internal(format!("unexpected outcome of a join: {other:?}"))),

@@ -49,6 +49,9 @@ pub struct Appended {
     /// state of the data folder after these appends
     #[prost(message, optional, tag = "3")]
     pub mark: ::core::option::Option<FolderMark>,
+    /// programs without this set do not open the data folder of the node
+    #[prost(uint32, tag = "4")]
+    pub locked_command_set: u32,
 }
 /// Identifies a state of a node's data folder. A later state has a higher generation, or the same one and more records.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -167,6 +170,9 @@ pub struct JoinRequest {
     /// random id of the process, as in StatusResponse; 0: the node has no id yet
     #[prost(fixed64, tag = "4")]
     pub boot: u64,
+    /// as in Appended; 0: at most 8
+    #[prost(uint32, tag = "5")]
+    pub command_set: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct JoinResponse {

@@ -39,8 +39,8 @@ pub fn encode<T: Extended>(value: &T, bytes: Vec<u8>) -> Result<Vec<u8>, postcar
 pub fn decode<T: Extended>(bytes: &[u8]) -> Result<T, postcard::Error> {
     let (mut value, rest) = postcard::take_from_bytes::<T>(bytes)?;
     if !rest.is_empty() {
-        // Older extensions have fewer maps. Each byte 0 is an empty further map, and is ignored otherwise.
-        value.set_extension(postcard::from_bytes(&[rest, &[0; 3]].concat())?);
+        // Older extensions have fewer parts. Each byte 0 is an empty further part, and is ignored otherwise.
+        value.set_extension(postcard::from_bytes(&[rest, &[0; 4]].concat())?);
     }
     Ok(value)
 }
@@ -132,6 +132,7 @@ impl Extended for Catalogue {
         BTreeMap<CollectionId, FieldSettings>,
         BTreeMap<CollectionId, Annotations>,
         BTreeMap<CollectionId, Embeddings>,
+        u32,
     );
 
     fn extension(&self) -> Self::Extension {
@@ -140,13 +141,15 @@ impl Extended for Catalogue {
             by_collection(self, |spec| &spec.text_settings),
             by_collection(self, |spec| &spec.annotations),
             by_collection(self, |spec| &spec.embeddings),
+            self.command_set,
         )
     }
 
     fn set_extension(
         &mut self,
-        (mut targets, mut text_settings, mut annotations, mut embeddings): Self::Extension,
+        (mut targets, mut text_settings, mut annotations, mut embeddings, command_set): Self::Extension,
     ) {
+        self.command_set = command_set;
         for collection in &mut self.map.collections {
             collection.spec.target_recalls = targets.remove(&collection.id).unwrap_or_default();
             collection.spec.text_settings = text_settings.remove(&collection.id).unwrap_or_default();

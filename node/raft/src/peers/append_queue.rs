@@ -42,8 +42,8 @@ pub struct AppendQueue {
     command_set: SharedCommandSet,
 }
 
-/// The command set in the last response of the other node; `None` before the first response.
-type SharedCommandSet = Arc<Mutex<Option<u32>>>;
+/// The supported and the locked command set in the last response of the other node.
+type SharedCommandSet = Arc<Mutex<Option<(u32, u32)>>>;
 
 /// Log entries or a heartbeat of one group.
 #[derive(Debug)]
@@ -78,7 +78,12 @@ impl AppendQueue {
     /// Returns the newest set of commands that the other node can apply, or `None` if it has not responded
     /// yet.
     pub fn command_set(&self) -> Option<u32> {
-        *self.command_set.lock()
+        self.command_set.lock().map(|(supported, _)| supported)
+    }
+
+    /// Returns the [locked](super::ClusterVersion::locked) command set of the other node; 0 if it is unknown.
+    pub fn locked_command_set(&self) -> u32 {
+        self.command_set.lock().map_or(0, |(_, locked)| locked)
     }
 
     /// Returns a handle for appends. It remains valid after the queue is dropped.
@@ -217,7 +222,7 @@ impl OpenStream {
     }
 
     fn deliver_responses(&mut self, appended: peer::Appended) {
-        *self.command_set.lock() = Some(appended.command_set);
+        *self.command_set.lock() = Some((appended.command_set, appended.locked_command_set));
         for result in appended.answers {
             if let Some(response) = self.pending.remove(&result.ticket) {
                 let _ = response.send(match Code::from_i32(result.code) {

@@ -65,7 +65,24 @@ fn check(operation: Operation, command_set: u32, entry: Vec<u8>) {
     assert_eq!(operation.command_set(), command_set);
     let command = command(operation);
     assert_eq!(Command::decode(&entry).unwrap(), command);
+    assert_eq!(Command::decode(&command.encode_newest().unwrap()).unwrap(), command);
     assert_eq!(command.encode().unwrap(), entry);
+}
+
+#[test]
+fn newest_version_has_one_layout_for_each_operation() {
+    let cases: [(Operation, &[&[u8]]); 6] = [
+        (upsert(None, None), &[&[0], ROWS, &[0, 0]]),
+        (upsert(conditions(Some(filter())), Some(99)), &[&[0], ROWS, &[1, 1, 2, 5, 1], FILTER, &[0, 1, 99]]),
+        (patch_keys(None, Author::Server), &[&[1, 0], PATCHES, &[0, 0, 1], RULES]),
+        (patch_matching(None, rules()), &[&[1, 1], FILTER, EDIT, &[8, 0], RULES]),
+        (Operation::Delete(DeleteTarget::Keys(vec![Key::Number(9)])), &[&[2, 0, 1, 0, 9]]),
+        (delete_matching(filter()), &[&[2, 1], FILTER, &[0, 8]]),
+    ];
+    for (operation, parts) in cases {
+        let expected = entry(7, parts);
+        assert_eq!(command(operation).encode_newest().unwrap(), expected);
+    }
 }
 
 #[test]
