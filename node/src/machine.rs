@@ -13,6 +13,7 @@ pub mod command;
 mod dedup;
 pub mod derived_vectors;
 mod digests;
+pub mod evaluation;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod log_format;
@@ -26,6 +27,6 @@ mod tests;
 
 pub use digests::{DIGEST_VIEW_AGE_MAX, Digests};
 pub use flotilla_raft::machine::{Machine, RejectedRecord, Rejection, Reply};
-pub use partition::{PartitionMachine, WorkerSignals};
+pub use partition::{Evaluator, PartitionMachine, WorkerSignals};
 pub use persisted_state::restored_state;
 pub use request_id::RequestId;

@@ -17,6 +17,7 @@ pub mod cuts;
 pub mod divergence;
 mod elections;
 mod erasure;
+mod evaluate;
 #[cfg(test)]
 mod fault_tests;
 pub mod freshness;
@@ -91,6 +92,8 @@ use crate::worker::{self, Worker};
 
 /// Maximum time that opening a replica waits for log replay. Later calls wait on their own.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The same if the replay can take any time. Changes of other collections wait meanwhile.
+const UNBOUNDED_READY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A get of at most this number of keys runs on the calling task: a switch to a CPU thread and back takes
 /// longer than the read. Measured on 2026-11-22 with 64 clients, two cores and 200,000 records in memory:
@@ -141,6 +144,10 @@ pub struct Replica {
     pub(crate) store: Arc<Store>,
     group: Arc<Group>,
     published_state: Arc<PublishedState>,
+    /// The right to delay the other writes: see [`evaluate`].
+    pause_turns: flotilla_port::schedule::FairQueue,
+    /// Held while committed replacements are proposed, so that only one caller evaluates their filters.
+    settling: tokio::sync::Mutex<()>,
     ownership: OwnershipState,
     pub(crate) views: Arc<ViewCache>,
     lag: ReplicaLag,
@@ -197,9 +204,10 @@ impl Replica {
         // Other groups do not wait here: to elect a leader, they may need nodes that wait for this one. A new
         // group may not know its members yet.
         let members = group.members();
+        let timeout = if group.has_unbounded_replay() { UNBOUNDED_READY_TIMEOUT } else { READY_TIMEOUT };
         if (members.is_only_voter(group.node()) || members.voters().is_empty() && is_created_alone)
             && group.has_reached_floor()
-            && let Err(error) = group.wait_ready(READY_TIMEOUT).await
+            && let Err(error) = group.wait_ready(timeout).await
         {
             tracing::warn!(partition = id.0, %error, "opened a replica that has not finished its log replay");
         }
@@ -218,6 +226,8 @@ impl Replica {
             store,
             group,
             published_state,
+            pause_turns: flotilla_port::schedule::FairQueue::new(1),
+            settling: tokio::sync::Mutex::new(()),
             ownership: OwnershipState::default(),
             views,
             lag: ReplicaLag::default(),

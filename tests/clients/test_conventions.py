@@ -164,11 +164,12 @@ def test_ten_thousand_conditions_of_any_kind(rest):
             assert response.json().get("result") == {"count": 1}, response.text
     large = {"must": ranges[:1_100]}
     for request, body in [
-        ("POST /points/delete", {"filter": large}),
-        ("PUT /points", {"points": [{"id": 2, "vector": [0, 1]}], "update_filter": large}),
+        ("POST /points/delete", {"filter": {"must": [*ranges[:1_100], {"has_id": [1]}]}}),
+        ("PUT /points", {"points": [{"id": 2, "vector": [0, 1], "payload": {"m": {"n": 8}}}], "update_filter": large}),
         ("PUT /points/vectors", {"points": [{"id": 2, "vector": [0, 1]}], "update_filter": large}),
     ]:
-        assert "conditions in a write, the limit is 1024" in rest(request, body).text, request
+        rest(request, body).raise_for_status()
+    assert rest("GET /points/2", None).json()["result"]["payload"] == {"m": {"n": 8}}
     equalities = [{"key": "m.n", "match": {"value": n}} for n in range(10_000)]
     rest("POST /points/delete", {"filter": {"should": equalities}}).raise_for_status()
     assert ids(rest("POST /points/scroll", {}).json()["result"]["points"]) == [1]

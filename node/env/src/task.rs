@@ -94,13 +94,6 @@ fn spawn_boxed(work: Box<dyn FnOnce() -> AnyResult + Send>) -> JoinHandle<AnyRes
     tokio::task::spawn_blocking(work)
 }
 
-/// Runs a long computation on the calling thread, and passes the other tasks of this thread to another one.
-/// Unlike with [`spawn_cpu`], the work can borrow. On a runtime with a single thread, such as the
-/// simulator's, the other tasks wait. The meter does not pause or stop the work.
-pub fn run_in_place<T>(work: impl FnOnce() -> T) -> T {
-    if has_several_threads() { tokio::task::block_in_place(|| meter::uninterrupted(work)) } else { work() }
-}
-
 const BACKGROUND_THREAD: &str = "background";
 
 /// Nice value of threads started by [`run_with_low_priority`]. Under contention, normal threads receive about
@@ -230,16 +223,6 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn work_in_place_lets_other_tasks_run() {
-        let blocked = spawn(async {
-            let (sender, receiver) = std::sync::mpsc::channel();
-            spawn(async move { sender.send(7) });
-            run_in_place(|| receiver.recv_timeout(Duration::from_secs(60)))
-        });
-        assert_eq!(blocked.await.unwrap(), Ok(7));
-    }
-
-    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn long_poll_fails_in_debug_builds() {
         let work = 60 * meter::MILLISECOND;
         assert_eq!(spawn(async move { meter::charge(2 * work) }).await.is_err(), cfg!(debug_assertions));
@@ -247,7 +230,6 @@ mod tests {
             meter::charge(work);
             tokio::task::yield_now().await;
             meter::charge(work);
-            run_in_place(|| meter::charge(2 * work));
         });
         polite.await.unwrap();
     }

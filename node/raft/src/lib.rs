@@ -71,6 +71,7 @@ use flotilla_proto::api_error::ApiError;
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use self::boot_gate::BootGate;
 pub use self::hibernation::ElectionNeed;
@@ -142,6 +143,8 @@ impl Options {
             allow_log_reversion: Some(true),
             // Room for statistics that are not compiled in. The default takes 150 KiB per group.
             log_stage_capacity: Some(1),
+            // If this channel fills during a long apply, the core waits and sends no heartbeats.
+            state_machine_channel_size: Some(1 << 20),
             ..openraft::Config::default()
         }
     }
@@ -212,6 +215,8 @@ pub struct Group {
     /// Whether this leader has hibernated, so that its lease may have expired.
     may_lack_lease: AtomicBool,
     entries_kept: u64,
+    has_unbounded_replay: bool,
+    stopped: Arc<Notify>,
 }
 
 impl Group {
@@ -250,7 +255,7 @@ impl Group {
         let boot_index =
             log.state().map_err(|e| start_fault(id, "cannot read the log", &e))?.last_index.unwrap_or(0);
         let boot_index = boot_index.max(machine.applied().map_or(0, |id| id.index));
-        let store = LogStore::new(log.clone()).with_durable_index(machine.durable.clone());
+        let mut store = LogStore::new(log.clone()).with_durable_index(machine.durable.clone());
         let mut starts_election = false;
         match (machine.applied(), start) {
             (Some(applied), _) => store
@@ -271,6 +276,9 @@ impl Group {
             // A restored state has no log.
             join_floor.restore(None);
         }
+        let has_unbounded_replay =
+            store.limit_replay(machine.applied(), &|command| machine.is_unbounded(command));
+        let stopped = machine.stopped.clone();
         let network = Network {
             peers: context.peers.clone(),
             group: id,
@@ -310,6 +318,8 @@ impl Group {
             timer: Mutex::default(),
             may_lack_lease: AtomicBool::new(false),
             entries_kept: context.options.entries_kept,
+            has_unbounded_replay,
+            stopped,
         };
         group.follow_guard();
         // No other node can be or become the leader, so the election need not wait for a timeout.
@@ -336,18 +346,38 @@ impl Group {
     /// An error before the proposal names the node or the delay for a retry. After the proposal,
     /// [`ApiError::Unavailable`] means that the result is unknown: the command may or may not be applied.
     pub async fn propose(&self, command: Bytes) -> Result<Reply, ApiError> {
+        self.propose_during(None, command).await
+    }
+
+    /// Like [`Group::propose`], also for the owner of [`Group::pause_other_proposals`].
+    pub async fn propose_during(
+        &self,
+        pause: Option<&ProposalPause>,
+        command: Bytes,
+    ) -> Result<Reply, ApiError> {
         self.redirect_if_disk_full()?;
         self.check_disk_space()?;
         if self.may_lack_lease.load(Ordering::SeqCst) {
             self.resume().await;
         }
-        let _running = self.proposal_gate.enter().await;
+        let _running = if pause.is_none() { Some(self.proposal_gate.enter().await) } else { None };
         self.proposals.propose(command).await
     }
 
     /// Waits for the running proposals, and delays new ones until the result is dropped.
     pub async fn pause_proposals(&self) -> ProposalPause {
         self.proposal_gate.pause().await
+    }
+
+    /// Like [`Group::pause_proposals`], for a caller that proposes meanwhile.
+    pub async fn pause_other_proposals(&self) -> ProposalPause {
+        self.proposal_gate.pause_others().await
+    }
+
+    /// Whether the log contained an [unbounded](Machine::is_unbounded) command to apply when the group was
+    /// opened.
+    pub fn has_unbounded_replay(&self) -> bool {
+        self.has_unbounded_replay
     }
 
     /// Waits up to `timeout` until this group has a leader and has applied all entries from before its start.
@@ -411,6 +441,7 @@ impl Group {
             if let Err(error) = self.raft.shutdown().await {
                 tracing::warn!(group = self.id.0, %error, "the raft group did not stop cleanly");
             }
+            self.stopped.notify_one();
         })
     }
 

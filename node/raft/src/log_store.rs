@@ -36,17 +36,43 @@ pub struct LogStore {
     durable: Option<Arc<AtomicU64>>,
     /// Follows the vote in its record. Earlier versions ignore it.
     join_floor: JoinFloor,
+    /// See [`LogStore::limit_replay`].
+    replay_end: Option<LogId>,
 }
 
 impl LogStore {
     /// Creates the storage for one group's log.
     pub fn new(log: GroupLog) -> LogStore {
-        LogStore { log, durable: None, join_floor: JoinFloor::default() }
+        LogStore { log, durable: None, join_floor: JoinFloor::default(), replay_end: None }
     }
 
     /// Checks that purges do not exceed `durable`.
     pub fn with_durable_index(self, durable: Arc<AtomicU64>) -> LogStore {
         LogStore { durable: Some(durable), ..self }
+    }
+
+    /// Ends the replay at the start of the group before the first unbounded command after `applied`. The
+    /// running group applies the rest, as if the committed mark had not been written. Returns whether there
+    /// is one.
+    pub(crate) fn limit_replay(
+        &mut self,
+        mut applied: Option<LogId>,
+        is_unbounded: &dyn Fn(&[u8]) -> bool,
+    ) -> bool {
+        // The replay itself reports errors.
+        while let Ok((from, to)) = self.range(applied.map_or(0, |id| id.index + 1)..)
+            && let Ok(entries) = self.read(from, to, READ_BYTES_MAX)
+            && !entries.is_empty()
+        {
+            for entry in entries {
+                if matches!(&entry.payload, EntryPayload::Normal(proposal) if is_unbounded(&proposal.0)) {
+                    self.replay_end = applied;
+                    return true;
+                }
+                applied = Some(entry.log_id);
+            }
+        }
+        false
     }
 
     /// Adapts the log to a machine state that ends with `applied`, after a snapshot replaced that state. If
@@ -244,7 +270,9 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        Ok(decode_mark::<Option<LogId>>(self.log.committed().map_err(io::Error::other)?)?.flatten())
+        let committed =
+            decode_mark::<Option<LogId>>(self.log.committed().map_err(io::Error::other)?)?.flatten();
+        Ok(self.replay_end.map_or(committed, |end| committed.min(Some(end))))
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>

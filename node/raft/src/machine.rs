@@ -7,6 +7,9 @@ use flotilla_env::Fault;
 use flotilla_model::ids::LogIndex;
 use serde::{Deserialize, Serialize};
 
+/// The work of one command on a thread of the runtime, in the units of the meter: about 1 ms.
+pub const INLINE_WORK_MAX: usize = 1_000_000;
+
 /// The reply to a command. It is the same on every replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
@@ -84,6 +87,8 @@ pub enum Rejection {
         /// Serial number of the request.
         serial: u64,
     },
+    /// The command is too expensive, unless the leader evaluates it on the present records.
+    NeedsEvaluation,
 }
 
 /// The state machine that a Raft group replicates.
@@ -98,6 +103,23 @@ pub trait Machine: Send + Sync + 'static {
 
     /// Applies the command at `index`. Readers see its effect only after [`Machine::publish`].
     fn apply(&mut self, index: LogIndex, command: &Bytes) -> Result<Reply, Fault>;
+
+    /// Like [`Machine::apply`], on a thread of the runtime. Adds an estimate to `work`. Returns `None`
+    /// without a change if the command may exceed [`INLINE_WORK_MAX`].
+    fn try_apply(
+        &mut self,
+        index: LogIndex,
+        command: &Bytes,
+        work: &mut usize,
+    ) -> Option<Result<Reply, Fault>> {
+        *work = work.saturating_add(command.len());
+        Some(self.apply(index, command))
+    }
+
+    /// Whether the command can take any time. Neither the start nor the stop of its group waits for it.
+    fn is_unbounded(&self, _command: &[u8]) -> bool {
+        false
+    }
 
     /// Ends a batch and makes all applied commands up to `index` visible. `mark` describes this position.
     fn publish(&mut self, index: LogIndex, mark: Vec<u8>) -> Result<(), Fault>;

@@ -1,5 +1,5 @@
-//! Delays the proposals of a group, so that a backup can take a cut while writes arrive. A pause only makes
-//! progress more likely: callers must not rely on it for correctness.
+//! Delays the proposals of a group, so that a backup can take a cut, or a leader can evaluate a write, while
+//! other writes arrive. A pause only makes progress more likely: callers must not rely on it for correctness.
 
 use std::sync::{Arc, Weak};
 
@@ -22,6 +22,11 @@ impl ProposalGate {
     /// Waits for the end of a pause. Keep the guard until the proposal is applied.
     pub async fn enter(&self) -> RwLockReadGuard<'_, ()> {
         self.lock.read().await
+    }
+
+    /// Like [`ProposalGate::pause`], but no cut shares this pause, so its owner may propose.
+    pub async fn pause_others(&self) -> ProposalPause {
+        ProposalPause { _guard: Arc::new(self.lock.clone().write_owned().await) }
     }
 
     /// Starts a pause, and waits for the running proposals.

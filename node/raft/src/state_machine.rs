@@ -4,6 +4,9 @@
 //! and then sends the replies. A client with a reply therefore also sees the effect. A batch ends with the
 //! stream or after [`BATCH_MAX`] entries.
 //!
+//! Short commands run on the runtime. Long ones take turns on the cores with other long work, but never as a
+//! part of a request, which could stop them.
+//!
 //! A *Raft snapshot* refers to the machine's durable state. Creating one costs nothing and allows openraft to
 //! purge the log behind it. A snapshot that is sent contains hard links to that state until it is dropped
 //! (`snapshot_sender`). This module never installs a snapshot: the node stops the receiving replica, replaces
@@ -14,18 +17,23 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use flotilla_env::{Fault, random};
+use bytes::Bytes;
+use flotilla_env::{Fault, random, task};
+use flotilla_model::ids::LogIndex;
+use flotilla_port::schedule;
 use futures::{Stream, StreamExt as _};
 use openraft::EntryPayload;
 use openraft::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use parking_lot::Mutex;
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::sync::Notify;
 
 use super::snapshot_sender::{DurableState, LINKS_INFIX, SnapshotLinks};
 use super::types::{Entry, LogId, Mark, StoredMembership, Types};
 use crate::History;
 use crate::invariants::applied_in_order;
-use crate::machine::{Machine, Reply};
+use crate::machine::{INLINE_WORK_MAX, Machine, Reply};
 
 const BATCH_MAX: usize = 256;
 /// Capacity for an encoded mark with its history, in bytes.
@@ -33,7 +41,12 @@ const MARK_BYTES: usize = 256;
 
 /// Adapter between openraft and a [`Machine`].
 pub struct StateMachine {
-    machine: Box<dyn Machine>,
+    /// Shared with the thread of a long command.
+    machine: Arc<Mutex<Box<dyn Machine>>>,
+    /// The work on the runtime since the last yield.
+    inline_work: usize,
+    /// Notified when the group has stopped.
+    pub(crate) stopped: Arc<Notify>,
     mark: Mark,
     /// Stored after the encoded mark, where readers of the mark ignore it. Restored and older states have
     /// none.
@@ -69,7 +82,17 @@ impl StateMachine {
         let published = Arc::new(AtomicU64::new(mark.applied.map_or(0, |id| id.index)));
         let durable = decode(&machine.durable_mark())?;
         let durable = Arc::new(AtomicU64::new(durable.applied.map_or(0, |id| id.index)));
-        Ok(StateMachine { machine, mark, history, links_prefix, is_open, published, durable })
+        Ok(StateMachine {
+            machine: Arc::new(Mutex::new(machine)),
+            inline_work: 0,
+            stopped: Arc::default(),
+            mark,
+            history,
+            links_prefix,
+            is_open,
+            published,
+            durable,
+        })
     }
 
     /// Returns the last applied entry.
@@ -83,16 +106,48 @@ impl StateMachine {
         folder.push(format!("{LINKS_INFIX}{:016x}", random::u64()));
         let folder = PathBuf::from(folder);
         let links = Arc::new(SnapshotLinks::new(folder.clone()));
-        let mark = decode(&self.machine.link(&folder)?)?;
+        let mark = decode(&self.machine.lock().link(&folder)?)?;
         Ok(DurableState { mark, links: Some(links) })
     }
 
-    fn apply_entry(&mut self, Entry { log_id, payload }: Entry) -> Result<Reply, Fault> {
+    /// See [`Machine::is_unbounded`].
+    pub(crate) fn is_unbounded(&self, command: &[u8]) -> bool {
+        self.machine.lock().is_unbounded(command)
+    }
+
+    async fn apply_long(&self, index: LogIndex, command: Bytes) -> Result<Reply, Fault> {
+        if Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
+            // The simulator has no other threads.
+            return self.machine.lock().apply(index, &command);
+        }
+        let is_unbounded = self.is_unbounded(&command);
+        let machine = self.machine.clone();
+        let stopped = self.stopped.clone();
+        // A new task belongs to no request.
+        let applied = task::spawn(async move {
+            tokio::select! {
+                result = schedule::compute(move || machine.lock().apply(index, &command)) => result.ok(),
+                // The incomplete state is never published, and the next start applies the command again.
+                () = stopped.notified(), if is_unbounded => None,
+            }
+        });
+        applied.await.ok().flatten().unwrap_or(Err(Fault::Cancelled))
+    }
+
+    async fn apply_entry(&mut self, Entry { log_id, payload }: Entry) -> Result<Reply, Fault> {
         let reply = match payload {
             EntryPayload::Blank => Reply::Empty,
             EntryPayload::Normal(proposal) => {
                 self.history.lock().record(log_id, &proposal.0);
-                self.machine.apply(log_id.index, &proposal.0)?
+                if self.inline_work > INLINE_WORK_MAX {
+                    self.inline_work = 0;
+                    tokio::task::yield_now().await;
+                }
+                let short = self.machine.lock().try_apply(log_id.index, &proposal.0, &mut self.inline_work);
+                match short {
+                    Some(reply) => reply?,
+                    None => Box::pin(self.apply_long(log_id.index, proposal.0)).await?,
+                }
             }
             EntryPayload::Membership(membership) => {
                 self.mark.membership = StoredMembership::new(Some(log_id), membership);
@@ -108,7 +163,7 @@ impl StateMachine {
     pub(super) fn adopt(&mut self, state: DurableState) -> io::Result<()> {
         self.mark = state.mark;
         self.publish(&mut Vec::new())?;
-        self.machine.checkpoint().map_err(io::Error::other)
+        self.machine.lock().checkpoint().map_err(io::Error::other)
     }
 
     fn publish(&mut self, replies: &mut Vec<(ApplyResponder<Types>, Reply)>) -> io::Result<()> {
@@ -116,7 +171,7 @@ impl StateMachine {
         let Some(applied) = self.mark.applied else { return Ok(()) };
         let mark = postcard::to_extend(&(&self.mark, &*self.history.lock()), Vec::with_capacity(MARK_BYTES))
             .map_err(io::Error::other)?;
-        self.machine.publish(applied.index, mark).map_err(io::Error::other)?;
+        self.machine.lock().publish(applied.index, mark).map_err(io::Error::other)?;
         let previous = self.published.swap(applied.index, Ordering::SeqCst);
         assert!(
             previous <= applied.index || !self.is_open.load(Ordering::SeqCst),
@@ -149,7 +204,7 @@ impl RaftStateMachine<Types> for StateMachine {
             if self.is_open.load(Ordering::SeqCst) {
                 applied_in_order(self.mark.applied.map(|id| id.index), entry.log_id.index)?;
             }
-            let reply = self.apply_entry(entry).map_err(|fault| {
+            let reply = self.apply_entry(entry).await.map_err(|fault| {
                 tracing::error!(%fault, "the replica stops because its state machine failed");
                 io::Error::other(fault)
             })?;
@@ -173,10 +228,10 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> DurableState {
-        if let Err(fault) = self.machine.checkpoint() {
+        if let Err(fault) = self.machine.lock().checkpoint() {
             tracing::warn!(%fault, "cannot purge the log, because the checkpoint failed");
         }
-        let mark = decode(&self.machine.durable_mark()).unwrap_or_else(|fault| {
+        let mark = decode(&self.machine.lock().durable_mark()).unwrap_or_else(|fault| {
             tracing::error!(%fault, "cannot purge the log, because the durable mark is damaged");
             Mark::default()
         });
@@ -199,7 +254,7 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, DurableState>>> {
-        let mark = decode(&self.machine.durable_mark()).map_err(io::Error::other)?;
+        let mark = decode(&self.machine.lock().durable_mark()).map_err(io::Error::other)?;
         if mark.applied.is_none() {
             return Ok(None);
         }

@@ -23,6 +23,9 @@ struct SumMachine {
     published: Arc<Mutex<u64>>,
 }
 
+/// Delays unbounded commands. Its `blocking_lock` panics on a thread of the runtime.
+static UNBOUNDED_APPLY: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 impl SumMachine {
     fn boot(disk: Arc<Mutex<(Vec<u8>, u64)>>) -> SumMachine {
         let (mark, sum) = disk.lock().clone();
@@ -41,8 +44,19 @@ impl Machine for SumMachine {
 
     fn apply(&mut self, index: LogIndex, command: &Bytes) -> Result<Reply, Fault> {
         let amount = command.first().copied().ok_or(Fault::Cancelled)?;
+        if self.is_unbounded(command) {
+            drop(UNBOUNDED_APPLY.blocking_lock());
+        }
         self.sum += u64::from(amount);
         Ok(Reply::Written { affected: self.sum, inserted: 0, log_index: index })
+    }
+
+    fn try_apply(&mut self, index: LogIndex, command: &Bytes, _: &mut usize) -> Option<Result<Reply, Fault>> {
+        (!self.is_unbounded(command)).then(|| self.apply(index, command))
+    }
+
+    fn is_unbounded(&self, command: &[u8]) -> bool {
+        command == [100]
     }
 
     fn publish(&mut self, _index: LogIndex, mark: Vec<u8>) -> Result<(), Fault> {
@@ -257,4 +271,30 @@ fn entry_encoding_round_trips_and_rejects_garbage() {
             assert_eq!(decode_entry(&body.slice(..len)), None);
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unbounded_command_delays_neither_start_nor_stop() {
+    let folder = tempfile::tempdir().expect("cannot create a folder");
+    let log = lanes(folder.path());
+    let group = open(&log, SumMachine::default()).await;
+    group.read_fence_when_ready().await;
+    for command in [one(), Bytes::from_static(&[100]), one()] {
+        group.propose(command).await.expect("proposed");
+    }
+    group.stop().await;
+    for (is_blocked, sum) in [(true, 1), (false, 102)] {
+        let blocked = UNBOUNDED_APPLY.lock().await;
+        let machine = SumMachine::default();
+        let published = machine.published.clone();
+        let group = open(&log, machine).await;
+        assert!(group.has_unbounded_replay());
+        if !is_blocked {
+            drop(blocked);
+            group.read_fence_when_ready().await;
+        }
+        group.stop().await;
+        assert_eq!(*published.lock(), sum);
+    }
+    log.close().await;
 }

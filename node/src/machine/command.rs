@@ -18,16 +18,16 @@ use flotilla_storage::row::{StoredRow, StoredVector};
 use serde::{Deserialize, Serialize};
 
 use crate::machine::derived_vectors::DerivedVectors;
+use crate::machine::evaluation::Evaluation;
 use crate::machine::moves::{ImportBatch, MoveStep};
 use crate::machine::replacements::ReplacementStep;
 use crate::machine::request_id::RequestId;
 
-/// Maximum number of conditions that a write by keys tests on a worker thread of the runtime.
-const FAST_CONDITIONS_MAX: usize = 32;
-
 /// A command in a partition's log.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub struct Command {
+    /// Without it, as in all older layouts, the state machine evaluates the operation at any cost.
+    pub evaluation: Option<Evaluation>,
     /// The collection that the command was made for. Other incarnations of the collection reject it.
     pub collection: CollectionId,
     /// The client's request, for deduplication. Without it, every proposal of the command is applied.
@@ -155,13 +155,13 @@ impl Operation {
         }
     }
 
-    /// Whether applying the operation can take seconds, because it tests all records or many conditions.
-    pub(super) fn is_slow(&self) -> bool {
+    /// Whether the work of the operation depends on the contents of stored records.
+    pub fn needs_evaluation(&self) -> bool {
         match self {
-            Operation::Delete(DeleteTarget::Matching { .. })
-            | Operation::Patch(PatchTarget::Matching(..), _) => true,
+            Operation::Patch(PatchTarget::Matching(_, Some(PatchStep::Finish { .. })), _) => false,
+            Operation::Patch(..) => true,
             Operation::Replace(step) => matches!(step, ReplacementStep::Settle { .. }),
-            _ => self.filter().is_some_and(|filter| filter.condition_count(&|_| true) > FAST_CONDITIONS_MAX),
+            _ => self.filter().is_some(),
         }
     }
 }
@@ -221,6 +221,13 @@ pub struct PatchRow {
     pub if_version: Option<LogIndex>,
 }
 
+impl PatchRow {
+    /// Returns the condition on the existing record.
+    pub fn condition(&self) -> WriteCondition {
+        self.if_version.map_or(WriteCondition::Present, WriteCondition::Version)
+    }
+}
+
 /// Condition of a conditional write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WriteCondition {
@@ -260,6 +267,6 @@ impl WriteCondition {
 impl Command {
     /// Creates a command that declares no vectors.
     pub fn new(collection: CollectionId, request: Option<RequestId>, body: Operation) -> Command {
-        Command { collection, request, body, vectors: Vec::new() }
+        Command { evaluation: None, collection, request, body, vectors: Vec::new() }
     }
 }

@@ -20,7 +20,7 @@
 //! | 6 | slices, higher limits of filters | annotations |
 //! | 7 | empty sparse vectors, derived vectors | derived vectors, restores over a collection |
 //! | 8 | writes that keep versions, replacements of any size, JSON paths | |
-//! | 9 | one layout for each operation | the version of the cluster |
+//! | 9 | one layout for each operation, evaluations of the leader | the version of the cluster |
 
 mod long_words;
 
@@ -28,11 +28,12 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use flotilla_model::filter::Filter;
+use flotilla_model::ids::CollectionId;
 use flotilla_model::limits::{FILTER_VALUES_MAX, SMALL_FILTER_NODES_MAX};
 use flotilla_model::patch::PayloadEdit;
 use flotilla_model::payload_change::PatchOptions;
 use flotilla_model::record::Key;
-use flotilla_model::schema::CollectionSpec;
+use flotilla_model::schema::{CollectionSpec, FieldType, check_max};
 use flotilla_proto::api_error::ApiError;
 use flotilla_raft::Group;
 use flotilla_raft::machine::Rejection;
@@ -47,6 +48,7 @@ use super::command::{
 use super::derived_vectors::DerivedVectors;
 use super::moves::MoveStep;
 use super::replacements::ReplacementStep;
+use super::request_id::RequestId;
 
 const SINGLE_LAYOUT_COMMAND_SET: u32 = 9;
 const ROW_VERSIONS_COMMAND_SET: u32 = 8;
@@ -231,6 +233,20 @@ pub(crate) fn encoded_size(value: &impl Serialize) -> usize {
     postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default()).unwrap_or(0)
 }
 
+/// Whether an entry has an older layout of an operation that [needs an
+/// evaluation](Operation::needs_evaluation). Reads only its first bytes.
+pub(super) fn is_unbounded(entry: &[u8]) -> bool {
+    // The last two numbers are the variants of `LogOperation` and of `ReplacementStep`.
+    let head = postcard::from_bytes::<(u8, CollectionId, Option<RequestId>, (u8, u8))>(entry);
+    matches!(head, Ok((VERSION..NEWEST_VERSION, _, _, (3 | 6 | 7 | 11..=14, _) | (9, 2))))
+}
+
+/// Estimates the work to decode an entry and to store its rows. Reads only its first bytes.
+pub(super) fn linear_work(entry: &[u8]) -> usize {
+    // Rows are only copied, but the filters and edits of evaluated commands consist of many small values.
+    entry.len() * if entry.starts_with(&[NEWEST_VERSION, 0]) { 1 } else { 16 }
+}
+
 fn decode_entry(version: u8, entry: &[u8]) -> Result<Command, postcard::Error> {
     let (mut command, rest) = if version == NEWEST_VERSION {
         postcard::take_from_bytes::<Command>(entry)?
@@ -330,6 +346,11 @@ impl VersionGate<'_> {
         }
         if self.allows_newest() {
             return Ok(());
+        }
+        // With an older layout, each replica evaluates the filter, and cannot stop.
+        if let Some(filter) = operation.filter() {
+            let count = filter.condition_count(&|field| spec.fields.get(field) == Some(&FieldType::Datetime));
+            check_max("filter", "conditions in a write during an upgrade", SMALL_FILTER_NODES_MAX, count)?;
         }
         match operation.command_set() {
             0 => Ok(()),

@@ -37,7 +37,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::dedup::{Dedup, TransferredRejections, TransferredReplies};
-use super::replacements::ReplacementSummary;
+use super::replacements::{ReplacementSummary, StagedFilters};
 
 /// A step of a slot move; see the module documentation.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -433,6 +433,8 @@ pub struct PublishedState {
     pub touched: Mutex<TouchedKeys>,
     /// Results of client requests, for deduplication.
     pub(super) dedup: Mutex<Dedup>,
+    /// The filters of the open replacements.
+    pub(super) staged_filters: Mutex<StagedFilters>,
 }
 
 impl PublishedState {

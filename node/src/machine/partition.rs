@@ -10,29 +10,37 @@ mod admit;
 mod apply;
 mod apply_error;
 mod conditional;
+mod evaluator;
 mod expire;
+mod matching;
 mod move_steps;
 mod patch;
 mod record_condition;
 mod replace;
+mod verdicts;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use flotilla_env::task;
+use flotilla_meter::{self as meter, MILLISECOND, Usage};
 use flotilla_model::ids::{CollectionId, LogIndex};
+use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::record::Key;
-use flotilla_model::schema::{CollectionSpec, VectorSlot};
-use flotilla_raft::machine::{Machine, Rejection, Reply};
+use flotilla_raft::machine::{INLINE_WORK_MAX, Machine, Rejection, Reply};
 use flotilla_storage::store::{RestoredState, Store};
 use flotilla_storage::{Fault, OwnershipDiff, Quarantine, WriteCount};
 use tokio::sync::Notify;
 
 use self::apply_error::{ApplyError, ApplyResult};
-use super::command::{Command, DeleteTarget, FieldTypes, Operation};
+pub use self::evaluator::Evaluator;
+use self::matching::KEY_WORK;
+use super::command::{Command, DeleteTarget, Operation};
 use super::dedup::Dedup;
 use super::digests::Digests;
+use super::evaluation::Evaluation;
+use super::log_format;
 use super::moves::{PublishedState, SlotMoves};
 use super::persisted_state::{self, PersistedState};
 use super::replacements::PartitionReplacements;
@@ -69,6 +77,10 @@ pub struct PartitionMachine {
     /// Log index of the last publish.
     applied: LogIndex,
     signals: WorkerSignals,
+    /// The announced work of the current command, if it runs on a thread of the runtime.
+    inline_work: Option<usize>,
+    /// A cache of the highest write index of each sealed segment.
+    last_writes: BTreeMap<u64, LogIndex>,
 }
 
 /// The position of a command in the log, and the request that it belongs to.
@@ -76,6 +88,13 @@ pub struct PartitionMachine {
 struct LogEntry {
     index: LogIndex,
     request: Option<RequestId>,
+}
+
+fn check_inline_work(Usage { work, .. }: Usage) {
+    debug_assert!(
+        work <= 100 * MILLISECOND as u64,
+        "an apply did {work} units of work on a thread of the runtime"
+    );
 }
 
 fn decode(store: &Store, machine: &[u8]) -> Result<PersistedState, Fault> {
@@ -102,6 +121,7 @@ impl PartitionMachine {
         *published_state.touched.lock() = touched;
         published_state.moves.send_replace(Arc::new(moves.clone()));
         published_state.replaces.send_replace(Arc::new(replaces.summary()));
+        replaces.update_filters(&mut published_state.staged_filters.lock());
         let presence = OwnershipDiff { generation: replaces.generation, ..moves.presence() };
         store.set_presence(presence.clone());
         store.restore_digest(digest);
@@ -118,6 +138,8 @@ impl PartitionMachine {
             published_state: Arc::new(published_state),
             applied: restored.applied,
             signals,
+            inline_work: None,
+            last_writes: BTreeMap::new(),
         })
     }
 
@@ -126,20 +148,32 @@ impl PartitionMachine {
         self.published_state.clone()
     }
 
-    /// Returns the specification for a filter that the leader has checked with these fields. It depends only
-    /// on the log, because replicas receive changes of the collection at different times. A valid filter has
-    /// the same meaning if its fields are lenient.
-    fn spec_for_filter(&self, fields: FieldTypes) -> CollectionSpec {
-        let vector_slots = self.store.vector_slots();
-        let lenient_fields = fields.keys().cloned().collect();
-        let present = vector_slots.iter().filter(|slot| !slot.is_dropped);
-        let vectors =
-            present.map(|slot| (VectorSlot::vector_name(&slot.column).to_owned(), slot.spec)).collect();
-        let name = self.store.spec().name.clone();
-        CollectionSpec { name, vectors, vector_slots, fields, lenient_fields, ..CollectionSpec::default() }
+    /// Counts the work of a step before it is done. Must precede the first change of the command, because it
+    /// ends a long one on a thread of the runtime.
+    fn announce(&mut self, work: usize) -> ApplyResult<()> {
+        let Some(total) = &mut self.inline_work else { return Ok(()) };
+        *total = total.saturating_add(work);
+        if *total > INLINE_WORK_MAX { Err(ApplyError::TooLong) } else { Ok(()) }
     }
 
-    fn apply_operation(&mut self, index: LogIndex, command: Command) -> ApplyResult {
+    /// Returns `None` for [`ApplyError::TooLong`].
+    fn apply_entry(&mut self, index: LogIndex, entry: &[u8]) -> Option<Result<Reply, Fault>> {
+        match self.apply_operation(index, entry) {
+            Ok(reply) => Some(Ok(reply)),
+            Err(ApplyError::Rejected(rejection)) => Some(Ok(Reply::Rejected(rejection))),
+            Err(ApplyError::Fault(fault)) => {
+                self.signals.quarantine.enter_for_fault(&fault);
+                Some(Err(fault))
+            }
+            Err(ApplyError::TooLong) => None,
+        }
+    }
+
+    fn apply_operation(&mut self, index: LogIndex, entry: &[u8]) -> ApplyResult {
+        // During a replacement, any write can copy stored rows and write a segment.
+        self.announce(if self.replaces.has_staged() { usize::MAX } else { log_format::linear_work(entry) })?;
+        let command = Command::decode(entry)?;
+        self.announce(command.body.rows().len() * KEY_WORK)?;
         if command.collection != self.collection {
             return Err(Rejection::OtherIncarnation.into());
         }
@@ -148,9 +182,9 @@ impl PartitionMachine {
         }
         let entry = LogEntry { index, request: command.request };
         match command.body {
-            Operation::Upsert(upsert) => self.upsert(entry, upsert),
-            Operation::Patch(target, rules) => self.patch(entry, target, rules),
-            Operation::Delete(target) => self.delete(entry, target),
+            Operation::Upsert(upsert) => self.upsert(entry, upsert, command.evaluation),
+            Operation::Patch(target, rules) => self.patch(entry, target, rules, command.evaluation),
+            Operation::Delete(target) => self.delete(entry, target, command.evaluation),
             Operation::Digest { deep } => {
                 // The digest must include the earlier commands of this batch.
                 self.store.publish(index);
@@ -159,19 +193,32 @@ impl PartitionMachine {
             }
             Operation::Move(step) => self.apply_move_step(index, step),
             Operation::Expire { until_ms, keys } => self.expire(index, until_ms, keys),
-            Operation::Replace(step) => self.replace(index, step),
+            Operation::Replace(step) => self.replace(index, step, command.evaluation),
         }
     }
 
-    fn delete(&mut self, entry: LogEntry, target: DeleteTarget) -> ApplyResult {
+    fn delete(
+        &mut self,
+        entry: LogEntry,
+        target: DeleteTarget,
+        evaluation: Option<Evaluation>,
+    ) -> ApplyResult {
         let admitted = match target {
-            DeleteTarget::Keys(keys) => self.admit(entry.request, keys, Key::to_bytes)?,
+            DeleteTarget::Keys(keys) => {
+                self.announce(keys.len() * KEY_WORK)?;
+                self.admit(entry.request, keys, Key::to_bytes)?
+            }
             DeleteTarget::Matching { filter, fields, layout } => {
-                self.admit_matching(entry, &filter, fields, layout)?
+                self.admit_matching(entry, &filter, &fields, layout, evaluation)?
             }
         };
         self.apply_new_items(entry, admitted, |machine, keys| {
-            machine.delete_keys(entry.index, &keys).map(WriteCount::from)
+            // Readers see nothing before the publish. Parts keep the lock of the store short.
+            let parts = keys.chunks(BATCH_MAX).inspect(|part| meter::charge(part.len() * KEY_WORK));
+            parts
+                .map(|part| machine.delete_keys(entry.index, part))
+                .sum::<Result<u64, _>>()
+                .map(WriteCount::from)
         })
     }
 
@@ -219,20 +266,24 @@ impl Machine for PartitionMachine {
     }
 
     fn apply(&mut self, index: LogIndex, command: &Bytes) -> Result<Reply, Fault> {
-        let result = match Command::decode(command) {
-            Ok(command) if command.body.is_slow() => {
-                task::run_in_place(|| self.apply_operation(index, command))
-            }
-            Ok(command) => self.apply_operation(index, command),
-            Err(rejection) => Err(rejection.into()),
-        };
-        result.or_else(|error| match error {
-            ApplyError::Rejected(rejection) => Ok(Reply::Rejected(rejection)),
-            ApplyError::Fault(fault) => {
-                self.signals.quarantine.enter_for_fault(&fault);
-                Err(fault)
-            }
-        })
+        self.apply_entry(index, command).unwrap_or(Err(Fault::Cancelled))
+    }
+
+    fn try_apply(
+        &mut self,
+        index: LogIndex,
+        command: &Bytes,
+        work: &mut usize,
+    ) -> Option<Result<Reply, Fault>> {
+        self.inline_work = Some(0);
+        // The own supervisor also replaces that of a request in which the replica is opened.
+        let result = meter::supervise(check_inline_work, || self.apply_entry(index, command));
+        *work = work.saturating_add(self.inline_work.take().unwrap_or(0));
+        result
+    }
+
+    fn is_unbounded(&self, command: &[u8]) -> bool {
+        log_format::is_unbounded(command)
     }
 
     fn publish(&mut self, index: LogIndex, mark: Vec<u8>) -> Result<(), Fault> {

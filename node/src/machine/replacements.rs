@@ -40,6 +40,9 @@ use serde::{Deserialize, Serialize};
 /// The version of a staged row that represents the stored record of its key.
 pub(super) const UNCHANGED: u64 = u64::MAX;
 
+/// The filter of each open replacement, with its declared fields.
+pub(super) type StagedFilters = BTreeMap<ReplacementId, Arc<(Filter, BTreeMap<String, FieldType>)>>;
+
 /// A step of a replacement; see the module documentation.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub enum ReplacementStep {
@@ -163,6 +166,16 @@ impl PartitionReplacements {
             done,
             buffered_rows,
             buffered_bytes: self.bytes,
+        }
+    }
+
+    /// Adds the filters of new replacements, and removes those of ended ones.
+    pub(super) fn update_filters(&self, filters: &mut StagedFilters) {
+        filters.retain(|id, _| self.staged.iter().any(|staged| staged.id == *id));
+        for staged in &self.staged {
+            filters
+                .entry(staged.id)
+                .or_insert_with(|| Arc::new((staged.filter.clone(), staged.fields.clone())));
         }
     }
 

@@ -2,6 +2,7 @@
 //! restart.
 
 mod derived_vectors;
+mod evaluations;
 mod repeated_requests;
 mod replacement_model;
 mod replacements;

@@ -46,6 +46,7 @@ impl Replica {
     /// leadership.
     pub(crate) async fn apply_committed_replacements(&self, ownership: &Ownership) -> Result<(), ApiError> {
         let required = ownership.replaces.generation;
+        let _settling = self.settling.lock().await;
         for CommittedReplacement { generation, id, .. } in ownership.replaces.committed.iter().copied() {
             let is_due = {
                 let state = self.published_state.replaces.borrow();

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use flotilla_env::clock;
 use flotilla_model::Violation;
 use flotilla_model::filter::Filter;
@@ -12,6 +13,7 @@ use flotilla_model::payload_change::PatchOptions;
 use flotilla_model::record::Key;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::content_hash::reused_id_error;
+use flotilla_raft::ProposalPause;
 use tracing::Instrument as _;
 
 use super::quota::QuotaReservation;
@@ -150,16 +152,34 @@ impl Replica {
         let spec = self.store.spec();
         // A derived vector can have been added since the write was admitted.
         self.version_gate().prepare(&mut body, &spec)?;
-        let affected = if let Operation::Upsert(upsert) = &body { upsert.rows.len() as u64 } else { 1 };
+        let rows = body.rows().len();
         // These operations ignore the id. It makes their command unique, which `flotilla_raft::History`
         // requires.
         let is_internal = !matches!(body, Operation::Upsert(_) | Operation::Patch(..) | Operation::Delete(_));
         let request = request.or_else(|| is_internal.then(|| RequestId::new(flotilla_env::random::u64(), 1)));
         let vectors = spec.vector_slots.clone();
-        let command = Command { collection: self.collection, request, body, vectors };
-        let command =
-            if self.version_gate().allows_newest() { command.encode_newest() } else { command.encode() };
-        let command = command.map_err(|e| ApiError::Internal(e.to_string()))?;
+        let command = Command { vectors, ..Command::new(self.collection, request, body) };
+        let entry = if !self.version_gate().allows_newest() {
+            command.encode()
+        } else if command.body.needs_evaluation() {
+            return Box::pin(self.propose_evaluated(command)).await;
+        } else {
+            let entry = command.encode_newest();
+            drop(command);
+            entry
+        };
+        self.propose_entry(entry, rows, None).await
+    }
+
+    /// Proposes an encoded command with this number of rows. `pause` is that of the caller, if it has one.
+    pub(super) async fn propose_entry(
+        &self,
+        entry: Result<Bytes, postcard::Error>,
+        rows: usize,
+        pause: Option<&ProposalPause>,
+    ) -> Result<Reply, ApiError> {
+        let command = entry.map_err(|e| ApiError::Internal(e.to_string()))?;
+        let affected = rows.max(1) as u64;
         self.shared.resources.count_write(command.len() as u64);
         let span = flotilla_trace::step!("propose", partition = self.id.0 as i64, affected = affected as i64);
         #[cfg(feature = "sim")]
@@ -169,7 +189,7 @@ impl Replica {
             flotilla_env::task::spawn(async move { group.propose(command).await });
             return Ok(Reply::Written { affected, inserted: 0, log_index });
         }
-        self.group.propose(command).instrument(span).await
+        self.group.propose_during(pause, command).instrument(span).await
     }
 
     pub(super) fn version_gate(&self) -> VersionGate<'_> {
@@ -202,6 +222,10 @@ impl Replica {
             Rejection::Unreadable(reason) => {
                 ApiError::Internal(format!("the command was rejected: {reason}"))
             }
+            Rejection::NeedsEvaluation => ApiError::Unavailable(format!(
+                "the records of partition {} have changed during each evaluation of the write; retry",
+                self.id
+            )),
             Rejection::PartitionFull => match &self.ownership().tenancy {
                 Some(tenancy) => ApiError::vectors_exceeded(tenancy),
                 None => {

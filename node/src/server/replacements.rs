@@ -4,11 +4,11 @@
 //! does so, based on the map and the partition's state: it applies committed replacements, drops cancelled
 //! ones, and closes those without progress.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_env::clock;
+use flotilla_env::{clock, task};
 use flotilla_meta::MetaGroup;
 use flotilla_meta::catalogue::Change;
 use flotilla_meta::catalogue::replacements::ReplacementPhase;
@@ -67,21 +67,32 @@ pub(super) struct ReplacementReconciler {
     meta: Arc<MetaGroup>,
     /// Last part of each open replacement, and the time when it was first seen.
     last_parts: Mutex<HashMap<(PartitionId, ReplacementId), (u64, clock::Instant)>>,
+    /// The tasks that apply committed replacements. A slow filter must not delay the other partitions.
+    applying: Mutex<BTreeMap<PartitionId, ApplyTask>>,
+}
+
+struct ApplyTask(task::JoinHandle<()>);
+
+impl Drop for ApplyTask {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
 }
 
 impl ReplacementReconciler {
     /// Creates it without history.
     pub fn new(meta: Arc<MetaGroup>) -> ReplacementReconciler {
-        ReplacementReconciler { meta, last_parts: Mutex::default() }
+        ReplacementReconciler { meta, last_parts: Mutex::default(), applying: Mutex::default() }
     }
 
     /// Removes the history of partitions that this node no longer leads.
     pub fn retain(&self, is_led: impl Fn(PartitionId) -> bool) {
         self.last_parts.lock().retain(|(partition, _), _| is_led(*partition));
+        self.applying.lock().retain(|partition, task| is_led(*partition) && !task.0.is_finished());
     }
 
     /// Performs the next action for a partition that this node leads. Returns true if there was none.
-    pub async fn reconcile(&self, replica: &Replica) -> bool {
+    pub async fn reconcile(&self, replica: &Arc<Replica>) -> bool {
         let map = self.meta.map();
         let Some((placement, _)) = map.partition(replica.id()) else { return false };
         let summary = replica.published_state().replaces.borrow().clone();
@@ -91,7 +102,15 @@ impl ReplacementReconciler {
         let is_idle = action == ReplacementAction::Wait(Vec::new());
         let result = match action {
             ReplacementAction::Apply => {
-                replica.apply_committed_replacements(&Ownership::of(placement, replica.id())).await
+                let ownership = Ownership::of(placement, replica.id());
+                let replica = replica.clone();
+                self.applying.lock().entry(replica.id()).or_insert_with(|| {
+                    // After a failure, the next pass starts another task.
+                    ApplyTask(task::spawn(async move {
+                        drop(replica.apply_committed_replacements(&ownership).await)
+                    }))
+                });
+                Ok(())
             }
             ReplacementAction::Discard(ids) => {
                 tracing::info!(partition = replica.id().0, ?ids, "dropping cancelled replacements");

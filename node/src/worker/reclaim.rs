@@ -291,6 +291,7 @@ impl WorkerState {
             return;
         }
         let command = Command {
+            evaluation: None,
             collection: self.collection,
             // The id makes the command unique, which `flotilla_raft::History` requires.
             request: Some(RequestId::new(random::u64(), 1)),

@@ -31,6 +31,7 @@ use flotilla_model::filter::{CompiledFilter, Filter};
 use flotilla_model::ids::PartitionId;
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::schema::check_max;
+use flotilla_port::schedule;
 use flotilla_proto::api_error::{ApiError, invalid, rewrite_status, tenant_limit};
 use flotilla_proto::checked_records::decode_checked;
 use flotilla_proto::content_hash::{ReplacementHash, reused_id_error};
@@ -54,7 +55,7 @@ use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
 use crate::records::derived_vectors::{self, Derivation, DerivationWarnings};
 use crate::records::read::keys;
-use crate::records::write::check::{check_directions, compile_filter};
+use crate::records::write::check::check_directions;
 use crate::records::write::filter_warnings;
 use crate::request::datetime_warning;
 use crate::request::read_context::ReadContext;
@@ -140,7 +141,8 @@ pub async fn replace(
     let ReplaceBatch { id, hash, records } = std::mem::take(&mut first.action);
     let filter = with_stored_keys(router, &placement, first).await?.filter;
     let (filter, hash) = filter.zip(hash).ok_or_else(|| invalid(Violation::new("filter", "is missing")))?;
-    let condition = compile_filter(&filter, &placement.spec).map_err(invalid)?;
+    schedule::prepare(usize::MAX).await;
+    let condition = CompiledFilter::new(&filter, &placement.spec).map_err(invalid)?;
     let warnings =
         router.run_part(|deadline| filter_warnings(router, &placement, deadline, &filter).map(Ok)).await?;
     let request = router.ids.acquire(id).map_err(invalid)?;
@@ -318,6 +320,8 @@ impl Replacement {
         let mut stored =
             with_stored_keys(&self.registration.router, &self.placement, batch).await?.action.records;
         let spec = &self.placement.spec;
+        // The work of the filter is unknown.
+        schedule::prepare(usize::MAX).await;
         let mut owners = Vec::with_capacity(stored.len());
         for (n, encoded) in stored.iter().enumerate() {
             let record = decode_checked(spec, count + n, encoded).map_err(invalid)?;

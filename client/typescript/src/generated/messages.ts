@@ -1179,7 +1179,7 @@ export type FilePiece = {
 
 /** A condition on records. `field` is a dotted path into the payload. It steps through maps by name and fans out over lists: a
  * condition holds if any value at the path satisfies it. Missing and null values satisfy no condition on a field.
- * A filter has at most 32 levels and 65,000 conditions, or 1,024 in a write. Filters on declared fields use an index; others
+ * A filter has at most 32 levels and 65,000 conditions. Filters on declared fields use an index; others
  * read the payloads. */
 export type Filter =
   | string

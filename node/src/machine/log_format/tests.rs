@@ -63,6 +63,7 @@ fn entry(version: u8, parts: &[&[u8]]) -> Vec<u8> {
 #[track_caller]
 fn check(operation: Operation, command_set: u32, entry: Vec<u8>) {
     assert_eq!(operation.command_set(), command_set);
+    assert!(is_unbounded(&entry) || !operation.needs_evaluation());
     let command = command(operation);
     assert_eq!(Command::decode(&entry).unwrap(), command);
     assert_eq!(Command::decode(&command.encode_newest().unwrap()).unwrap(), command);
@@ -80,7 +81,9 @@ fn newest_version_has_one_layout_for_each_operation() {
         (delete_matching(filter()), &[&[2, 1], FILTER, &[0, 8]]),
     ];
     for (operation, parts) in cases {
-        let expected = entry(7, parts);
+        let mut expected = entry(7, parts);
+        // No evaluation.
+        expected.insert(1, 0);
         assert_eq!(command(operation).encode_newest().unwrap(), expected);
     }
 }
@@ -131,6 +134,8 @@ fn other_operations_keep_their_layouts() {
     check(Operation::Move(MoveStep::Freeze { id: 5 }), 0, entry(4, &[&[4, 2, 5]]));
     check(Operation::Move(MoveStep::RaiseVersions { id: 5, version_max: 6 }), 8, entry(6, &[&[4, 9, 5, 6]]));
     check(Operation::Expire { until_ms: 5, keys: vec![vec![9]] }, 0, entry(4, &[&[8, 5, 1, 1, 9]]));
+    let settle = Operation::Replace(ReplacementStep::Settle { id: (2, 3), generation: 4 });
+    check(settle, 0, entry(4, &[&[9, 2, 2, 3, 4]]));
     let stage = |version| {
         Operation::Replace(ReplacementStep::Stage {
             id: (2, 3),

@@ -11,12 +11,13 @@ use flotilla_model::ids::LogIndex;
 use flotilla_model::key_set::KeySet;
 use flotilla_model::record::Key;
 use flotilla_raft::machine::{RejectedRecord, Rejection, Reply};
-use flotilla_storage::{SegmentView, WriteCount};
+use flotilla_storage::WriteCount;
 
 use super::apply_error::ApplyResult;
 use super::{LogEntry, PartitionMachine};
 use crate::machine::command::FieldTypes;
 use crate::machine::dedup::WindowId;
+use crate::machine::evaluation::Evaluation;
 use crate::machine::request_id::RequestId;
 
 /// The new and the repeated parts of a command, by deduplication window.
@@ -122,26 +123,31 @@ impl PartitionMachine {
     /// Returns the writable keys that match the filter. Skips windows that have already seen
     /// the request.
     pub(super) fn admit_matching(
-        &self,
+        &mut self,
         entry: LogEntry,
         filter: &Filter,
-        fields: FieldTypes,
+        fields: &FieldTypes,
         layout: u64,
+        evaluation: Option<Evaluation>,
     ) -> ApplyResult<AdmittedItems<Key>> {
         let mut admitted = self.admit_all_keys(entry, layout)?;
         if admitted.new_items.is_empty() {
             return Ok(admitted);
         }
-        let filter = self.record_condition(filter, fields)?.filter;
-        let view = self.view_before(entry.index);
-        let segments: Vec<&dyn SegmentView> = view.segments().collect();
-        let mut keys = flotilla_query::matching_keys(&segments, &filter)?;
+        let matching = self.matching_rows(entry.index, filter, fields, evaluation)?;
+        let mut keys: Vec<Key> =
+            matching.iter().map(|(segment, row)| segment.key(row)).collect::<Result<_, _>>()?;
+        // The order of the matches depends on the segments, which differ between replicas.
+        keys.sort_unstable();
         if !self.presence.write_closed.is_empty() {
             keys.retain(|key| !self.presence.write_closed.contains(&key.to_bytes()));
         }
         let dedup = self.published_state.dedup.lock();
+        if dedup.pieces.is_empty() {
+            return Ok(AdmittedItems { new_items: vec![(None, keys)], ..admitted });
+        }
         for key in keys {
-            let window = if dedup.pieces.is_empty() { None } else { dedup.window_id(&key.to_bytes()) };
+            let window = dedup.window_id(&key.to_bytes());
             if let Some((_, keys)) = admitted.new_items.iter_mut().find(|(other, _)| *other == window) {
                 keys.push(key);
             }

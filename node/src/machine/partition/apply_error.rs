@@ -1,4 +1,4 @@
-//! The two reasons why a state machine does not complete a command.
+//! The reasons why a state machine does not complete a command.
 
 use flotilla_raft::machine::{Rejection, Reply};
 use flotilla_storage::Fault;
@@ -11,4 +11,6 @@ pub(super) enum ApplyError {
     Rejected(Rejection),
     /// This replica has failed, and stops.
     Fault(Fault),
+    /// The command has changed nothing yet, and must run outside of the runtime.
+    TooLong,
 }

@@ -23,16 +23,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::ids::LogIndex;
-use flotilla_model::payload_change::CONDITION_FAILED;
 use flotilla_raft::machine::{RejectedRecord, Rejection, Reply};
 use flotilla_storage::{Fault, StoredRow, WriteCount};
 
 use super::admit::RejectedItems;
 use super::apply_error::ApplyResult;
-use super::record_condition::RecordCondition;
+use super::verdicts::ItemTest;
 use super::{LogEntry, PartitionMachine};
 use crate::machine::command::{Upsert, WriteCondition};
 use crate::machine::dedup::{RejectedRecords, WindowId};
+use crate::machine::evaluation::Evaluation;
 use crate::machine::request_id::RequestId;
 
 /// An item of a command: the requested change of one key.
@@ -41,7 +41,7 @@ pub(super) struct CommandItem<T> {
     position: u32,
     pub key: Vec<u8>,
     /// Position among the command's items with the same key.
-    nth: u32,
+    pub nth: u32,
     /// The requested change.
     pub change: T,
 }
@@ -67,19 +67,27 @@ fn to_items<T>(changes: impl Iterator<Item = (Vec<u8>, T)>) -> Vec<CommandItem<T
 }
 
 impl PartitionMachine {
-    pub(super) fn upsert(&mut self, entry: LogEntry, upsert: Upsert) -> ApplyResult {
+    pub(super) fn upsert(
+        &mut self,
+        entry: LogEntry,
+        upsert: Upsert,
+        evaluation: Option<Evaluation>,
+    ) -> ApplyResult {
         let Upsert { rows, conditions, records_max } = upsert;
         let Some(conditions) = conditions else {
             self.check_record_limit(entry, records_max, rows.iter())?;
             let admitted = self.admit(entry.request, rows, |row| row.key.clone())?;
             return self.apply_new_items(entry, admitted, |machine, rows| machine.write(entry.index, rows));
         };
-        let filter = conditions.filter.map(|filter| self.record_condition(&filter, conditions.fields));
-        let filter = filter.transpose()?;
+        let test = conditions.filter.map(|filter| {
+            let keys = rows.iter().map(|row| row.key.as_slice()).collect();
+            self.item_test(entry, keys, Some(&filter), &conditions.fields, evaluation)
+        });
+        let test = test.transpose()?;
         // A row that requires an existing record cannot add one.
         let adding = conditions.by_row.iter().zip(&rows).filter(|(condition, _)| condition.holds(None));
         self.check_record_limit(entry, records_max, adding.map(|(_, row)| row))?;
-        self.upsert_if(entry, conditions.by_row.into_iter().zip(rows), filter.as_ref())
+        self.upsert_if(entry, conditions.by_row.into_iter().zip(rows), test.as_ref())
     }
 
     /// Rejects rows that would add records beyond the limit. Rows of a repeated request add none. The check
@@ -106,16 +114,14 @@ impl PartitionMachine {
         if added > 0 && live + added > records_max { Err(Rejection::PartitionFull.into()) } else { Ok(()) }
     }
 
-    /// Writes each row if its condition holds. With `record_condition`, an existing record must also match
-    /// it.
+    /// Writes each row if its condition holds. With `test`, an existing record must also pass it.
     fn upsert_if(
         &mut self,
         entry: LogEntry,
         rows: impl Iterator<Item = (WriteCondition, StoredRow)>,
-        record_condition: Option<&RecordCondition>,
+        test: Option<&ItemTest>,
     ) -> ApplyResult {
         let index = entry.index;
-        let matching = record_condition.map(|condition| (condition, self.view_before(index)));
         let changes = rows.map(|(condition, row)| (row.key.clone(), (condition, row)));
         self.decide_items(entry, changes, |machine, items| {
             let mut rows: Vec<StoredRow> = Vec::new();
@@ -133,14 +139,11 @@ impl PartitionMachine {
                     rejected.push(item.refused(present, condition.rejection_reason(present)));
                     continue;
                 }
-                if let Some((record_condition, view)) = &matching {
-                    let stored = view.copy_of(&item.key)?;
-                    let row = earlier.or(stored.as_ref());
-                    let holds = row.map_or(Ok(true), |row| record_condition.holds(row));
-                    if !holds.map_err(|_| machine.undecodable_record(index, &item.key))? {
-                        rejected.push(item.refused(present, CONDITION_FAILED.to_owned()));
-                        continue;
-                    }
+                if let Some(test) = test
+                    && let Some(reason) = test.rejection(&item.key, item.nth, earlier)?
+                {
+                    rejected.push(item.refused(present, reason));
+                    continue;
                 }
                 written.insert(item.key.clone(), rows.len());
                 rows.push(item.change.1);

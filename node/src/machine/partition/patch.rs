@@ -12,34 +12,84 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_meter as meter;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::limits::{CONFLICTS_MAX, PATCH_BYTES_MAX, PATCH_MATCHES_MAX};
 use flotilla_model::patch::PayloadEdit;
-use flotilla_model::payload_change::{CONDITION_FAILED, PatchOptions, PayloadChange};
+use flotilla_model::payload_change::{PatchOptions, PayloadChange};
 use flotilla_model::record::Key;
 use flotilla_model::schema::CollectionSpec;
 use flotilla_raft::machine::{RejectedRecord, Rejection, Reply};
 use flotilla_storage::row::StoredVector;
-use flotilla_storage::{Fault, StoredRow, View, WriteCount};
+use flotilla_storage::{Fault, Store, StoredRow, View, WriteCount};
 
 use super::admit::{AdmittedItems, RejectedItems};
 use super::apply_error::ApplyResult;
+use super::record_condition::undecodable;
 use super::{LogEntry, PartitionMachine};
-use crate::machine::command::{
-    Author, FilterPatch, PatchRow, PatchStep, PatchTarget, PayloadRules, WriteCondition,
-};
+use crate::machine::command::{Author, FilterPatch, PatchRow, PatchStep, PatchTarget, PayloadRules};
 use crate::machine::dedup::RejectedRecords;
 use crate::machine::derived_vectors::DerivedVectors;
+use crate::machine::evaluation::{Evaluation, PAYLOAD_BYTE_WORK};
+use crate::machine::log_format::encoded_size;
 
 const REASON_BYTES_MAX: usize = 300;
 
 /// The reason why a record cannot be changed.
-struct PatchError(String);
+pub(super) struct PatchError(pub String);
 
 /// The collection as the leader knew it.
-struct PatchSchema {
+pub(super) struct PatchSchema {
     spec: CollectionSpec,
     derived: DerivedVectors,
+}
+
+impl PatchSchema {
+    pub fn new(store: &Store, rules: PayloadRules) -> PatchSchema {
+        let PayloadRules { fields, lenient_fields, strict, derived } = rules;
+        PatchSchema {
+            spec: CollectionSpec { fields, lenient_fields, strict, ..(*store.spec()).clone() },
+            derived,
+        }
+    }
+
+    /// Returns the row after the patch at this position of its command. `is_checked`: an earlier patch of the
+    /// command has already decoded and checked the same payload.
+    pub fn patch_row(
+        &self,
+        mut row: StoredRow,
+        position: usize,
+        PatchRow { edit, vectors, unset_vectors, .. }: &PatchRow,
+        options: &PatchOptions,
+        is_checked: bool,
+    ) -> Result<Result<StoredRow, PatchError>, Fault> {
+        row.vectors.retain(|vector| !unset_vectors.contains(&vector.ordinal));
+        if is_checked && edit.is_empty() && options.change.is_none() && self.derived.text_hashes.is_empty() {
+            set_vectors(&mut row, vectors.iter());
+            return Ok(Ok(row));
+        }
+        Ok(apply_edit(row, options.change.as_ref(), edit, self)?.map(|EditedRow { mut row, texts }| {
+            set_vectors(
+                &mut row,
+                vectors.iter().filter(|vector| self.derived.applies(position, vector.ordinal, &texts)),
+            );
+            row
+        }))
+    }
+}
+
+/// The size of the rows that a patch by filter has edited so far.
+struct PatchSize {
+    bytes: usize,
+    /// Each row counts with at least this size and its old size, also if it is rejected. `None` for older
+    /// layouts, in which only the written rows count.
+    edit_bytes: Option<usize>,
+}
+
+impl PatchSize {
+    fn new(patch: &FilterPatch, evaluation: Option<&Evaluation>) -> PatchSize {
+        PatchSize { bytes: 0, edit_bytes: evaluation.map(|_| encoded_size(&patch.edit)) }
+    }
 }
 
 /// A row after an edit, with the texts of its derived vectors.
@@ -54,8 +104,9 @@ fn apply_edit(
     change: Option<&PayloadChange>,
     edit: &PayloadEdit,
     PatchSchema { spec, derived }: &PatchSchema,
-) -> Result<Result<EditedRow, PatchError>, postcard::Error> {
-    let mut payload = row.decode()?;
+) -> Result<Result<EditedRow, PatchError>, Fault> {
+    meter::charge(row.size() + row.payload.len() * PAYLOAD_BYTE_WORK);
+    let mut payload = row.decode().map_err(|_| undecodable(&row))?;
     let old_texts = derived.texts(&payload);
     if let Some(Err(violation)) = change.map(|change| change.apply(&mut payload)) {
         return Ok(Err(truncate_reason(violation)));
@@ -66,7 +117,7 @@ fn apply_edit(
     if let Err(violation) = spec.check_payload("record", &payload) {
         return Ok(Err(truncate_reason(violation)));
     }
-    row.replace_payload(&payload)?;
+    row.replace_payload(&payload).map_err(|_| undecodable(&row))?;
     let texts = derived.texts(&payload);
     derived.remove_stale(&mut row.vectors, &old_texts, &texts);
     Ok(Ok(EditedRow { row, texts }))
@@ -95,26 +146,27 @@ impl PartitionMachine {
         self.store.view()
     }
 
-    pub(super) fn undecodable_record(&self, index: LogIndex, key: &[u8]) -> Fault {
-        let reason = format!("cannot decode the record with key {key:02x?} for the command at {index}");
-        Fault::damaged(self.store.manifest_path(), index, reason)
-    }
-
     /// Changes these records. Rejected records stay unchanged.
-    pub(super) fn patch(&mut self, entry: LogEntry, target: PatchTarget, rules: PayloadRules) -> ApplyResult {
-        let PayloadRules { fields, lenient_fields, strict, derived } = rules;
+    pub(super) fn patch(
+        &mut self,
+        entry: LogEntry,
+        target: PatchTarget,
+        rules: PayloadRules,
+        evaluation: Option<Evaluation>,
+    ) -> ApplyResult {
         // A leader with a stale placement may lack a derived vector whose text it changes. The router retries
         // the patch.
-        if derived.slots < self.store.vector_slots().len() {
+        if rules.derived.slots < self.store.vector_slots().len() {
             return Err(Rejection::Moved.into());
         }
-        let spec = CollectionSpec { fields, lenient_fields, strict, ..(*self.store.spec()).clone() };
-        let schema = &PatchSchema { spec, derived };
+        let schema = &PatchSchema::new(&self.store, rules);
         match target {
-            PatchTarget::Keys(rows, options, author) => self.patch_keys(entry, rows, schema, options, author),
-            PatchTarget::Matching(patch, None) => self.patch_matching(entry, &patch, schema),
+            PatchTarget::Keys(rows, options, author) => {
+                self.patch_keys(entry, rows, schema, options, author, evaluation)
+            }
+            PatchTarget::Matching(patch, None) => self.patch_matching(entry, &patch, schema, evaluation),
             PatchTarget::Matching(patch, Some(PatchStep::Change(keys))) => {
-                self.patch_step(entry, keys, &patch, schema)
+                self.patch_step(entry, &keys, &patch, schema, evaluation)
             }
             PatchTarget::Matching(patch, Some(PatchStep::Finish { affected, rejected })) => {
                 self.finish_steps(entry, patch.layout, affected, rejected)
@@ -129,54 +181,51 @@ impl PartitionMachine {
         schema: &PatchSchema,
         options: PatchOptions,
         author: Author,
+        evaluation: Option<Evaluation>,
     ) -> ApplyResult {
         let index = entry.index;
-        let condition = options.condition.as_ref();
-        let condition =
-            condition.map(|filter| self.record_condition(filter, schema.spec.fields.clone())).transpose()?;
-        let view = self.view_before(index);
+        let keys = patches.iter().map(|patch| patch.key.as_slice()).collect();
+        let test =
+            self.item_test(entry, keys, options.condition.as_ref(), &schema.spec.fields, evaluation)?;
         let changes =
             patches.into_iter().enumerate().map(|(position, patch)| (patch.key.clone(), (position, patch)));
         self.decide_items(entry, changes, |machine, items| {
             let mut changed: BTreeMap<Vec<u8>, StoredRow> = BTreeMap::new();
             let mut rejected = RejectedItems::new();
             for item in items {
-                let (position, PatchRow { edit, vectors, unset_vectors, if_version, .. }) = &item.change;
-                let present = match changed.get(&item.key) {
-                    Some(row) => Some(row.clone()),
-                    None => view.copy_of(&item.key)?,
+                let (position, patch) = &item.change;
+                let earlier = changed.get(&item.key);
+                let version = match earlier {
+                    Some(row) => Some(row.version),
+                    None => machine.store.version_of(&item.key)?,
                 };
-                let version = present.as_ref().map(|row| row.version);
-                let required = if_version.map_or(WriteCondition::Present, WriteCondition::Version);
-                let Some(mut row) = present.filter(|_| required.holds(version)) else {
-                    rejected.push(item.refused(version, required.rejection_reason(version)));
-                    continue;
+                let reason = if patch.condition().holds(version) {
+                    test.rejection(&item.key, item.nth, earlier)?
+                } else {
+                    Some(patch.condition().rejection_reason(version))
                 };
-                if let Some(condition) = &condition
-                    && !condition.holds(&row).map_err(|_| machine.undecodable_record(index, &item.key))?
-                {
-                    rejected.push(item.refused(version, CONDITION_FAILED.to_owned()));
+                if let Some(reason) = reason {
+                    rejected.push(item.refused(version, reason));
                     continue;
                 }
-                if author == Author::User {
-                    row.version = machine.new_version(index, &item.key);
-                }
-                row.vectors.retain(|vector| !unset_vectors.contains(&vector.ordinal));
-                // An earlier patch of this command has already decoded and checked the same payload.
-                let needs_payload =
-                    !edit.is_empty() || options.change.is_some() || !schema.derived.text_hashes.is_empty();
-                if !needs_payload && changed.contains_key(&item.key) {
-                    set_vectors(&mut row, vectors.iter());
-                    changed.insert(item.key.clone(), row);
-                    continue;
-                }
-                let edited = apply_edit(row, options.change.as_ref(), edit, schema);
-                match edited.map_err(|_| machine.undecodable_record(index, &item.key))? {
-                    Ok(EditedRow { mut row, texts }) => {
-                        let fitting = vectors
-                            .iter()
-                            .filter(|vector| schema.derived.applies(*position, vector.ordinal, &texts));
-                        set_vectors(&mut row, fitting);
+                let patched =
+                    match (test.verdicts.get(&item.key).and_then(|verdict| verdict.row.as_ref()), earlier) {
+                        // The row of the leader contains all patches of this key.
+                        (Some(_), Some(_)) => continue,
+                        (Some(row), None) => Ok(row.clone()),
+                        (None, Some(row)) => {
+                            schema.patch_row(row.clone(), *position, patch, &options, true)?
+                        }
+                        (None, None) => match test.view.copy_of(&item.key)? {
+                            Some(row) => schema.patch_row(row, *position, patch, &options, false)?,
+                            None => Err(PatchError(patch.condition().rejection_reason(None))),
+                        },
+                    };
+                match patched {
+                    Ok(mut row) => {
+                        if author == Author::User {
+                            row.version = machine.new_version(index, &item.key);
+                        }
                         changed.insert(item.key.clone(), row);
                     }
                     Err(PatchError(reason)) => rejected.push(item.refused(version, reason)),
@@ -192,8 +241,16 @@ impl PartitionMachine {
     }
 
     /// Changes all records that match the filter. Rejected records stay unchanged.
-    fn patch_matching(&mut self, entry: LogEntry, patch: &FilterPatch, schema: &PatchSchema) -> ApplyResult {
-        let admitted = self.admit_matching(entry, &patch.filter, schema.spec.fields.clone(), patch.layout)?;
+    fn patch_matching(
+        &mut self,
+        entry: LogEntry,
+        patch: &FilterPatch,
+        schema: &PatchSchema,
+        evaluation: Option<Evaluation>,
+    ) -> ApplyResult {
+        let mut size = PatchSize::new(patch, evaluation.as_ref());
+        let admitted =
+            self.admit_matching(entry, &patch.filter, &schema.spec.fields, patch.layout, evaluation)?;
         let found: usize = admitted.new_items.iter().map(|(_, keys)| keys.len()).sum();
         if found > PATCH_MATCHES_MAX {
             let reason = format!(
@@ -205,11 +262,8 @@ impl PartitionMachine {
         let log_index = admitted.reply_index(entry);
         // Edits the rows of all windows before the first write, so that a rejection changes nothing.
         let mut changes = Vec::with_capacity(admitted.new_items.len());
-        let mut bytes = 0;
-        for (window, mut keys) in admitted.new_items {
-            // The order of the matches depends on the segments, which differ between replicas.
-            keys.sort_unstable();
-            changes.push((window, self.edit_rows(entry.index, keys, &patch.edit, schema, &mut bytes)?));
+        for (window, keys) in admitted.new_items {
+            changes.push((window, self.edit_rows(keys, &patch.edit, schema, &mut size)?));
         }
         let mut affected = admitted.repeated_count.affected;
         for (window, (rows, newly_rejected)) in changes {
@@ -226,24 +280,25 @@ impl PartitionMachine {
     fn patch_step(
         &mut self,
         entry: LogEntry,
-        keys: Vec<Key>,
+        keys: &[Key],
         patch: &FilterPatch,
         schema: &PatchSchema,
+        evaluation: Option<Evaluation>,
     ) -> ApplyResult {
+        self.announce(usize::MAX)?;
+        let mut size = PatchSize::new(patch, evaluation.as_ref());
         let admitted = self.admit_all_keys(entry, patch.layout)?;
-        let condition = self.record_condition(&patch.filter, schema.spec.fields.clone())?;
-        let view = self.view_before(entry.index);
-        let mut matching = Vec::with_capacity(keys.len());
-        for key in keys {
-            let bytes = key.to_bytes();
-            if self.is_open(&bytes, &admitted)
-                && let Some(row) = view.copy_of(&bytes)?
-                && condition.holds(&row).map_err(|_| self.undecodable_record(entry.index, &bytes))?
-            {
-                matching.push(key);
+        let open: Vec<Vec<u8>> =
+            keys.iter().map(Key::to_bytes).filter(|key| self.is_open(key, &admitted)).collect();
+        let keys = open.iter().map(Vec::as_slice).collect();
+        let test = self.item_test(entry, keys, Some(&patch.filter), &schema.spec.fields, evaluation)?;
+        let mut matching = Vec::with_capacity(open.len());
+        for key in &open {
+            if test.rejection(key, 0, None)?.is_none() {
+                matching.extend(Key::from_bytes(key));
             }
         }
-        let (rows, rejected) = self.edit_rows(entry.index, matching, &patch.edit, schema, &mut 0)?;
+        let (rows, rejected) = self.edit_rows(matching, &patch.edit, schema, &mut size)?;
         Ok(combined_reply(self.write(entry.index, rows)?.affected, entry.index, vec![rejected]))
     }
 
@@ -274,11 +329,10 @@ impl PartitionMachine {
     /// caller must have published the earlier commands.
     fn edit_rows(
         &self,
-        index: LogIndex,
         keys: Vec<Key>,
         edit: &PayloadEdit,
         schema: &PatchSchema,
-        bytes: &mut usize,
+        size: &mut PatchSize,
     ) -> ApplyResult<(Vec<StoredRow>, RejectedRecords)> {
         let view = self.store.view();
         let mut rows = Vec::with_capacity(keys.len());
@@ -286,14 +340,15 @@ impl PartitionMachine {
         for key in keys.iter().map(Key::to_bytes) {
             let Some(row) = view.copy_of(&key)? else { continue };
             let version = row.version;
-            match apply_edit(row, None, edit, schema).map_err(|_| self.undecodable_record(index, &key))? {
-                Ok(EditedRow { row, .. }) => {
-                    *bytes = bytes.saturating_add(row.size());
-                    if *bytes > PATCH_BYTES_MAX {
-                        return Err(too_many_bytes().into());
-                    }
-                    rows.push(row);
-                }
+            let read_bytes = size.edit_bytes.map_or(0, |edit_bytes| edit_bytes.max(row.size()));
+            meter::charge(read_bytes);
+            let edited = apply_edit(row, None, edit, schema)?;
+            size.bytes += read_bytes.max(edited.as_ref().map_or(0, |edited| edited.row.size()));
+            if size.bytes > PATCH_BYTES_MAX {
+                return Err(too_many_bytes().into());
+            }
+            match edited {
+                Ok(EditedRow { row, .. }) => rows.push(row),
                 Err(_) if rejected.listed.len() >= CONFLICTS_MAX => rejected.unlisted += 1,
                 Err(PatchError(reason)) => {
                     rejected.listed.push(RejectedRecord { key, occurrence: 0, version, reason });

@@ -1,13 +1,16 @@
 //! The condition of a write on the stored records that it changes.
 
+use std::collections::BTreeMap;
+
+use flotilla_meter as meter;
 use flotilla_model::filter::{CompiledFilter, Filter};
 use flotilla_model::record::Key;
-use flotilla_model::schema::VectorSlot;
+use flotilla_model::schema::{CollectionSpec, VectorSlot};
 use flotilla_raft::machine::Rejection;
-use flotilla_storage::StoredRow;
+use flotilla_storage::{Fault, StoredRow};
 
-use super::PartitionMachine;
 use crate::machine::command::FieldTypes;
+use crate::machine::evaluation::PAYLOAD_BYTE_WORK;
 
 /// A filter for single rows.
 pub(super) struct RecordCondition {
@@ -17,10 +20,32 @@ pub(super) struct RecordCondition {
 }
 
 impl RecordCondition {
-    /// Whether the row matches. Returns an error if its payload cannot be decoded.
-    pub(super) fn holds(&self, row: &StoredRow) -> Result<bool, postcard::Error> {
-        let key = Key::from_bytes(&row.key).ok_or(postcard::Error::DeserializeBadEncoding)?;
-        Ok(self.filter.matches_record(&key, &row.decode()?, &|column: &str| {
+    /// Compiles a filter that the leader has checked with these fields. It does not use the specification of
+    /// the store, because replicas receive changes of the collection at different times. A valid filter has
+    /// the same meaning if its fields are lenient.
+    pub(super) fn new(
+        filter: &Filter,
+        fields: &FieldTypes,
+        vector_slots: Vec<VectorSlot>,
+    ) -> Result<RecordCondition, Rejection> {
+        let lenient_fields = fields.keys().cloned().collect();
+        let present = vector_slots.iter().filter(|slot| !slot.is_dropped);
+        let vectors: BTreeMap<_, _> =
+            present.map(|slot| (VectorSlot::vector_name(&slot.column).to_owned(), slot.spec)).collect();
+        let fields = fields.clone();
+        let spec =
+            CollectionSpec { vectors, vector_slots, fields, lenient_fields, ..CollectionSpec::default() };
+        let filter =
+            CompiledFilter::new(filter, &spec).map_err(|error| Rejection::Unreadable(error.to_string()))?;
+        Ok(RecordCondition { filter, vector_slots: spec.vector_slots })
+    }
+
+    /// Whether the row matches. Returns an error if it cannot be decoded.
+    pub(super) fn holds(&self, row: &StoredRow) -> Result<bool, Fault> {
+        meter::charge(row.payload.len() * PAYLOAD_BYTE_WORK);
+        let (key, payload) =
+            Key::from_bytes(&row.key).zip(row.decode().ok()).ok_or_else(|| undecodable(row))?;
+        Ok(self.filter.matches_record(&key, &payload, &|column: &str| {
             let mut slots =
                 row.vectors.iter().filter_map(|vector| self.vector_slots.get(usize::from(vector.ordinal)));
             slots.any(|slot| slot.column == column)
@@ -28,16 +53,6 @@ impl RecordCondition {
     }
 }
 
-impl PartitionMachine {
-    /// Compiles a filter that the leader has checked with these fields.
-    pub(super) fn record_condition(
-        &self,
-        filter: &Filter,
-        fields: FieldTypes,
-    ) -> Result<RecordCondition, Rejection> {
-        let spec = self.spec_for_filter(fields);
-        let filter =
-            CompiledFilter::new(filter, &spec).map_err(|error| Rejection::Unreadable(error.to_string()))?;
-        Ok(RecordCondition { filter, vector_slots: spec.vector_slots })
-    }
+pub(super) fn undecodable(row: &StoredRow) -> Fault {
+    Fault::damaged("the stored records", 0, format!("cannot decode the record with key {:02x?}", row.key))
 }

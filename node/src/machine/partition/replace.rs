@@ -3,8 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_env::task;
-use flotilla_model::filter::CompiledFilter;
+use flotilla_meter as meter;
 use flotilla_model::ids::LogIndex;
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::placement::ReplacementId;
@@ -12,13 +11,20 @@ use flotilla_raft::machine::{Rejection, Reply};
 use flotilla_storage::{Fault, StoredRow};
 
 use super::PartitionMachine;
-use super::apply_error::ApplyResult;
+use super::apply_error::{ApplyError, ApplyResult};
+use super::matching::{KEY_WORK, MatchingRows};
+use crate::machine::evaluation::Evaluation;
 use crate::machine::replacements::{
     AppliedReplacement, ReplaceRejection, ReplacementStep, StagedReplacement, UNCHANGED,
 };
 
 impl PartitionMachine {
-    pub(super) fn replace(&mut self, index: LogIndex, step: ReplacementStep) -> ApplyResult {
+    pub(super) fn replace(
+        &mut self,
+        index: LogIndex,
+        step: ReplacementStep,
+        evaluation: Option<Evaluation>,
+    ) -> ApplyResult {
         self.has_new_replacements = true;
         let affected = match step {
             ReplacementStep::Begin { .. } if !self.moves.is_settled() => {
@@ -32,7 +38,7 @@ impl PartitionMachine {
             }
             ReplacementStep::Stage { id, sequence, rows } => self.stage(index, id, sequence, rows)?,
             ReplacementStep::Settle { id, generation } => {
-                self.settle(index, id, generation)?;
+                self.settle(index, id, generation, evaluation)?;
                 self.replaces.generation
             }
             ReplacementStep::Forget { ids } => {
@@ -42,6 +48,7 @@ impl PartitionMachine {
                 0
             }
         };
+        self.replaces.update_filters(&mut self.published_state.staged_filters.lock());
         Ok(Reply::Written { affected, inserted: 0, log_index: index })
     }
 
@@ -71,6 +78,7 @@ impl PartitionMachine {
     }
 
     fn stage_row(&mut self, index: LogIndex, position: usize, row: StoredRow) -> Result<(), Fault> {
+        meter::charge(row.size());
         self.store.unstage(index, self.replaces.staged[position].begun, &row.key)?;
         self.replaces.buffer(position, row);
         Ok(())
@@ -120,7 +128,7 @@ impl PartitionMachine {
             version: if row.version == UNCHANGED { UNCHANGED } else { self.new_version(index, &row.key) },
             ..row.clone()
         });
-        match task::run_in_place(|| self.store.stage(index, staged.begun, rows.collect())) {
+        match self.store.stage(index, staged.begun, rows.collect()) {
             Ok(()) => self.replaces.clear_buffer(position),
             Err(Fault::Io { is_full: true, .. }) => return Ok(false),
             Err(fault) => return Err(fault),
@@ -129,13 +137,28 @@ impl PartitionMachine {
     }
 
     /// Applies a committed replacement, if the partition has staged it, and begins its generation.
-    fn settle(&mut self, index: LogIndex, id: ReplacementId, generation: u64) -> Result<(), Fault> {
+    fn settle(
+        &mut self,
+        index: LogIndex,
+        id: ReplacementId,
+        generation: u64,
+        evaluation: Option<Evaluation>,
+    ) -> ApplyResult<()> {
         if generation <= self.replaces.generation {
             return Ok(());
         }
+        let filter = self.published_state.staged_filters.lock().get(&id).cloned();
+        let matching = match filter.map(|filter| self.matching_rows(index, &filter.0, &filter.1, evaluation))
+        {
+            // A vector of the filter was dropped. The replacement is committed, so it must not fail.
+            Some(Err(ApplyError::Rejected(Rejection::Unreadable(_)))) => None,
+            matching => matching.transpose()?,
+        };
         if let Some(staged) = self.replaces.remove_staged(id) {
             let mut applied = AppliedReplacement { id, index, ..AppliedReplacement::default() };
-            self.remove_missing(&staged, &mut applied)?;
+            if let Some(matching) = matching {
+                self.remove_missing(&matching, &staged, &mut applied)?;
+            }
             self.write_staged(staged, &mut applied)?;
             self.replaces.record_applied(applied);
         }
@@ -147,30 +170,24 @@ impl PartitionMachine {
     /// Deletes the records that match the filter and are not in the new set.
     fn remove_missing(
         &mut self,
+        matching: &MatchingRows,
         staged: &StagedReplacement,
         applied: &mut AppliedReplacement,
     ) -> Result<(), Fault> {
-        // Invalid filters were rejected before the proposal.
-        let Ok(filter) = CompiledFilter::new(&staged.filter, &self.spec_for_filter(staged.fields.clone()))
-        else {
-            return Ok(());
-        };
         let mut missing = Vec::new();
-        for segment in self.view_before(applied.index).segments() {
-            for row in segment.matching(&filter)?.iter() {
-                let key = segment.key(row)?;
-                let bytes = key.to_bytes();
-                if self.staged_version(staged, &bytes)?.is_some() {
-                    continue;
-                }
-                if self.is_replaceable(&bytes, segment.version(row), staged.begun) {
-                    missing.push(key);
-                } else {
-                    applied.kept += 1;
-                }
-                if missing.len() == BATCH_MAX {
-                    applied.removed += self.delete_keys(applied.index, &std::mem::take(&mut missing))?;
-                }
+        for (segment, row) in matching.iter() {
+            let key = segment.key(row)?;
+            let bytes = key.to_bytes();
+            if self.staged_version(staged, &bytes)?.is_some() {
+                continue;
+            }
+            if self.is_replaceable(&bytes, segment.version(row), staged.begun) {
+                missing.push(key);
+            } else {
+                applied.kept += 1;
+            }
+            if missing.len() == BATCH_MAX {
+                applied.removed += self.delete_keys(applied.index, &std::mem::take(&mut missing))?;
             }
         }
         applied.removed += self.delete_keys(applied.index, &missing)?;
@@ -206,6 +223,7 @@ impl PartitionMachine {
         begun: LogIndex,
         applied: &mut AppliedReplacement,
     ) -> Result<bool, Fault> {
+        meter::charge(KEY_WORK);
         if staged_version == UNCHANGED {
             applied.unchanged += 1;
             return Ok(false);

@@ -63,3 +63,26 @@ async fn steps_shrink_for_large_records() {
     drop(replica);
     node.close().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn expensive_patches_of_a_hot_key_all_finish() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = open(dir.path()).await;
+    let replica = node.replica(1).await.unwrap();
+    let ownership = all_keys();
+    replica.write(None, WriteOperation::Upsert(vec![Record::new(1)].into(), None), &ownership).await.unwrap();
+    // The leader evaluates repeated keys, and each write invalidates the results of all others.
+    let writes = (0..20).map(|n| {
+        let patches = vec![Patch::new(1).set(&format!("f{n}"), true); 3];
+        replica.write(
+            None,
+            WriteOperation::Patch(patches, Default::default(), Default::default()),
+            &ownership,
+        )
+    });
+    assert!(futures::future::join_all(writes).await.into_iter().all(|result| result.unwrap().affected == 3));
+    let row = replica.store.row_of(&Record::new(1).key.to_bytes()).unwrap().unwrap();
+    assert_eq!(row.decode().unwrap().len(), 20);
+    drop(replica);
+    node.close().await;
+}

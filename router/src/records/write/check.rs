@@ -9,12 +9,12 @@ use std::fmt::Display;
 use bytes::Bytes;
 use flotilla_model::Violation;
 use flotilla_model::action::{Change, PatchBatch, WriteMode};
-use flotilla_model::filter::{CompiledFilter, Filter};
+use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::KeyRule;
-use flotilla_model::limits::{BATCH_MAX, SMALL_FILTER_NODES_MAX};
+use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::payload_change::PatchOptions;
 use flotilla_model::record::{Record, Vector};
-use flotilla_model::schema::{CollectionSpec, FieldType, check_max};
+use flotilla_model::schema::{CollectionSpec, check_max};
 use flotilla_proto::checked_records::{CheckedRecords, decode_checked};
 
 use super::Write;
@@ -43,7 +43,7 @@ pub(super) fn check(
     let Write { ref change, allows_zero_vectors, .. } = request.action;
     if let Some(filter) = &request.filter {
         debug_assert!(!matches!(change, Change::Delete(_)), "nodes apply no filter to a deletion by key");
-        compile_filter(filter, spec)?;
+        CompiledFilter::new(filter, spec)?;
     }
     let warning = match change {
         Change::Upsert { records, mode, ttl_ms } => {
@@ -121,13 +121,4 @@ pub(crate) fn check_directions(
         declared.check_direction(format_args!("{location}.vectors[{name}]"), vector)?;
     }
     Ok(())
-}
-
-/// Each replica evaluates the filter of a write while it applies its log, and cannot cancel that. So the
-/// filter has a lower limit than that of a read.
-pub(crate) fn compile_filter(filter: &Filter, spec: &CollectionSpec) -> Result<CompiledFilter, Violation> {
-    let compiled = CompiledFilter::new(filter, spec)?;
-    let count = filter.condition_count(&|field| spec.fields.get(field) == Some(&FieldType::Datetime));
-    check_max("filter", "conditions in a write", SMALL_FILTER_NODES_MAX, count)?;
-    Ok(compiled)
 }

@@ -1,0 +1,213 @@
+//! Computes the [evaluation](crate::machine::evaluation) of a command on the leader.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use flotilla_meter as meter;
+use flotilla_model::payload_change::{CONDITION_FAILED, PayloadChange};
+use flotilla_model::record::Key;
+use flotilla_model::schema::VectorSlot;
+use flotilla_storage::{Fault, Store, StoredRow, View};
+
+use super::matching::{KEY_WORK, MatchingRows};
+use super::patch::{PatchError, PatchSchema};
+use super::record_condition::RecordCondition;
+use super::verdicts::write_index_of;
+use crate::machine::command::{
+    Author, Command, DeleteTarget, FieldTypes, Operation, PatchStep, PatchTarget, Upsert, WriteCondition,
+};
+use crate::machine::evaluation::{Evaluation, KeyVerdict, MACHINE_WORK_MAX, PAYLOAD_BYTE_WORK};
+use crate::machine::log_format::encoded_size;
+use crate::machine::moves::PublishedState;
+use crate::machine::replacements::ReplacementStep;
+
+/// Maximum number of JSON paths that the state machines remove from an evaluated row. Each one can select the
+/// whole payload.
+const MACHINE_PATHS_MAX: usize = 16;
+
+/// A command with the results so far. It stays consistent if the meter stops [`Evaluator::run`].
+pub struct Evaluator {
+    /// The command to propose.
+    pub command: Command,
+    store: Arc<Store>,
+    state: Arc<PublishedState>,
+    matching: Option<MatchingRows>,
+}
+
+/// Returns [`Evaluation::weight_max`] for a filter and a change of this size. In the worst case, each of
+/// their bytes is compared with each byte of a row.
+fn weight_max(bytes: usize) -> usize {
+    MACHINE_WORK_MAX / (PAYLOAD_BYTE_WORK + bytes)
+}
+
+impl Evaluator {
+    /// Limits the work of the state machines for this command. Evaluates nothing yet.
+    pub fn new(mut command: Command, store: Arc<Store>, state: Arc<PublishedState>) -> Evaluator {
+        let weight_max = match &command.body {
+            // The records of the simulator are small, and it must also reach the rejections.
+            _ if flotilla_env::task::is_simulated() && flotilla_env::random::u64().is_multiple_of(3) => 0,
+            Operation::Patch(PatchTarget::Keys(_, options, _), _) => weight_max(encoded_size(options)),
+            body => body.filter().map_or(0, |filter| weight_max(encoded_size(filter))),
+        };
+        command.evaluation = Some(Evaluation { weight_max, ..Evaluation::default() });
+        Evaluator { command, store, state, matching: None }
+    }
+
+    /// Whether the state machines probably need no results: for a patch without a filter, and for a retry.
+    pub fn is_optional(&self) -> bool {
+        let Command { body, request, .. } = &self.command;
+        (matches!(body, Operation::Patch(..)) && body.filter().is_none())
+            || request.is_some_and(|request| self.state.dedup.lock().find_reply(None, request).is_some())
+    }
+
+    /// Evaluates the rows that were written since the last call, or all of them in the first one.
+    pub fn run(&mut self) -> Result<(), Fault> {
+        let view = self.store.view();
+        let slots = self.vector_slots();
+        let Command { evaluation: Some(evaluation), body, .. } = &mut self.command else { return Ok(()) };
+        let condition = if let Operation::Replace(ReplacementStep::Settle { id, .. }) = body {
+            let Some(staged) = self.state.staged_filters.lock().get(id).cloned() else { return Ok(()) };
+            evaluation.weight_max = weight_max(encoded_size(&staged.0));
+            Some(RecordCondition::new(&staged.0, &staged.1, slots))
+        } else {
+            body.filter()
+                .zip(field_types(body))
+                .map(|(filter, fields)| RecordCondition::new(filter, fields, slots))
+        };
+        let Ok(condition) = condition.transpose() else {
+            // A vector of the filter was dropped. The state machines get the same error, before any other
+            // work.
+            self.command.evaluation = None;
+            return Ok(());
+        };
+        if let Some(positions) = positions_by_key(body) {
+            let schema = if let Operation::Patch(_, rules) = body {
+                Some(PatchSchema::new(&self.store, rules.clone()))
+            } else {
+                None
+            };
+            let items = ListedItems { view, body, condition, schema };
+            for (key, positions) in positions {
+                meter::charge(KEY_WORK);
+                let write_index = write_index_of(&items.view, &key)?;
+                if evaluation.verdicts.get(&key).is_none_or(|verdict| verdict.write_index != write_index) {
+                    let verdict = KeyVerdict { write_index, ..items.decide(&key, &positions)? };
+                    evaluation.verdicts.insert(key, verdict);
+                }
+            }
+        } else if let Some(condition) = condition {
+            let matching = match &self.matching {
+                Some(earlier) => earlier.advance(view, &condition)?,
+                None => MatchingRows::find(view, &condition)?,
+            };
+            evaluation.matches = matching.encode()?;
+            evaluation.at = matching.view.at;
+            self.matching = Some(matching);
+        }
+        Ok(())
+    }
+
+    /// Returns the vectors of the store after the command has declared its own.
+    fn vector_slots(&self) -> Vec<VectorSlot> {
+        let mut slots = self.store.vector_slots();
+        for (ordinal, declared) in self.command.vectors.iter().enumerate() {
+            match slots.get_mut(ordinal) {
+                Some(slot) => slot.is_dropped |= declared.is_dropped,
+                None => slots.push(declared.clone()),
+            }
+        }
+        slots
+    }
+}
+
+fn field_types(body: &Operation) -> Option<&FieldTypes> {
+    match body {
+        Operation::Upsert(upsert) => Some(&upsert.conditions.as_ref()?.fields),
+        Operation::Patch(_, rules) => Some(&rules.fields),
+        Operation::Delete(DeleteTarget::Matching { fields, .. }) => Some(fields),
+        _ => None,
+    }
+}
+
+/// Returns the positions of the items of each key, or `None` if a filter selects the records.
+fn positions_by_key(body: &Operation) -> Option<BTreeMap<Vec<u8>, Vec<usize>>> {
+    let keys: Vec<Vec<u8>> = match body {
+        Operation::Upsert(upsert) => upsert.rows.iter().map(|row| row.key.clone()).collect(),
+        Operation::Patch(PatchTarget::Keys(patches, ..), _) => {
+            patches.iter().map(|patch| patch.key.clone()).collect()
+        }
+        Operation::Patch(PatchTarget::Matching(_, Some(PatchStep::Change(keys))), _) => {
+            keys.iter().map(Key::to_bytes).collect()
+        }
+        _ => return None,
+    };
+    let mut positions: BTreeMap<Vec<u8>, Vec<usize>> = BTreeMap::new();
+    for (position, key) in keys.into_iter().enumerate() {
+        positions.entry(key).or_default().push(position);
+    }
+    Some(positions)
+}
+
+/// The items of a command, and the state on which the leader tries them.
+struct ListedItems<'a> {
+    view: View,
+    body: &'a Operation,
+    condition: Option<RecordCondition>,
+    schema: Option<PatchSchema>,
+}
+
+impl ListedItems<'_> {
+    /// Decides the items of one key in order, so that each one sees the effects of those before it.
+    fn decide(&self, key: &[u8], positions: &[usize]) -> Result<KeyVerdict, Fault> {
+        let mut verdict = KeyVerdict::default();
+        let mut present = self.view.copy_of(key)?;
+        let mut is_written = false;
+        for (nth, &position) in (0..).zip(positions) {
+            meter::charge(present.as_ref().map_or(0, StoredRow::size));
+            if !self.passes(position, present.as_ref(), is_written)? {
+                verdict.rejected.insert(nth, CONDITION_FAILED.to_owned());
+                continue;
+            }
+            if let Operation::Patch(PatchTarget::Keys(patches, options, _), _) = self.body
+                && let Some((schema, row)) = self.schema.as_ref().zip(present.clone())
+            {
+                let old_bytes = row.size();
+                match schema.patch_row(row, position, &patches[position], options, is_written)? {
+                    Ok(row) => verdict.rewritten_bytes = old_bytes.max(present.insert(row).size()),
+                    Err(PatchError(reason)) => {
+                        verdict.rejected.insert(nth, reason);
+                        continue;
+                    }
+                }
+            } else {
+                present = self.body.rows().get(position).cloned();
+            }
+            is_written = true;
+        }
+        if let Operation::Patch(PatchTarget::Keys(_, options, _), _) = self.body {
+            let has_many_paths = matches!(&options.change, Some(PayloadChange::Remove(paths)) if paths.len() > MACHINE_PATHS_MAX);
+            verdict.row = present.filter(|_| is_written && (positions.len() > 1 || has_many_paths));
+        }
+        Ok(verdict)
+    }
+
+    /// Whether the conditions of an item hold. The state machine tests versions again, for their reasons.
+    fn passes(&self, position: usize, present: Option<&StoredRow>, is_written: bool) -> Result<bool, Fault> {
+        let (required, author) = match self.body {
+            Operation::Upsert(Upsert { conditions: Some(conditions), .. }) => {
+                (conditions.by_row[position], Author::User)
+            }
+            Operation::Patch(PatchTarget::Keys(patches, _, author), _) => {
+                (patches[position].condition(), *author)
+            }
+            _ => (WriteCondition::Present, Author::User),
+        };
+        // No caller can have read the version that an earlier item of this command assigns.
+        let is_outdated =
+            is_written && author == Author::User && matches!(required, WriteCondition::Version(_));
+        if is_outdated || !required.holds(present.map(|row| row.version)) {
+            return Ok(false);
+        }
+        self.condition.as_ref().zip(present).map_or(Ok(true), |(condition, row)| condition.holds(row))
+    }
+}

@@ -1,0 +1,105 @@
+//! Checks the [evaluation](crate::machine::evaluation) of a write of listed records against the present rows.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_model::filter::Filter;
+use flotilla_model::ids::LogIndex;
+use flotilla_model::payload_change::CONDITION_FAILED;
+use flotilla_model::record::Key;
+use flotilla_raft::machine::Rejection;
+use flotilla_storage::{Fault, StoredRow, View};
+
+use super::apply_error::ApplyResult;
+use super::record_condition::RecordCondition;
+use super::{LogEntry, PartitionMachine};
+use crate::machine::command::FieldTypes;
+use crate::machine::evaluation::{
+    Evaluation, KeyVerdict, MACHINE_WORK_MAX, PAYLOAD_BYTE_WORK, REPEATED_KEY_WEIGHT, weight,
+};
+
+/// Decides whether the items of a command pass its filter.
+pub(super) struct ItemTest {
+    /// The state before the command.
+    pub view: View,
+    /// The verdicts of the leader that are still valid.
+    pub verdicts: BTreeMap<Vec<u8>, KeyVerdict>,
+    /// For the other keys.
+    condition: Option<RecordCondition>,
+}
+
+impl ItemTest {
+    /// Returns the reason to reject the `nth` item of a key. `earlier` is the row that its earlier items have
+    /// written. A key without a record passes.
+    pub fn rejection(
+        &self,
+        key: &[u8],
+        nth: u32,
+        earlier: Option<&StoredRow>,
+    ) -> Result<Option<String>, Fault> {
+        if let Some(verdict) = self.verdicts.get(key) {
+            return Ok(verdict.rejected.get(&nth).cloned());
+        }
+        let Some(condition) = &self.condition else { return Ok(None) };
+        let holds = match earlier {
+            Some(row) => condition.holds(row)?,
+            None => self.view.copy_of(key)?.map_or(Ok(true), |row| condition.holds(&row))?,
+        };
+        Ok((!holds).then(|| CONDITION_FAILED.to_owned()))
+    }
+}
+
+/// Returns the write index of the record with this encoded key, if it exists.
+pub(super) fn write_index_of(view: &View, key: &[u8]) -> Result<Option<LogIndex>, Fault> {
+    let found = Key::from_bytes(key).map(|key| view.find(&key)).transpose()?.flatten();
+    Ok(found.and_then(|(ordinal, row)| Some(view.segment(ordinal)?.write_index(row))))
+}
+
+impl PartitionMachine {
+    /// Returns the test for the items with these keys. Rejects the command if the rows without a valid
+    /// verdict are too large. Must precede all changes.
+    pub(super) fn item_test(
+        &mut self,
+        entry: LogEntry,
+        keys: Vec<&[u8]>,
+        filter: Option<&Filter>,
+        fields: &FieldTypes,
+        evaluation: Option<Evaluation>,
+    ) -> ApplyResult<ItemTest> {
+        let mut test =
+            ItemTest { view: self.view_before(entry.index), verdicts: BTreeMap::new(), condition: None };
+        if let Some(Evaluation { weight_max, verdicts, .. }) = evaluation {
+            for (key, verdict) in verdicts {
+                if write_index_of(&test.view, &key)? == verdict.write_index {
+                    self.announce(verdict.rewritten_bytes.saturating_mul(PAYLOAD_BYTE_WORK))?;
+                    test.verdicts.insert(key, verdict);
+                }
+            }
+            // The repeated items of a retry need no evaluation.
+            let new_items = self.admit(entry.request, keys, |key| key.to_vec())?.new_items;
+            let keys = new_items.into_iter().flat_map(|(_, keys)| keys);
+            let mut seen = BTreeSet::new();
+            let mut total = 0;
+            for key in keys.filter(|key| !test.verdicts.contains_key(*key)) {
+                total += if seen.insert(key) {
+                    test.view.copy_of(key)?.as_ref().map_or(0, weight)
+                } else {
+                    REPEATED_KEY_WEIGHT
+                };
+                if total > weight_max {
+                    return Err(Rejection::NeedsEvaluation.into());
+                }
+            }
+            if total == 0 {
+                // Even the compilation of a filter can be expensive.
+                return Ok(test);
+            }
+            self.announce(MACHINE_WORK_MAX / weight_max * total)?;
+        } else {
+            self.announce(usize::MAX)?;
+        }
+        test.condition = filter
+            .map(|filter| RecordCondition::new(filter, fields, self.store.vector_slots()))
+            .transpose()?;
+        Ok(test)
+    }
+}

@@ -1,0 +1,206 @@
+//! Commands with the evaluation of a leader, while other writes change their records.
+
+use flotilla_meter as meter;
+use flotilla_model::filter::text;
+use flotilla_model::patch::Patch;
+use flotilla_model::payload_change::PatchOptions;
+use flotilla_storage::test_data::TestRandom;
+
+use super::*;
+use crate::machine::command::PatchStep;
+use crate::machine::evaluation::MatchSet;
+use crate::machine::replacements::ReplacementStep;
+
+const NEEDS_EVALUATION: Reply = Reply::Rejected(Rejection::NeedsEvaluation);
+
+impl TestMachine {
+    fn evaluator(&self, request: Option<RequestId>, body: Operation) -> Evaluator {
+        Evaluator::new(
+            Command::new(COLLECTION, request, body),
+            self.store.clone(),
+            self.machine.published_state(),
+        )
+    }
+
+    /// Applies and publishes the next entry, like the Raft layer.
+    fn commit(&mut self, command: &Command) -> Reply {
+        let index = self.store.view().at + 1;
+        let entry = command.encode_newest().unwrap();
+        let short = self.machine.try_apply(index, &entry, &mut 0);
+        let reply = short.unwrap_or_else(|| self.machine.apply(index, &entry)).unwrap();
+        self.publish(index);
+        reply
+    }
+
+    fn commit_plain(&mut self, body: Operation) -> Reply {
+        self.commit(&Command::new(COLLECTION, None, body))
+    }
+}
+
+fn stored(record: &Record) -> StoredRow {
+    StoredRow::from_domain(record, &CollectionSpec::default()).unwrap()
+}
+
+fn delete_matching(filter: Filter) -> Operation {
+    Operation::Delete(DeleteTarget::Matching { filter, fields: BTreeMap::new(), layout: 0 })
+}
+
+fn upsert_matching(rows: Vec<StoredRow>, by_row: Vec<WriteCondition>, filter: Filter) -> Operation {
+    let conditions = Some(UpsertConditions { by_row, filter: Some(filter), ..Default::default() });
+    Operation::Upsert(Upsert { rows, conditions, records_max: None })
+}
+
+fn patch_row(Patch { key, edit, if_version, .. }: Patch) -> PatchRow {
+    PatchRow { key: key.to_bytes(), edit, vectors: Vec::new(), unset_vectors: Vec::new(), if_version }
+}
+
+fn random_rows(rng: &mut TestRandom) -> Vec<StoredRow> {
+    (0..4).map(|_| stored(&Record::new(rng.below(8) as u64).field("n", rng.below(6) as i64))).collect()
+}
+
+/// Returns the same operation for the same round. `version` is that of some records.
+fn random_operation(round: u64, version: u64) -> Operation {
+    let rng = &mut TestRandom::new(round);
+    let filter = text::parse("n < 3").unwrap();
+    let by_filter = FilterPatch { filter: filter.clone(), edit: Patch::new(0).set("n", 4).edit, layout: 0 };
+    let target = match round % 6 {
+        0 => return Operation::Replace(ReplacementStep::Settle { id: (1, round), generation: round }),
+        1 => return delete_matching(filter),
+        2 => {
+            let all = [
+                WriteCondition::Any,
+                WriteCondition::Any,
+                WriteCondition::Absent,
+                WriteCondition::Version(version),
+            ];
+            return upsert_matching(random_rows(rng), (0..4).map(|_| all[rng.below(4)]).collect(), filter);
+        }
+        3 => PatchTarget::Matching(by_filter, None),
+        4 => PatchTarget::Matching(by_filter, Some(PatchStep::Change((0..6).map(Key::Number).collect()))),
+        _ => {
+            let patches = (0..6).map(|_| {
+                let patch = Patch::new(rng.below(8) as u64)
+                    .set(["n", "m", "n.fails"][rng.below(3)], rng.below(6) as i64);
+                patch_row(Patch { if_version: rng.one_in(4).then_some(version), ..patch })
+            });
+            PatchTarget::Keys(
+                patches.collect(),
+                PatchOptions { condition: Some(filter), change: None },
+                Author::User,
+            )
+        }
+    };
+    Operation::Patch(target, PayloadRules::default())
+}
+
+#[test]
+fn evaluated_commands_have_the_results_of_their_log_position() {
+    let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let [mut leader, mut follower, mut oracle] = dirs.each_ref().map(|dir| open(dir.path()));
+    let rng = &mut TestRandom::new(1);
+    let mut rejections = 0;
+    for round in 1..=240 {
+        let version = leader.store.view().at + 1;
+        let rows = random_rows(rng);
+        for replica in [&mut leader, &mut follower, &mut oracle] {
+            replica.commit_plain(Operation::Upsert(rows.clone().into()));
+            if round % 6 == 0 {
+                let filter = text::parse("n < 3").unwrap();
+                let begin = ReplacementStep::Begin {
+                    id: (1, round),
+                    epoch: Default::default(),
+                    filter,
+                    fields: BTreeMap::new(),
+                };
+                replica.commit_plain(Operation::Replace(begin));
+            }
+        }
+        let request = Some(RequestId::new(1, round));
+        let mut evaluator = leader.evaluator(request, random_operation(round, version));
+        evaluator.run().unwrap();
+        let rows = random_rows(rng);
+        let deleted = vec![Key::Number(rng.below(8) as u64)];
+        for replica in [&mut leader, &mut follower, &mut oracle] {
+            replica.commit_plain(Operation::Upsert(rows.clone().into()));
+            if rng.one_in(40) {
+                replica.seal();
+            }
+            replica.commit_plain(Operation::Delete(DeleteTarget::Keys(deleted.clone())));
+        }
+        if rng.one_in(2) {
+            evaluator.command.evaluation.as_mut().unwrap().weight_max = 0;
+        }
+        let mut reply = leader.commit(&evaluator.command);
+        if reply == NEEDS_EVALUATION {
+            rejections += 1;
+            assert_eq!(follower.commit(&evaluator.command), reply);
+            oracle.commit_plain(Operation::Digest { deep: false });
+            evaluator.run().unwrap();
+            reply = leader.commit(&evaluator.command);
+        }
+        assert_eq!(follower.commit(&evaluator.command), reply, "round {round}");
+        let plain = Command::new(COLLECTION, request, random_operation(round, version));
+        assert_eq!(oracle.commit(&plain), reply, "round {round}");
+        // A retry gets the first reply, although its evaluation is outdated. Steps store no reply.
+        if !matches!(round % 6, 0 | 4) {
+            for replica in [&mut leader, &mut follower, &mut oracle] {
+                assert_eq!(replica.commit(&evaluator.command), reply, "round {round}");
+            }
+        }
+        for key in (0..8).map(|key| Key::Number(key).to_bytes()) {
+            let rows =
+                [&leader, &follower, &oracle].map(|replica| replica.store.view().copy_of(&key).unwrap());
+            assert!(rows[0] == rows[2] && rows[1] == rows[2], "round {round}: {rows:?}");
+        }
+    }
+    assert!((40..200).contains(&rejections), "{rejections}");
+}
+
+#[test]
+fn expensive_writes_are_cheap_to_apply() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut replica = open(dir.path());
+    let rows =
+        |text: &str| (0..50).map(|key: u64| stored(&Record::new(key).field("t", text))).collect::<Vec<_>>();
+    replica.commit_plain(Operation::Upsert(rows(&"a".repeat(20_000)).into()));
+    let filter = text::parse("t ~ '*aaaaaaaaaaaaaaaaaaab*'").unwrap();
+    for body in [
+        upsert_matching(rows("b"), vec![WriteCondition::Any; 50], filter.clone()),
+        delete_matching(filter),
+        patch_keys(vec![patch_row(Patch::new(1).set("n", 1)); 100], PayloadRules::default()),
+    ] {
+        let mut evaluator = replica.evaluator(None, body);
+        assert_eq!(replica.commit(&evaluator.command), NEEDS_EVALUATION);
+        evaluator.run().unwrap();
+        let index = replica.store.view().at + 1;
+        let entry = evaluator.command.encode_newest().unwrap();
+        let reply = meter::within(meter::MILLISECOND, || replica.machine.apply(index, &entry).unwrap());
+        assert!(matches!(reply, Some(Reply::Written { .. } | Reply::PerRecord { .. })), "{reply:?}");
+        replica.publish(index);
+    }
+}
+
+#[test]
+fn large_delete_has_a_small_entry_and_is_atomic() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut replica = open(dir.path());
+    // The keys need 7 bytes each.
+    let first = 1 << 40;
+    replica.commit_plain(upsert(first + 10..first + 4_000));
+    replica.seal();
+    replica.commit_plain(upsert(first + 4_000..first + 8_000));
+    let filter = text::parse(&format!("n < {}", first + 7_000)).unwrap();
+    let mut evaluator = replica.evaluator(None, delete_matching(filter));
+    evaluator.run().unwrap();
+    assert!(matches!(evaluator.command.evaluation.as_ref().unwrap().matches, MatchSet::Bitmap { .. }));
+    assert!(evaluator.command.encode_newest().unwrap().len() < 1_200);
+    // A deleted row shifts the ranks.
+    replica.commit_plain(Operation::Delete(DeleteTarget::Keys(vec![Key::Number(first + 10)])));
+    assert_eq!((replica.commit(&evaluator.command), replica.store.live()), (NEEDS_EVALUATION, 7_989));
+    evaluator.run().unwrap();
+    // New rows do not.
+    replica.commit_plain(upsert(first..first + 5));
+    assert!(matches!(replica.commit(&evaluator.command), Reply::Written { affected: 6_994, .. }));
+    let view = replica.store.view();
+    assert!((7_000..8_000).all(|n| view.find(&Key::Number(first + n)).unwrap().is_some()));
+}

@@ -1,0 +1,71 @@
+//! Proposes a write together with its [evaluation](crate::machine::evaluation), until the replicas accept it.
+//!
+//! The first attempts run beside the other writes of the partition. If those keep changing the evaluated
+//! records, the last attempt delays them, while it evaluates only the records that have changed.
+
+use flotilla_model::limits::MESSAGE_BYTES_MAX;
+use flotilla_port::budget::Reservation;
+use flotilla_port::schedule;
+use flotilla_proto::api_error::ApiError;
+
+use super::Replica;
+use crate::machine::command::Command;
+use crate::machine::log_format::encoded_size;
+use crate::machine::{Evaluator, Rejection, Reply};
+
+/// Number of attempts that delay no other write.
+const CONCURRENT_ATTEMPTS: usize = 2;
+/// An attempt during a pause fails only if a cancelled write, or one of a former leader, is applied
+/// meanwhile.
+const ATTEMPTS_MAX: usize = 8;
+/// Maximum size of a command with patched rows. It must fit a message to the followers.
+const PATCHED_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 4 * 3;
+
+impl Replica {
+    /// Evaluates and proposes a command in the newest layout, and waits until it is applied.
+    pub(super) async fn propose_evaluated(&self, command: Command) -> Result<Reply, ApiError> {
+        let mut evaluator = Evaluator::new(command, self.store.clone(), self.published_state.clone());
+        let mut memory = Reservation::empty();
+        let mut pause = None;
+        for attempt in 0..ATTEMPTS_MAX {
+            // The proposal of a follower only returns the leader.
+            if attempt > 0 || (self.group.is_leader() && !evaluator.is_optional()) {
+                evaluator = self.evaluate(evaluator).await?;
+            }
+            if attempt == CONCURRENT_ATTEMPTS {
+                // With one pause at a time, the waiting writes proceed between two of them.
+                pause = Some((self.pause_turns.acquire().await, self.group.pause_other_proposals().await));
+                evaluator = self.evaluate(evaluator).await?;
+            }
+            reserve_rows(&evaluator.command, &mut memory)?;
+            let pause = pause.as_ref().map(|(_, pause)| pause);
+            let affected = evaluator.command.body.rows().len();
+            match self.propose_entry(evaluator.command.encode_newest(), affected, pause).await? {
+                Reply::Rejected(Rejection::NeedsEvaluation) => {}
+                reply => return Ok(reply),
+            }
+        }
+        Ok(Reply::Rejected(Rejection::NeedsEvaluation))
+    }
+
+    async fn evaluate(&self, mut evaluator: Evaluator) -> Result<Evaluator, ApiError> {
+        match schedule::try_inline(|| evaluator.run()) {
+            Some(result) => result.map(|()| evaluator).map_err(|fault| self.read_failed(&fault)),
+            None => self.compute(move || evaluator.run().map(|()| evaluator)).await,
+        }
+    }
+}
+
+/// Reserves the memory of the rows that the state machine writes again, because it cannot fail itself.
+fn reserve_rows(command: &Command, memory: &mut Reservation) -> Result<(), ApiError> {
+    let verdicts = command.evaluation.iter().flat_map(|evaluation| evaluation.verdicts.values());
+    if verdicts.clone().any(|verdict| verdict.row.is_some()) && encoded_size(command) > PATCHED_BYTES_MAX {
+        return Err(ApiError::LimitReached(format!(
+            "the patched records of a partition exceed the limit of {} MiB for a log entry: send fewer patches in one request",
+            PATCHED_BYTES_MAX >> 20
+        )));
+    }
+    // The store copies each row.
+    let bytes: usize = verdicts.map(|verdict| 2 * verdict.rewritten_bytes).sum();
+    memory.grow(bytes.saturating_sub(memory.bytes()))
+}
