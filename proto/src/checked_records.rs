@@ -83,9 +83,16 @@ impl PayloadAllowance {
 /// # Errors
 /// A violation that contains the index of the record.
 pub fn decode_checked(spec: &CollectionSpec, n: usize, record: &[u8]) -> Result<Record, Violation> {
+    flotilla_meter::charge(record_work(record));
     let record = record_from_encoded(|| format!("records[{n}]"), record)?;
     spec.check_record_at(n, &record)?;
     Ok(record)
+}
+
+/// Estimates the work to decode and check a record. Most bytes usually belong to vectors, which are only
+/// copied.
+pub fn record_work(record: &[u8]) -> usize {
+    1_000 + 2 * record.len()
 }
 
 impl CheckedRecords {

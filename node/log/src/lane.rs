@@ -4,7 +4,7 @@
 //! state visible to readers, and queues the write under one lock. The queue therefore has the order in which
 //! readers saw the changes.
 
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,12 +18,18 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
 use super::group::{Group, RecordPosition, cached_bytes};
+use super::record::HEADER_BYTES;
 use super::recovery::Quarantine;
 use super::segment::Segment;
 use super::{Error, GroupId, LogEntry, Options};
 
 /// Pause between two checks for free disk space.
 const DISK_FULL_RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// A small write has at most this fraction of the queue's bytes: 64 KiB by default.
+const SMALL_WRITE_DIVISOR: usize = 512;
+/// A batch accepts larger writes until they have this fraction of the queue's bytes: 2 MiB by default.
+const BATCH_DIVISOR: usize = 16;
 
 /// Callback for the result of a write. Called once.
 pub type FlushCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
@@ -142,8 +148,10 @@ impl Lane {
                 self.check_open(&shared)?;
                 let fits = shared.queued_records + records <= self.options.queue_records
                     && shared.queued_bytes + bytes <= self.options.queue_bytes;
+                let passes_large_writes = bytes <= self.options.queue_bytes / SMALL_WRITE_DIVISOR
+                    && shared.queued_records + records <= self.options.queue_records.min(SMALL_WRITE_DIVISOR);
                 // An empty queue accepts any write. Otherwise a write above the limits would wait forever.
-                if fits || shared.queue.is_empty() {
+                if fits || passes_large_writes || shared.queue.is_empty() {
                     return Ok(shared);
                 }
             }
@@ -167,21 +175,14 @@ impl Lane {
         Error::Poisoned { lane: self.number, reason }
     }
 
-    /// Waits for queued writes and returns all of them, followed by the committed marks. Returns `None` if
-    /// the lane closes and the queue is empty.
+    /// Waits for queued writes and returns a batch of them, followed by the committed marks. Returns `None`
+    /// if the lane closes and the queue is empty.
     pub async fn next_batch(&self) -> Option<Vec<QueuedChange>> {
         loop {
             {
                 let mut shared = self.shared.lock();
                 if !shared.queue.is_empty() || (shared.closing && !shared.committed_marks.is_empty()) {
-                    (shared.queued_records, shared.queued_bytes) = (0, 0);
-                    let mut batch = std::mem::take(&mut shared.queue);
-                    let marks = std::mem::take(&mut shared.committed_marks).into_iter();
-                    batch.extend(marks.map(|(group, mark)| QueuedChange {
-                        group,
-                        change: LogChange::Committed(mark),
-                        on_flushed: None,
-                    }));
+                    let batch = shared.take_batch(self.options.queue_bytes);
                     self.space.notify_waiters();
                     return Some(batch);
                 }
@@ -343,6 +344,44 @@ impl LaneState {
         self.queue.push(op);
     }
 
+    /// Removes the next batch from the queue. Small writes pass the backlog of large ones, but each group
+    /// keeps its order.
+    fn take_batch(&mut self, queue_bytes: usize) -> Vec<QueuedChange> {
+        let has_backlog = self.queued_bytes > queue_bytes / BATCH_DIVISOR;
+        (self.queued_records, self.queued_bytes) = (0, 0);
+        let mut batch = std::mem::take(&mut self.queue);
+        let mut delayed_groups = BTreeSet::new();
+        if has_backlog && !batch.iter().any(|op| matches!(op.change, LogChange::Compact(_))) {
+            let mut large_bytes = 0;
+            self.queue.extend(batch.extract_if(.., |op| {
+                let entries =
+                    if let LogChange::Entries(entries, _) = &op.change { entries.as_slice() } else { &[] };
+                let bytes: usize = entries.iter().map(|entry| HEADER_BYTES + entry.body.len()).sum();
+                if bytes > queue_bytes / SMALL_WRITE_DIVISOR {
+                    if large_bytes > queue_bytes / BATCH_DIVISOR {
+                        delayed_groups.insert(op.group);
+                    }
+                    large_bytes += bytes;
+                }
+                let is_delayed = delayed_groups.contains(&op.group);
+                if is_delayed {
+                    self.queued_records += entries.len().max(1);
+                    self.queued_bytes += bytes;
+                }
+                is_delayed
+            }));
+        }
+        for (group, mark) in std::mem::take(&mut self.committed_marks) {
+            // A mark must not reach the disk before its entries.
+            if delayed_groups.contains(&group) {
+                self.committed_marks.insert(group, mark);
+            } else {
+                batch.push(QueuedChange { group, change: LogChange::Committed(mark), on_flushed: None });
+            }
+        }
+        batch
+    }
+
     /// Evicts the oldest bodies until the others use at most `max` bytes. Stops at an entry that is not
     /// written yet.
     fn evict(&mut self, max: usize) {
@@ -369,5 +408,24 @@ impl LaneState {
             let groups = &self.groups;
             self.cached.retain(|(ticket, id)| groups.get(id).is_some_and(|group| group.has_cached(*ticket)));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_writes_pass_the_large_ones_of_other_groups() {
+        let mut state = LaneState::default();
+        for (group, bytes) in [(1, 100_000), (2, 100_000), (2, 10), (3, 10), (4, 100_000)] {
+            let change = LogChange::Entries(vec![LogEntry { index: 1, body: vec![0; bytes].into() }], 1);
+            state.push(QueuedChange { group, change, on_flushed: None }, 1, bytes);
+        }
+        state.committed_marks.insert(2, Bytes::new());
+        for expected in [vec![1, 3], vec![2, 2, 2], vec![4]] {
+            assert_eq!(state.take_batch(1 << 20).iter().map(|op| op.group).collect::<Vec<_>>(), expected);
+        }
+        assert_eq!((state.queued_records, state.queued_bytes), (0, 0));
     }
 }

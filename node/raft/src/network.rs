@@ -213,7 +213,9 @@ impl RaftNetworkV2<Types> for Connection {
         let is_first = self.sent_at.is_some_and(|sent_at| sent_at.elapsed() > *heartbeat * 2);
         let delay_max = if has_news || is_first { Duration::ZERO } else { *heartbeat / 10 };
         self.sent_at = Some(clock::now());
-        let client = peers.append_client(self.target, has_news.then_some(*group)).map_err(unreachable)?;
+        let bytes = entries.iter().map(Bytes::len).sum();
+        let client =
+            peers.append_client(self.target, has_news.then_some(*group), bytes).map_err(unreachable)?;
         // Store it before sending: a reader on the target may see these entries first, and reads here must
         // then include them.
         let committed = request.leader_commit.map_or(0, |committed| committed.index);

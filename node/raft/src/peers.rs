@@ -4,7 +4,8 @@
 //! connects on first use and resolves the host name on each attempt. It reconnects when the address changes
 //! or the connection breaks. For each peer there are [`CONNECTIONS`] connections for groups, each with an
 //! [`AppendQueue`] for appends. The first one is for votes and heartbeats, so that large appends do not delay
-//! them; the others are for entries. One more connection is for bulk data (Raft snapshots and moved rows).
+//! them; the second one is for small appends, and the others are for large ones. One more connection is for
+//! bulk data (Raft snapshots and moved rows).
 //!
 //! If many nodes change their addresses at once, the meta group has no quorum to store the new ones. Each
 //! node therefore also uses the addresses that the others announce to it ([`Peers::use_announced_address`]),
@@ -41,7 +42,9 @@ use self::contacts::Contacts;
 use crate::rollback::RollbackGuard;
 
 /// Number of connections to each peer for groups.
-pub const CONNECTIONS: usize = 3;
+pub const CONNECTIONS: usize = 4;
+/// Maximum size of the entries of an append that does not wait behind large ones, in bytes.
+const SMALL_APPEND_BYTES_MAX: usize = 64 << 10;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// Interval and timeout of keepalive pings. Servers must accept pings at this interval.
 pub const KEEPALIVE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(5));
@@ -287,9 +290,19 @@ impl Peers {
         peer::To { cluster: self.cluster.to_string(), node: node.0, group: group.0, from: self.node.0 }
     }
 
-    /// Returns the append stream to `node` for entries of `group`. `None` selects the one for heartbeats.
-    pub fn append_client(&self, node: NodeId, group: Option<PartitionId>) -> Result<AppendClient, ApiError> {
-        let index = group.map_or(0, |group| 1 + group.0 as usize % (CONNECTIONS - 1));
+    /// Returns the append stream to `node` for `bytes` bytes of entries of `group`. `None` selects the one
+    /// for heartbeats.
+    pub fn append_client(
+        &self,
+        node: NodeId,
+        group: Option<PartitionId>,
+        bytes: usize,
+    ) -> Result<AppendClient, ApiError> {
+        let index = match group {
+            None => 0,
+            Some(_) if bytes <= SMALL_APPEND_BYTES_MAX => 1,
+            Some(group) => 2 + group.0 as usize % (CONNECTIONS - 2),
+        };
         self.with_peer(node, |peer| peer.append_queues[index].client())
     }
 

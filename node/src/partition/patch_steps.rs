@@ -74,6 +74,7 @@ impl Replica {
     async fn keys_to_patch(&self, patch: &FilterPatch, rules: &PayloadRules) -> Result<Vec<Key>, ApiError> {
         let PayloadRules { fields, lenient_fields, strict, .. } = rules.clone();
         let spec = CollectionSpec { fields, lenient_fields, strict, ..(*self.store.spec()).clone() };
+        flotilla_port::schedule::prepare(usize::MAX).await;
         let filter = CompiledFilter::new(&patch.filter, &spec)?;
         let view = self.store.view();
         self.compute(move || {

@@ -1,12 +1,13 @@
 //! The records of a write, between their wire form and their stored form.
 
 use bytes::Bytes;
+use flotilla_meter as meter;
 use flotilla_model::Violation;
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::record::Record;
 use flotilla_model::schema::{CollectionSpec, check_max};
 use flotilla_proto::api_error::ApiError;
-use flotilla_proto::checked_records::{CheckedRecords, PayloadAllowance};
+use flotilla_proto::checked_records::{CheckedRecords, PayloadAllowance, record_work};
 use flotilla_proto::convert::record_from_encoded;
 use flotilla_storage::StoredRow;
 
@@ -75,7 +76,9 @@ impl RecordBatch {
             if !is_checked {
                 spec.check_record_at(n, record)?;
             }
-            rows.push(StoredRow::from_domain(record, spec)?);
+            let row = StoredRow::from_domain(record, spec)?;
+            meter::charge(row.size());
+            rows.push(row);
         }
         ownership.check(rows.iter().map(|row| row.key.as_slice()))?;
         Ok(rows)
@@ -83,5 +86,6 @@ impl RecordBatch {
 }
 
 fn decode(n: usize, record: &[u8]) -> Result<Record, Violation> {
+    meter::charge(record_work(record));
     record_from_encoded(|| format!("records[{n}]"), record)
 }

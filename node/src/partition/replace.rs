@@ -4,13 +4,12 @@
 
 use std::time::Duration;
 
-use flotilla_env::task;
 use flotilla_model::filter::{CompiledFilter, Filter};
 use flotilla_model::ids::{Epoch, LogIndex};
 use flotilla_model::limits::REPLACES_OPEN_MAX;
 use flotilla_model::placement::ReplacementId;
 use flotilla_proto::api_error::ApiError;
-use flotilla_storage::{Fault, StoredRow};
+use flotilla_storage::StoredRow;
 
 use super::{Ownership, RecordBatch, Replica};
 use crate::machine::command::Operation;
@@ -77,18 +76,18 @@ impl Replica {
     async fn reduce_unchanged(&self, mut rows: Vec<StoredRow>) -> Result<Vec<StoredRow>, ApiError> {
         let view = self.store.view();
         let slots = self.store.vector_slots();
-        let reduced = task::spawn_cpu(move || {
+        self.compute(move || {
             for row in &mut rows {
+                flotilla_meter::charge(4 * row.size());
                 if let Some(stored) =
                     view.copy_of(&row.key)?.filter(|stored| row.has_content_of(stored, &slots))
                 {
                     *row = StoredRow::of_key(stored.key, stored.version);
                 }
             }
-            Ok::<_, Fault>(rows)
-        });
-        let reduced = reduced.await.map_err(|error| ApiError::Internal(error.to_string()))?;
-        reduced.map_err(|fault| self.read_failed(&fault))
+            Ok(rows)
+        })
+        .await
     }
 
     async fn propose_part(

@@ -215,6 +215,7 @@ impl shard_server::Shard for ShardService {
         let timer = self.start_timer("write", target.as_ref());
         let response = with_timeout(timeout, async {
             let (replica, ownership) = self.target(target, timeout).await?;
+            flotilla_port::schedule::prepare(command.as_ref().map_or(0, super::write::work)).await;
             if let Some(Command::Replace(step)) = command {
                 return replace::step(&replica, &ownership, epoch, request, step).await;
             }

@@ -5,7 +5,7 @@ use flotilla_model::Violation;
 use flotilla_model::limits::{BATCH_MAX, EXPIRES_AT_MS_MAX};
 use flotilla_model::record::{Key, Record};
 use flotilla_model::schema::{check_max, check_ttl};
-use flotilla_proto::checked_records::CheckedRecords;
+use flotilla_proto::checked_records::{CheckedRecords, record_work};
 use flotilla_proto::convert::{
     edit_from_wire, filter_from_wire, key_to_wire, patch_from_wire, patch_options_from_wire,
     write_mode_from_wire,
@@ -96,6 +96,18 @@ fn check_positions(positions: &[u32], items: usize) -> Result<(), Violation> {
         return Ok(());
     }
     Err(Violation::new("indexes", format!("contains {} positions for {items} items", positions.len())))
+}
+
+/// Estimates the work to convert, check and encode a command.
+pub(super) fn work(command: &Command) -> usize {
+    match command {
+        Command::Upsert(shard::Records { records }) | Command::UpsertIf(shard::RecordsIf { records, .. }) => {
+            records.iter().map(|record| record_work(record)).sum()
+        }
+        Command::Delete(_) | Command::Patch(_) => command.encoded_len() * 10,
+        // A filter must be compiled.
+        _ => command.encoded_len() * 500,
+    }
 }
 
 /// Converts the command of a write request.

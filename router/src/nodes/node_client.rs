@@ -91,13 +91,14 @@ impl NodeClient {
         decoded: Option<&CheckedRecords>,
     ) -> Result<Response<shard::WriteResponse>, Status> {
         write.target = Some(call.target.clone());
+        if let NodeClient::Remote(_, Some(queue)) = &self
+            && flotilla_trace::exported_trace_id().is_none()
+            && let Some(_share) = queue.admit(&write)
+        {
+            // Boxed for the same reason as the calls below.
+            return Box::pin(queue.write(write, call.timeout)).await.map(Response::new);
+        }
         match self {
-            NodeClient::Remote(_, Some(queue))
-                if WriteQueue::accepts(&write) && flotilla_trace::exported_trace_id().is_none() =>
-            {
-                // Boxed for the same reason as the calls below.
-                Box::pin(queue.write(write, call.timeout)).await.map(Response::new)
-            }
             NodeClient::Remote(..) => self.write(call, write).await,
             NodeClient::Local(service) => {
                 let mut request = call_timeout::request(write, call.timeout);

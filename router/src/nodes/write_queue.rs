@@ -16,11 +16,12 @@ use std::time::Duration;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::shard;
+use flotilla_proto::shard::write_request::Command;
 use flotilla_proto::shard::write_result::Outcome;
 use flotilla_proto::shard::writes_client::WritesClient;
 use flotilla_security::AuthenticatedChannel;
 use prost::Message as _;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit, mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -32,6 +33,9 @@ const BATCH_WRITES_MAX: usize = 128;
 const BATCH_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of queued writes. If the queue is full, callers wait.
 const QUEUE_MAX: usize = 1_024;
+/// Maximum size of all unanswered writes, in bytes. The stream serves all callers in order, so this limits
+/// the delay that one of them can cause.
+const BACKLOG_BYTES_MAX: usize = 512 << 10;
 
 type WriteOutcome = Result<shard::WriteResponse, Status>;
 
@@ -41,6 +45,7 @@ pub struct WriteQueue {
     queue: mpsc::Sender<QueuedWrite>,
     /// Notified when a caller gives up.
     abandoned: Arc<Notify>,
+    backlog: Semaphore,
 }
 
 #[derive(Debug)]
@@ -71,12 +76,20 @@ impl WriteQueue {
         let (queue, receiver) = mpsc::channel(QUEUE_MAX);
         let abandoned = Arc::new(Notify::new());
         tokio::spawn(run(channel, receiver, abandoned.clone()));
-        WriteQueue { queue, abandoned }
+        WriteQueue { queue, abandoned, backlog: Semaphore::new(BACKLOG_BYTES_MAX) }
     }
 
-    /// Whether the write is small enough to share a message.
-    pub(crate) fn accepts(write: &shard::WriteRequest) -> bool {
-        write.encoded_len() <= WRITE_BYTES_MAX
+    /// Returns a share of the stream, to keep until the result arrives. Without one, the write needs its own
+    /// call, which the node meters and schedules for its caller.
+    pub(crate) fn admit(&self, write: &shard::WriteRequest) -> Option<SemaphorePermit<'_>> {
+        let is_cheap = match &write.command {
+            None | Some(Command::Upsert(_) | Command::UpsertIf(_) | Command::Delete(_)) => true,
+            // The cost of a patch depends on the stored record.
+            Some(Command::Patch(list)) => list.patches.len() == 1,
+            Some(_) => false,
+        };
+        let bytes = is_cheap.then(|| write.encoded_len()).filter(|bytes| *bytes <= WRITE_BYTES_MAX)?;
+        self.backlog.try_acquire_many(bytes.max(BACKLOG_BYTES_MAX / QUEUE_MAX) as u32).ok()
     }
 
     /// Sends the write and waits for its result.

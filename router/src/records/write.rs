@@ -22,6 +22,8 @@ use flotilla_model::action::Change;
 use flotilla_model::filter::Filter;
 use flotilla_model::ids::PartitionId;
 use flotilla_model::limits::CONFLICTS_MAX;
+use flotilla_port::budget::Reservation;
+use flotilla_port::schedule;
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::checked_records::CheckedRecords;
 use flotilla_proto::content_hash::content_hash;
@@ -46,6 +48,9 @@ use crate::request::read_context::ReadContext;
 use crate::request::record_request::{Action, KeyRole, KeyVisitor, RecordRequest};
 use crate::request::scope::{Outcome, ScopedResponse};
 use crate::request::unknown_fields::RequestFields;
+
+/// The memory of a filter or a change in a message, relative to its encoded size.
+const MESSAGE_MEMORY_FACTOR: usize = 8;
 
 /// A change of records, with the options of its caller.
 #[derive(Clone, Debug)]
@@ -160,6 +165,7 @@ pub(crate) async fn write(
     deadline: Deadline,
 ) -> Result<WriteOutcome, Status> {
     let placement = router.placement.pinned(&request.collection, deadline).await?;
+    schedule::prepare(check::work(&request)).await;
     let mut checked = check::check(&placement, &request).map_err(invalid)?;
     if let (Some(filter), None) = (&request.filter, request.action.change.item_count()) {
         checked.warnings.extend(filter_warnings(router, &placement, deadline, filter).await);
@@ -274,6 +280,13 @@ impl WriteContext<'_> {
         acknowledged: &mut Acknowledgements,
     ) -> Result<Vec<WritePart>, Status> {
         let WriteContext { router, id, deadline, content_hash, .. } = *self;
+        let mut memory = Reservation::default();
+        if let Some(bytes) = pending.shared_bytes() {
+            let bytes = bytes * parts.len() * MESSAGE_MEMORY_FACTOR;
+            memory = Reservation::empty();
+            memory.grow(bytes)?;
+            schedule::process(bytes, || ()).await;
+        }
         let calls = parts.iter().map(|&(partition, ref items)| -> BoxFuture<'_, _> {
             let partition_call = PartitionCall::leader("write", placement, partition, deadline);
             Box::pin(router.fanout.call(partition_call, move |shard, call| {
@@ -283,6 +296,7 @@ impl WriteContext<'_> {
             }))
         });
         let outcomes = run_all(calls.collect()).await;
+        drop(memory);
         let mut stale = Vec::new();
         for (part, outcome) in parts.into_iter().zip(outcomes) {
             match outcome {

@@ -145,3 +145,15 @@ async fn large_write_has_its_own_call() {
     harness.records.upsert(upsert([large].into_iter())).await.unwrap();
     assert_eq!((harness.fake.write_batches(), harness.fake.seen("write").len()), (vec![1], 2));
 }
+
+#[tokio::test]
+async fn stream_admits_only_a_short_backlog_of_cheap_writes() {
+    let TestQueue { queue, .. } = &TestQueue::new().await;
+    let command = Some(shard::write_request::Command::DeleteFilter(Default::default()));
+    assert!(queue.admit(&shard::WriteRequest { command, ..Default::default() }).is_none());
+    let write = shard::WriteRequest::default();
+    let mut shares: Vec<_> = (0..2_000).filter_map(|_| queue.admit(&write)).collect();
+    assert_eq!(shares.len(), 1_024);
+    shares.clear();
+    assert!(queue.admit(&write).is_some());
+}

@@ -15,12 +15,16 @@ use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::payload_change::PatchOptions;
 use flotilla_model::record::{Record, Vector};
 use flotilla_model::schema::{CollectionSpec, check_max};
-use flotilla_proto::checked_records::{CheckedRecords, decode_checked};
+use flotilla_proto::checked_records::{CheckedRecords, decode_checked, record_work};
 
 use super::Write;
 use crate::nodes::placement::PinnedPlacement;
 use crate::request::datetime_warning::{find_in_change, find_in_payload, find_in_record};
 use crate::request::record_request::RecordRequest;
+
+/// The work to check one key or patch, and to compile one condition, which can be a pattern.
+const ITEM_WORK: usize = 1_000;
+const CONDITION_WORK: usize = 50_000;
 
 /// The properties of a valid write that determine how the router sends it.
 #[derive(Default)]
@@ -32,6 +36,16 @@ pub(crate) struct CheckedWrite {
     pub(crate) warnings: Vec<String>,
     /// The decoded records, if a node runs in this process.
     pub(crate) records: Option<CheckedRecords>,
+}
+
+/// Estimates the work of [`check`].
+pub(super) fn work(request: &RecordRequest<Write>) -> usize {
+    let conditions = request.filter.as_ref().map_or(0, |filter| filter.condition_count(&|_| false));
+    let items = match &request.action.change {
+        Change::Upsert { records, .. } => records.iter().map(|record| record_work(record)).sum(),
+        change => change.item_count().unwrap_or(0) * ITEM_WORK,
+    };
+    conditions * CONDITION_WORK + items
 }
 
 /// The error names the first invalid part.
@@ -57,6 +71,7 @@ pub(super) fn check(
             let options = PatchOptions { condition: None, change: change.clone() };
             options.check(spec, patches.len())?;
             for (n, patch) in patches.iter().enumerate() {
+                flotilla_meter::charge(ITEM_WORK);
                 let path = format!("patches[{n}]");
                 patch.check_with(&path, spec, &options)?;
                 if !allows_zero_vectors {

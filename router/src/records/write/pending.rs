@@ -88,6 +88,13 @@ impl PendingWrite {
         }
     }
 
+    /// Returns the encoded size of the filter and the change, if there are any. Each part contains a copy of
+    /// them.
+    pub(super) fn shared_bytes(&self) -> Option<usize> {
+        let has_change = matches!(&self.change, Change::Patch(batch) if batch.change.is_some());
+        (has_change || self.filter.is_some()).then(|| self.command(&[]).encoded_len())
+    }
+
     /// Encodes these items. Options have their own commands, so that an older node rejects them instead of
     /// ignoring them.
     pub(super) fn command(&self, items: &[usize]) -> Command {
