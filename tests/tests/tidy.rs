@@ -221,6 +221,8 @@ fn unsafe_code_is_confined() {
         "node/index/src/distance.rs",
         "node/index/src/distance/",
         "node/env/src/segment_file.rs",
+        // `GlobalAlloc` is an unsafe trait. The implementation only counts and forwards.
+        "proto/meter/src/allocator.rs",
         // The simulator replaces functions of the C library.
         "tests/sim/src/system_calls.rs",
     ];
