@@ -71,7 +71,7 @@ use flotilla_proto::api_error::ApiError;
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
 use self::boot_gate::BootGate;
 pub use self::hibernation::ElectionNeed;
@@ -217,6 +217,7 @@ pub struct Group {
     entries_kept: u64,
     has_unbounded_replay: bool,
     stopped: Arc<Notify>,
+    applying: Arc<Semaphore>,
 }
 
 impl Group {
@@ -279,6 +280,7 @@ impl Group {
         let has_unbounded_replay =
             store.limit_replay(machine.applied(), &|command| machine.is_unbounded(command));
         let stopped = machine.stopped.clone();
+        let applying = machine.applying.clone();
         let network = Network {
             peers: context.peers.clone(),
             group: id,
@@ -320,6 +322,7 @@ impl Group {
             entries_kept: context.options.entries_kept,
             has_unbounded_replay,
             stopped,
+            applying,
         };
         group.follow_guard();
         // No other node can be or become the leader, so the election need not wait for a timeout.
@@ -442,6 +445,9 @@ impl Group {
                 tracing::warn!(group = self.id.0, %error, "the raft group did not stop cleanly");
             }
             self.stopped.notify_one();
+            // A long command can write files, and the caller may replace or remove the folder next.
+            let _idle = self.applying.acquire().await;
+            self.applying.close();
         })
     }
 

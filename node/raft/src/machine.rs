@@ -121,6 +121,11 @@ pub trait Machine: Send + Sync + 'static {
         false
     }
 
+    /// Returns a number for the party whose share the long commands use.
+    fn owner(&self) -> Option<u64> {
+        None
+    }
+
     /// Ends a batch and makes all applied commands up to `index` visible. `mark` describes this position.
     fn publish(&mut self, index: LogIndex, mark: Vec<u8>) -> Result<(), Fault>;
 

@@ -14,20 +14,20 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use flotilla_env::{Fault, random, task};
 use flotilla_model::ids::LogIndex;
-use flotilla_port::schedule;
+use flotilla_port::schedule::{self, FairQueue};
 use futures::{Stream, StreamExt as _};
 use openraft::EntryPayload;
 use openraft::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use parking_lot::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
 use super::snapshot_sender::{DurableState, LINKS_INFIX, SnapshotLinks};
 use super::types::{Entry, LogId, Mark, StoredMembership, Types};
@@ -38,6 +38,15 @@ use crate::machine::{INLINE_WORK_MAX, Machine, Reply};
 const BATCH_MAX: usize = 256;
 /// Capacity for an encoded mark with its history, in bytes.
 const MARK_BYTES: usize = 256;
+/// One owner can use this fraction (1/n) of [`LONG_APPLIES`].
+const OWNER_DIVISOR: usize = 8;
+
+/// Limits each owner to one long command per core. Otherwise its partitions could occupy all threads for work
+/// outside of requests, each with the rows of a command in memory.
+static LONG_APPLIES: LazyLock<FairQueue> = LazyLock::new(|| {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    FairQueue::with_owner_capacity(cores.max(2) * OWNER_DIVISOR, |capacity| capacity / OWNER_DIVISOR)
+});
 
 /// Adapter between openraft and a [`Machine`].
 pub struct StateMachine {
@@ -47,6 +56,8 @@ pub struct StateMachine {
     inline_work: usize,
     /// Notified when the group has stopped.
     pub(crate) stopped: Arc<Notify>,
+    /// A long command holds the only permit. Closed when the group has stopped.
+    pub(crate) applying: Arc<Semaphore>,
     mark: Mark,
     /// Stored after the encoded mark, where readers of the mark ignore it. Restored and older states have
     /// none.
@@ -86,6 +97,7 @@ impl StateMachine {
             machine: Arc::new(Mutex::new(machine)),
             inline_work: 0,
             stopped: Arc::default(),
+            applying: Arc::new(Semaphore::new(1)),
             mark,
             history,
             links_prefix,
@@ -121,6 +133,9 @@ impl StateMachine {
             return self.machine.lock().apply(index, &command);
         }
         let is_unbounded = self.is_unbounded(&command);
+        let owner = self.machine.lock().owner();
+        let _turn = if is_unbounded { None } else { Some(LONG_APPLIES.acquire_for(owner).await) };
+        let _applying = self.applying.acquire().await.map_err(|_| Fault::Cancelled)?;
         let machine = self.machine.clone();
         let stopped = self.stopped.clone();
         // A new task belongs to no request.
@@ -205,7 +220,9 @@ impl RaftStateMachine<Types> for StateMachine {
                 applied_in_order(self.mark.applied.map(|id| id.index), entry.log_id.index)?;
             }
             let reply = self.apply_entry(entry).await.map_err(|fault| {
-                tracing::error!(%fault, "the replica stops because its state machine failed");
+                if !self.applying.is_closed() {
+                    tracing::error!(%fault, "the replica stops because its state machine failed");
+                }
                 io::Error::other(fault)
             })?;
             replies.extend(responder.map(|responder| (responder, reply)));

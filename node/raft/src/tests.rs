@@ -25,6 +25,9 @@ struct SumMachine {
 
 /// Delays unbounded commands. Its `blocking_lock` panics on a thread of the runtime.
 static UNBOUNDED_APPLY: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+/// A long but bounded command waits here at its start and at its end.
+static LONG_APPLY: std::sync::Barrier = std::sync::Barrier::new(2);
+const LONG_COMMAND: &[u8] = &[99];
 
 impl SumMachine {
     fn boot(disk: Arc<Mutex<(Vec<u8>, u64)>>) -> SumMachine {
@@ -47,12 +50,16 @@ impl Machine for SumMachine {
         if self.is_unbounded(command) {
             drop(UNBOUNDED_APPLY.blocking_lock());
         }
+        if command[..] == *LONG_COMMAND {
+            LONG_APPLY.wait();
+            LONG_APPLY.wait();
+        }
         self.sum += u64::from(amount);
         Ok(Reply::Written { affected: self.sum, inserted: 0, log_index: index })
     }
 
     fn try_apply(&mut self, index: LogIndex, command: &Bytes, _: &mut usize) -> Option<Result<Reply, Fault>> {
-        (!self.is_unbounded(command)).then(|| self.apply(index, command))
+        (!self.is_unbounded(command) && command[..] != *LONG_COMMAND).then(|| self.apply(index, command))
     }
 
     fn is_unbounded(&self, command: &[u8]) -> bool {
@@ -296,5 +303,22 @@ async fn unbounded_command_delays_neither_start_nor_stop() {
         group.stop().await;
         assert_eq!(*published.lock(), sum);
     }
+    log.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stop_waits_for_a_long_command() {
+    let folder = tempfile::tempdir().expect("cannot create a folder");
+    let log = lanes(folder.path());
+    let group = open(&log, SumMachine::default()).await;
+    group.read_fence_when_ready().await;
+    let wait = std::time::Duration::from_millis(100);
+    assert!(tokio::time::timeout(wait, group.propose(Bytes::from_static(LONG_COMMAND))).await.is_err());
+    LONG_APPLY.wait();
+    let mut stop = group.stop();
+    let early = tokio::time::timeout(wait, &mut stop).await;
+    LONG_APPLY.wait();
+    assert!(early.is_err(), "the group has stopped during the command");
+    stop.await;
     log.close().await;
 }

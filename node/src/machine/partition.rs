@@ -28,10 +28,12 @@ use flotilla_meter::{self as meter, MILLISECOND, Usage};
 use flotilla_model::ids::{CollectionId, LogIndex};
 use flotilla_model::limits::BATCH_MAX;
 use flotilla_model::record::Key;
+use flotilla_model::tenant::split_qualified_name;
 use flotilla_raft::machine::{INLINE_WORK_MAX, Machine, Rejection, Reply};
 use flotilla_storage::store::{RestoredState, Store};
 use flotilla_storage::{Fault, OwnershipDiff, Quarantine, WriteCount};
 use tokio::sync::Notify;
+use xxhash_rust::xxh3::xxh3_64;
 
 use self::apply_error::{ApplyError, ApplyResult};
 pub use self::evaluator::Evaluator;
@@ -280,6 +282,11 @@ impl Machine for PartitionMachine {
         let result = meter::supervise(check_inline_work, || self.apply_entry(index, command));
         *work = work.saturating_add(self.inline_work.take().unwrap_or(0));
         result
+    }
+
+    fn owner(&self) -> Option<u64> {
+        let spec = self.store.spec();
+        Some(xxh3_64(split_qualified_name(&spec.name).0.unwrap_or(&spec.name).as_bytes()))
     }
 
     fn is_unbounded(&self, command: &[u8]) -> bool {
