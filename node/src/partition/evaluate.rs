@@ -3,13 +3,13 @@
 //! The first attempts run beside the other writes of the partition. If those keep changing the evaluated
 //! records, the last attempt delays them, while it evaluates only the records that have changed.
 
-use flotilla_model::limits::MESSAGE_BYTES_MAX;
+use flotilla_model::limits::{MESSAGE_BYTES_MAX, PATCH_BYTES_MAX};
 use flotilla_port::budget::Reservation;
 use flotilla_port::schedule;
 use flotilla_proto::api_error::ApiError;
 
 use super::Replica;
-use crate::machine::command::Command;
+use crate::machine::command::{Command, Operation, PatchStep, PatchTarget};
 use crate::machine::log_format::encoded_size;
 use crate::machine::{Evaluator, Rejection, Reply};
 
@@ -20,6 +20,8 @@ const CONCURRENT_ATTEMPTS: usize = 2;
 const ATTEMPTS_MAX: usize = 8;
 /// Maximum size of a command with patched rows. It must fit a message to the followers.
 const PATCHED_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 4 * 3;
+/// The rows of the concurrent steps of one patch by filter, in all partitions together.
+const STEPS_BYTES_MAX: usize = PATCH_BYTES_MAX / 4;
 
 impl Replica {
     /// Evaluates and proposes a command in the newest layout, and waits until it is applied.
@@ -37,7 +39,20 @@ impl Replica {
                 pause = Some((self.pause_turns.acquire().await, self.group.pause_other_proposals().await));
                 evaluator = self.evaluate(evaluator).await?;
             }
-            reserve_rows(&evaluator.command, &mut memory)?;
+            let bytes = evaluator.rewritten_bytes();
+            if let Operation::Patch(PatchTarget::Matching(_, Some(PatchStep::Change(keys))), _) =
+                &evaluator.command.body
+                && keys.len() > 1
+                && bytes > STEPS_BYTES_MAX / self.store.spec().partitions.max(1) as usize
+            {
+                // The caller halves the step.
+                let reason = "the step is too large".to_owned();
+                return Ok(Reply::Rejected(Rejection::LimitExceeded {
+                    field: "matching".to_owned(),
+                    reason,
+                }));
+            }
+            reserve_rows(&evaluator.command, bytes, &mut memory)?;
             let pause = pause.as_ref().map(|(_, pause)| pause);
             let affected = evaluator.command.body.rows().len();
             match self.propose_entry(evaluator.command.encode_newest(), affected, pause).await? {
@@ -57,15 +72,14 @@ impl Replica {
 }
 
 /// Reserves the memory of the rows that the state machine writes again, because it cannot fail itself.
-fn reserve_rows(command: &Command, memory: &mut Reservation) -> Result<(), ApiError> {
-    let verdicts = command.evaluation.iter().flat_map(|evaluation| evaluation.verdicts.values());
-    if verdicts.clone().any(|verdict| verdict.row.is_some()) && encoded_size(command) > PATCHED_BYTES_MAX {
+fn reserve_rows(command: &Command, bytes: usize, memory: &mut Reservation) -> Result<(), ApiError> {
+    let mut verdicts = command.evaluation.iter().flat_map(|evaluation| evaluation.verdicts.values());
+    if verdicts.any(|verdict| verdict.row.is_some()) && encoded_size(command) > PATCHED_BYTES_MAX {
         return Err(ApiError::LimitReached(format!(
             "the patched records of a partition exceed the limit of {} MiB for a log entry: send fewer patches in one request",
             PATCHED_BYTES_MAX >> 20
         )));
     }
     // The store copies each row.
-    let bytes: usize = verdicts.map(|verdict| 2 * verdict.rewritten_bytes).sum();
-    memory.grow(bytes.saturating_sub(memory.bytes()))
+    memory.grow((2 * bytes).saturating_sub(memory.bytes()))
 }

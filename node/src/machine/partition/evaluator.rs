@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_meter as meter;
+use flotilla_model::limits::{PATCH_BYTES_MAX, PATCH_MATCHES_MAX};
 use flotilla_model::payload_change::{CONDITION_FAILED, PayloadChange};
 use flotilla_model::record::Key;
 use flotilla_model::schema::VectorSlot;
@@ -32,6 +33,8 @@ pub struct Evaluator {
     store: Arc<Store>,
     state: Arc<PublishedState>,
     matching: Option<MatchingRows>,
+    /// The size of the matching rows after a patch by filter.
+    patched_bytes: usize,
 }
 
 /// Returns [`Evaluation::weight_max`] for a filter and a change of this size. In the worst case, each of
@@ -50,14 +53,27 @@ impl Evaluator {
             body => body.filter().map_or(0, |filter| weight_max(encoded_size(filter))),
         };
         command.evaluation = Some(Evaluation { weight_max, ..Evaluation::default() });
-        Evaluator { command, store, state, matching: None }
+        Evaluator { command, store, state, matching: None, patched_bytes: 0 }
     }
 
     /// Whether the state machines probably need no results: for a patch without a filter, and for a retry.
     pub fn is_optional(&self) -> bool {
         let Command { body, request, .. } = &self.command;
-        (matches!(body, Operation::Patch(..)) && body.filter().is_none())
+        // A merge into each element of a list can multiply the size of a row, which needs a reservation.
+        let is_plain = matches!(body, Operation::Patch(PatchTarget::Keys(_, options, _), _)
+            if !matches!(options.change, Some(PayloadChange::Merge { path: Some(_), .. })));
+        (is_plain && body.filter().is_none())
             || request.is_some_and(|request| self.state.dedup.lock().find_reply(None, request).is_some())
+    }
+
+    /// Estimates the size of the evaluated rows that the state machine writes again.
+    pub fn rewritten_bytes(&self) -> usize {
+        let edit_bytes = match &self.command.body {
+            Operation::Patch(PatchTarget::Matching(patch, _), _) => encoded_size(&patch.edit),
+            _ => 0,
+        };
+        let verdicts = self.command.evaluation.iter().flat_map(|evaluation| evaluation.verdicts.values());
+        self.patched_bytes + verdicts.map(|verdict| verdict.rewritten_bytes + edit_bytes).sum::<usize>()
     }
 
     /// Evaluates the rows that were written since the last call, or all of them in the first one.
@@ -100,6 +116,9 @@ impl Evaluator {
                 Some(earlier) => earlier.advance(view, &condition)?,
                 None => MatchingRows::find(view, &condition)?,
             };
+            if let Operation::Patch(PatchTarget::Matching(patch, _), _) = body {
+                self.patched_bytes = patched_bytes(&matching, encoded_size(&patch.edit))?;
+            }
             evaluation.matches = matching.encode()?;
             evaluation.at = matching.view.at;
             self.matching = Some(matching);
@@ -118,6 +137,22 @@ impl Evaluator {
         }
         slots
     }
+}
+
+/// Estimates the size of the rows after an edit. Returns 0 if the state machine rejects them before any edit.
+fn patched_bytes(matching: &MatchingRows, edit_bytes: usize) -> Result<usize, Fault> {
+    let mut bytes_min = 0;
+    let mut bytes = 0;
+    for (position, (segment, row)) in matching.iter().enumerate() {
+        let row_bytes = matching.view.stored(segment, row)?.size();
+        meter::charge(row_bytes);
+        bytes_min += row_bytes.max(edit_bytes);
+        bytes += row_bytes + edit_bytes;
+        if position >= PATCH_MATCHES_MAX || bytes_min > PATCH_BYTES_MAX {
+            return Ok(0);
+        }
+    }
+    Ok(bytes.min(PATCH_BYTES_MAX))
 }
 
 fn field_types(body: &Operation) -> Option<&FieldTypes> {
@@ -179,6 +214,8 @@ impl ListedItems<'_> {
                         continue;
                     }
                 }
+            } else if matches!(self.body, Operation::Patch(..)) {
+                verdict.rewritten_bytes = present.take().map_or(0, |row| row.size());
             } else {
                 present = self.body.rows().get(position).cloned();
             }

@@ -335,6 +335,18 @@ impl PartitionMachine {
         size: &mut PatchSize,
     ) -> ApplyResult<(Vec<StoredRow>, RejectedRecords)> {
         let view = self.store.view();
+        if let Some(edit_bytes) = size.edit_bytes {
+            // The leader reserves no memory for a patch that is certain to be too large.
+            let mut bytes_min = size.bytes;
+            for key in &keys {
+                let Some(row) = view.copy_of(&key.to_bytes())? else { continue };
+                meter::charge(row.size());
+                bytes_min += edit_bytes.max(row.size());
+                if bytes_min > PATCH_BYTES_MAX {
+                    return Err(too_many_bytes().into());
+                }
+            }
+        }
         let mut rows = Vec::with_capacity(keys.len());
         let mut rejected = RejectedRecords::default();
         for key in keys.iter().map(Key::to_bytes) {

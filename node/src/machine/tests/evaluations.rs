@@ -204,3 +204,23 @@ fn large_delete_has_a_small_entry_and_is_atomic() {
     let view = replica.store.view();
     assert!((7_000..8_000).all(|n| view.find(&Key::Number(first + n)).unwrap().is_some()));
 }
+
+#[test]
+fn growing_patch_is_measured_before_its_rows_exist() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut replica = open(dir.path());
+    replica.commit_plain(upsert(0..1_000));
+    let step = PatchStep::Change((0..20).map(Key::Number).collect());
+    for (filter, step, megabytes) in [("n < 10", None, 1), ("n >= 0", Some(step), 2), ("n >= 0", None, 0)] {
+        let edit = Patch::new(0).set("text", "x".repeat(100_000)).edit;
+        let patch = FilterPatch { filter: text::parse(filter).unwrap(), edit, layout: 0 };
+        let body = Operation::Patch(PatchTarget::Matching(patch, step), PayloadRules::default());
+        let mut evaluator = replica.evaluator(None, body);
+        evaluator.run().unwrap();
+        assert_eq!(evaluator.rewritten_bytes() / 1_000_000, megabytes);
+        if megabytes == 0 {
+            let reply = meter::within(20 * meter::MILLISECOND, || replica.commit(&evaluator.command));
+            assert!(matches!(reply, Some(Reply::Rejected(Rejection::LimitExceeded { .. }))), "{reply:?}");
+        }
+    }
+}
