@@ -1,14 +1,20 @@
-//! One of three nodes skips a delete that it acknowledged. The leader detects the difference, and the replica
-//! is rebuilt.
+//! Three replicas stay equal under concurrent writes. If one skips a delete that it acknowledged, the leader
+//! detects the difference, and the replica is rebuilt.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use flotilla_model::record::{Key, Record};
+use flotilla_model::filter::{Filter, text};
+use flotilla_model::patch::Patch;
+use flotilla_model::record::{Key, Record, Value};
 use flotilla_model::schema::CollectionSpec;
 use flotilla_port::{PortKind, PortLimits, Ports};
+use flotilla_storage::test_data::TestRandom;
 use tokio::net::TcpListener;
 
 use super::*;
+use crate::machine::RequestId;
+use crate::machine::command::{UpsertConditions, WriteCondition};
 use crate::partition::freshness::{Consistency, ReadFreshness};
 use crate::partition::{ReadTerms, Replica, WriteOperation};
 
@@ -155,6 +161,107 @@ async fn divergent_replica_is_detected_and_rebuilt() {
         assert_eq!(count.0, 50 - round);
     }
     for node in &cluster.nodes {
+        node.stop().await;
+    }
+}
+
+/// A write of the field `n`. All filters select the records with `n < 3`.
+#[derive(Clone, Copy, Debug)]
+enum ModelWrite {
+    Upsert(u64, i64),
+    UpsertMatching(u64, i64),
+    PatchMatching(i64),
+    DeleteMatching,
+}
+
+impl ModelWrite {
+    const KEYS: u64 = 6;
+
+    fn random(rng: &mut TestRandom) -> ModelWrite {
+        let key = rng.below(ModelWrite::KEYS as usize) as u64;
+        let n = rng.below(5) as i64;
+        match rng.below(7) {
+            0 => ModelWrite::DeleteMatching,
+            1 => ModelWrite::PatchMatching(n),
+            2 | 3 => ModelWrite::UpsertMatching(key, n),
+            _ => ModelWrite::Upsert(key, n),
+        }
+    }
+
+    fn operation(self) -> WriteOperation {
+        // With a filter of this size, the replicas test small rows themselves, and leave large ones to the
+        // leader.
+        let mut filters = vec![text::parse(&format!("absent = '{}'", "x".repeat(200))).unwrap(); 20];
+        filters.push(text::parse("n < 3").unwrap());
+        let filter = Filter::Any(filters);
+        let records = |key: u64, n: i64| {
+            vec![Record::new(key).field("n", n).field("text", "x".repeat(key as usize * 1_000))]
+        };
+        match self {
+            ModelWrite::Upsert(key, n) => WriteOperation::Upsert(records(key, n).into(), None),
+            ModelWrite::UpsertMatching(key, n) => {
+                let conditions = UpsertConditions {
+                    by_row: vec![WriteCondition::Any],
+                    filter: Some(filter),
+                    ..Default::default()
+                };
+                WriteOperation::Upsert(records(key, n).into(), Some(conditions))
+            }
+            ModelWrite::PatchMatching(n) => {
+                WriteOperation::PatchMatching(filter, Patch::new(0).set("n", n).edit)
+            }
+            ModelWrite::DeleteMatching => WriteOperation::DeleteFilter(filter),
+        }
+    }
+
+    /// Returns the number of affected records.
+    fn apply(self, model: &mut BTreeMap<u64, i64>) -> u64 {
+        let matches = model.values().filter(|n| **n < 3).count() as u64;
+        match self {
+            ModelWrite::UpsertMatching(key, _) if model.get(&key).is_some_and(|n| *n >= 3) => return 0,
+            ModelWrite::Upsert(key, n) | ModelWrite::UpsertMatching(key, n) => {
+                model.insert(key, n);
+                return 1;
+            }
+            ModelWrite::PatchMatching(new) => model.values_mut().filter(|n| **n < 3).for_each(|n| *n = new),
+            ModelWrite::DeleteMatching => model.retain(|_, n| *n >= 3),
+        }
+        matches
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_writes_with_filters_have_the_results_of_their_log_order() {
+    let cluster = &Cluster::new().await;
+    let clients = (1..=6).map(|client| async move {
+        let mut rng = TestRandom::new(client);
+        let mut history = Vec::new();
+        for serial in 1..=30 {
+            let write = ModelWrite::random(&mut rng);
+            let request = Some(RequestId::new(client, serial));
+            let result = eventually("a write", || async move {
+                let (_, replica) = cluster.leader().await;
+                replica.write(request, write.operation(), &replica.ownership()).await.ok()
+            })
+            .await;
+            history.push((result.log_index, write, result.affected));
+        }
+        history
+    });
+    let mut history = futures::future::join_all(clients).await.concat();
+    history.sort_by_key(|(log_index, ..)| *log_index);
+    let mut model = BTreeMap::new();
+    for (log_index, write, affected) in history {
+        assert_eq!(affected, write.apply(&mut model), "{write:?} at log index {log_index}");
+    }
+    cluster.wait_equal().await;
+    for node in &cluster.nodes {
+        let view = node.registry.serving()[0].store.view();
+        for key in 0..ModelWrite::KEYS {
+            let row = view.copy_of(&Key::Number(key).to_bytes()).unwrap();
+            let n = row.and_then(|row| row.decode().unwrap().remove("n"));
+            assert_eq!(n, model.get(&key).copied().map(Value::Int), "key {key}");
+        }
         node.stop().await;
     }
 }
