@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use crate::qdrant::Rest;
 
-fn start(dir: &tempfile::TempDir) -> (Server, Rest) {
-    let server = Server::start(crate::binary(), &dir.path().join("data"), &[]).unwrap();
+fn start(dir: &tempfile::TempDir, arguments: &[&str]) -> (Server, Rest) {
+    let server = Server::start(crate::binary(), &dir.path().join("data"), arguments).unwrap();
     let rest = Rest(server.address());
     rest.result("PUT /collections/c", json!({"vectors": {"size": 1, "distance": "Dot"}}));
     (server, rest)
@@ -25,7 +25,7 @@ fn upsert(rest: &Rest, payloads: Vec<Value>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copies_in_groups_and_highlights_are_limited() {
     let dir = crate::folder();
-    let (server, rest) = start(&dir);
+    let (server, rest) = start(&dir, &[]);
     let client = server.client().await.unwrap();
     upsert(&rest, vec![json!({"big": "x".repeat(900_000), "many": (0..100).collect::<Vec<u32>>()})]);
     let grouped = v1::SearchRequest {
@@ -56,13 +56,15 @@ async fn copies_in_groups_and_highlights_are_limited() {
 #[test]
 fn aggregation_over_lists_stops_at_its_memory_limit() {
     let dir = crate::folder();
-    let (server, rest) = start(&dir);
+    let settings = dir.path().join("flotilla.yaml");
+    std::fs::write(&settings, "memory:\n  max_heap_mb: 256\n").unwrap();
+    let (server, rest) = start(&dir, &["--config", settings.to_str().unwrap()]);
     let payload = |n: u32| json!({"l": (n * 300..n * 300 + 300).collect::<Vec<u32>>(), "k": (0..300).collect::<Vec<u32>>()});
     upsert(&rest, (0..400).map(payload).collect());
     let args = ["aggregate", "--to", &server.url(), "--collection", "c", "--by", "l", "--percentiles", "k"];
     let finished = run(command(crate::binary(), &args)).unwrap();
     let needed =
-        finished.stderr.split("the aggregation needs ").nth(1).and_then(|rest| rest.split(' ').next());
+        finished.stderr.split("the request needs at least ").nth(1).and_then(|rest| rest.split(' ').next());
     assert!(needed.is_some_and(|bytes| bytes.parse::<u64>().unwrap() < 136 << 20), "{finished:?}");
     server.terminate().unwrap();
 }
@@ -71,7 +73,7 @@ fn aggregation_over_lists_stops_at_its_memory_limit() {
 #[ignore = "slow"]
 fn batches_of_nested_payloads_are_written_and_merged() {
     let dir = crate::folder();
-    let (server, rest) = start(&dir);
+    let (server, rest) = start(&dir, &[]);
     let words = vec![json!({"t": "ab", "s": 1, "e": 2}); 40];
     upsert(&rest, vec![json!({"w": words}); 1_000]);
     let file = dir.path().join("more.jsonl");

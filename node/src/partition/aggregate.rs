@@ -1,6 +1,5 @@
 //! Aggregations over the records of a partition.
 
-use flotilla_model::Violation;
 use flotilla_model::aggregate::{NamedAggregation, PartialResult};
 use flotilla_model::filter::CompiledFilter;
 use flotilla_model::ids::LogIndex;
@@ -22,7 +21,7 @@ impl Replica {
             match aggregate(segments, &aggregations, filter.as_ref()) {
                 Ok(result) => Ok(encode(&result)),
                 Err(AggregateError::TooLarge(reason)) => {
-                    Ok(Err(Violation::new("aggregations", reason).into()))
+                    Ok(Err(ApiError::LimitReached(format!("aggregations: {reason}"))))
                 }
                 Err(AggregateError::Fault(fault)) => Err(fault),
             }
