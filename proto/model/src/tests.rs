@@ -38,7 +38,7 @@ fn conditions_charge_within_one_record() {
         "exists nulls",
         "has_null(list)",
         "within(nulls, 0, 0, 1)",
-        "element(list, false)",
+        "element(list, list = 2)",
         "item_at('list', (text), true)",
     ] {
         let filter = CompiledFilter::new(&text::parse(source).unwrap(), &CollectionSpec::default()).unwrap();

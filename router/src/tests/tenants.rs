@@ -232,9 +232,10 @@ async fn tenant_concurrency_is_limited() {
     harness.create_collection("acme", "vms").await.unwrap();
     harness.create_collection("beta", "vms").await.unwrap();
     // The tenant gets three of four permits. Two requests may wait, and the sixth is rejected.
-    harness.fake.fault("count", crate::tests::fake_node::Fault::Hang);
-    harness.fake.fault("count", crate::tests::fake_node::Fault::Hang);
-    harness.fake.fault("count", crate::tests::fake_node::Fault::Hang);
+    // Each count calls all partitions, and each call consumes one fault.
+    for _ in 0..64 {
+        harness.fake.fault("count", crate::tests::fake_node::Fault::Hang);
+    }
     let spawn_count = |records: &RecordsClient<Channel>| {
         let mut records = records.clone();
         let request = v1::CountRequest { collection: "vms".into(), ..Default::default() };

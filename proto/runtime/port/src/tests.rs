@@ -399,6 +399,7 @@ async fn windows_fill_only_within_the_budget() {
     let budget = server.ports.budget();
     budget.set_process_limit(16 << 20);
     let data = Bytes::from(vec![0; 4 << 20]);
+    #[expect(clippy::async_yields_async, reason = "the test decides which responses it awaits")]
     let upload = async |path| {
         let (response, mut body) = server.h2().await.0.send_request(call(path), false).unwrap();
         body.send_data(data.clone(), true).unwrap();
