@@ -289,7 +289,7 @@ def compressed_writes(g):
 
 @attack()
 def write_maps(g):
-    arguments = (g.collection(data.empty), {"list": [{"a": 1}] * g.size(100_000, 35_000)}, g.size(5, 1))
+    arguments = (g.collection(data.empty), {"list": [{"a": 1}] * g.size(80_000, 35_000)}, g.size(5, 1))
     yield from map(compressed, native("Records/Upsert", upsert(*arguments)) + qdrant_upsert(*arguments))
 
 
