@@ -38,12 +38,19 @@ pub struct Error {
     message: String,
     violations: Vec<Violation>,
     tenant_limit: Option<String>,
+    is_cancelled: bool,
 }
 
 impl Error {
     /// Creates an error without field violations and without a tenant limit.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Error {
-        Error { kind, message: message.into(), violations: Vec::new(), tenant_limit: None }
+        Error {
+            kind,
+            message: message.into(),
+            violations: Vec::new(),
+            tenant_limit: None,
+            is_cancelled: false,
+        }
     }
 
     /// Returns how to react to the error.
@@ -59,6 +66,11 @@ impl Error {
     /// Returns the name of the tenant limit that the call would exceed, such as `max_storage_bytes`.
     pub fn tenant_limit(&self) -> Option<&str> {
         self.tenant_limit.as_deref()
+    }
+
+    /// Returns whether an operator has cancelled the call. An automatic retry would undo this decision.
+    pub fn is_cancelled(&self) -> bool {
+        self.is_cancelled
     }
 
     /// Creates an error for an invalid response of the server.
@@ -81,8 +93,6 @@ impl From<Status> for Error {
             Code::Unauthenticated | Code::PermissionDenied => ErrorKind::Denied,
             Code::AlreadyExists => ErrorKind::AlreadyExists,
             Code::ResourceExhausted if is_fixed_limit(&status) => ErrorKind::FixRequest,
-            // A retry would undo the decision of an operator.
-            Code::Cancelled if is_from_server(&status) => ErrorKind::FixRequest,
             Code::ResourceExhausted => {
                 let delay = status.get_details_retry_info().and_then(|info| info.retry_delay);
                 ErrorKind::Wait(delay.unwrap_or(WAIT_DEFAULT))
@@ -93,7 +103,14 @@ impl From<Status> for Error {
         let violations = status.get_details_bad_request().map_or_else(Vec::new, |bad_request| {
             bad_request.field_violations.into_iter().map(|v| Violation::new(v.field, v.description)).collect()
         });
-        Error { kind, message: status_text(&status), violations, tenant_limit: tenant_limit(&status) }
+        let is_cancelled = status.code() == Code::Cancelled && is_from_server(&status);
+        Error {
+            kind,
+            message: status_text(&status),
+            violations,
+            tenant_limit: tenant_limit(&status),
+            is_cancelled,
+        }
     }
 }
 
@@ -137,7 +154,9 @@ mod tests {
         assert_eq!(kind(ApiError::Unavailable("x".into())), ErrorKind::Retry);
         assert_eq!(kind(ApiError::NotFound("collection", "x".into())), ErrorKind::NotFound);
         assert_eq!(kind(ApiError::AlreadyExists("collection", "x".into())), ErrorKind::AlreadyExists);
-        assert_eq!(kind(ApiError::Cancelled("x".into())), ErrorKind::FixRequest);
+        assert_eq!(kind(ApiError::Cancelled("x".into())), ErrorKind::Retry);
+        assert!(Error::from(Status::from(ApiError::Cancelled("x".into()))).is_cancelled());
+        assert!(!Error::from(Status::cancelled("the connection was closed")).is_cancelled());
         assert_eq!(kind(ApiError::LimitReached("x".into())), ErrorKind::FixRequest);
         assert_eq!(kind(ApiError::FailedPrecondition("x".into())), ErrorKind::FixRequest);
         assert_eq!(kind(ApiError::DataLoss("x".into())), ErrorKind::Internal);

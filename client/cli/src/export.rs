@@ -336,7 +336,7 @@ impl ExportArgs {
 /// Returns errors that a retry cannot fix, and the last error after [`ATTEMPTS_MAX`] attempts.
 async fn wait_before_retry(attempts: &mut u32, error: Error) -> anyhow::Result<()> {
     let delay = match error.kind() {
-        ErrorKind::Retry => RETRY_PAUSE,
+        ErrorKind::Retry if !error.is_cancelled() => RETRY_PAUSE,
         ErrorKind::Wait(delay) => *delay,
         _ => return Err(error.into()),
     };
