@@ -80,5 +80,8 @@ fn long_requests_end_with_their_timeout_or_their_client() {
         send_and_leave(&server, &path, &body.to_string());
         wait_until_idle(&server, name);
     }
+    let filter = json!({"any": vec![json!({"phrase": {"field": "t", "query": "needle ä"}}); 15_000]});
+    send_and_leave(&server, "/v1/records/replace", &json!({"collection": "c", "filter": filter}).to_string());
+    wait_until_idle(&server, "a replacement");
     server.terminate().unwrap();
 }

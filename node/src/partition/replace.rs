@@ -32,8 +32,16 @@ impl Replica {
         ownership: &Ownership,
     ) -> Result<(u64, LogIndex), ApiError> {
         let spec = self.store.spec();
-        CompiledFilter::new(&filter, &spec)?;
+        let condition = CompiledFilter::new(&filter, &spec)?;
         self.apply_committed_replacements(ownership).await?;
+        if self.group.is_leader() {
+            // After the commit, nothing can stop the evaluation, and the collection waits for it. So a filter
+            // that is too slow must fail now. Sealed segments cache the result.
+            let view = self.store.view();
+            let evaluate =
+                move || view.segments().try_for_each(|segment| segment.matching(&condition).map(drop));
+            self.compute_unless_cheap(true, evaluate).await?;
+        }
         let fields = spec.fields.clone();
         self.replace_step(ReplacementStep::Begin { id, epoch, filter, fields }).await
     }
