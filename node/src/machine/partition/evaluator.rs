@@ -25,6 +25,10 @@ use crate::machine::replacements::ReplacementStep;
 /// Maximum number of JSON paths that the state machines remove from an evaluated row. Each one can select the
 /// whole payload.
 const MACHINE_PATHS_MAX: usize = 16;
+/// A whole batch of rows with this size fits into a log entry, in bytes.
+const SMALL_ROW_BYTES_MAX: usize = 32 << 10;
+/// The state machines patch a larger row themselves, unless that needs more passes over it.
+const MACHINE_PASSES_MAX: usize = 16;
 
 /// A command with the results so far. It stays consistent if the meter stops [`Evaluator::run`].
 pub struct Evaluator {
@@ -197,6 +201,7 @@ impl ListedItems<'_> {
         let mut verdict = KeyVerdict::default();
         let mut present = self.view.copy_of(key)?;
         let mut is_written = false;
+        let mut patch_work = 0;
         for (nth, &position) in (0..).zip(positions) {
             meter::charge(present.as_ref().map_or(0, StoredRow::size));
             if !self.passes(position, present.as_ref(), is_written)? {
@@ -207,7 +212,10 @@ impl ListedItems<'_> {
                 && let Some((schema, row)) = self.schema.as_ref().zip(present.clone())
             {
                 let old_bytes = row.size();
-                match schema.patch_row(row, position, &patches[position], options, is_written)? {
+                let work_before = meter::usage().work;
+                let patched = schema.patch_row(row, position, &patches[position], options, is_written)?;
+                patch_work += old_bytes + (meter::usage().work - work_before) as usize;
+                match patched {
                     Ok(row) => verdict.rewritten_bytes = old_bytes.max(present.insert(row).size()),
                     Err(PatchError(reason)) => {
                         verdict.rejected.insert(nth, reason);
@@ -223,7 +231,10 @@ impl ListedItems<'_> {
         }
         if let Operation::Patch(PatchTarget::Keys(_, options, _), _) = self.body {
             let has_many_paths = matches!(&options.change, Some(PayloadChange::Remove(paths)) if paths.len() > MACHINE_PATHS_MAX);
-            verdict.row = present.filter(|_| is_written && (positions.len() > 1 || has_many_paths));
+            let is_worth_sending = verdict.rewritten_bytes <= SMALL_ROW_BYTES_MAX
+                || patch_work > MACHINE_PASSES_MAX * PAYLOAD_BYTE_WORK * verdict.rewritten_bytes;
+            verdict.row =
+                present.filter(|_| is_written && is_worth_sending && (positions.len() > 1 || has_many_paths));
         }
         Ok(verdict)
     }

@@ -224,3 +224,20 @@ fn growing_patch_is_measured_before_its_rows_exist() {
         }
     }
 }
+
+#[test]
+fn entry_contains_a_large_row_only_if_its_patches_are_expensive() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut replica = open(dir.path());
+    let row = stored(&Record::new(1).field("t", "a".repeat(100_000)));
+    replica.commit_plain(Operation::Upsert(vec![row.clone()].into()));
+    for (count, has_row) in [(3, false), (50, true)] {
+        let patches = (0..count).map(|n| patch_row(Patch::new(1).set(&format!("f{n}"), true)));
+        let mut evaluator = replica.evaluator(None, patch_keys(patches.collect(), PayloadRules::default()));
+        evaluator.run().unwrap();
+        assert_eq!(evaluator.command.encode_newest().unwrap().len() > 100_000, has_row);
+        replica.commit(&evaluator.command);
+        let patched = replica.store.view().copy_of(&row.key).unwrap().unwrap();
+        assert_eq!(patched.decode().unwrap().len(), count + 1);
+    }
+}
