@@ -134,6 +134,8 @@ pub struct ReplicaContext {
     pub query_cache: Arc<QueryCache>,
     /// Storage quotas of the tenants.
     pub quotas: Arc<StorageQuotas>,
+    /// Lets the partitions of a large patch wait for each other.
+    pub patch_memory: evaluate::PatchMemory,
 }
 
 /// The copy of a partition that this node stores.

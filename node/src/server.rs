@@ -180,6 +180,7 @@ impl Node {
             query_cache: Arc::new(QueryCache::new(options.query_cache, resources.clone())),
             resources,
             quotas: Arc::default(),
+            patch_memory: Default::default(),
         };
         let partitions = folder.path().join("partitions");
         let registry = Arc::new(Registry::new(partitions, lanes.clone(), shared));

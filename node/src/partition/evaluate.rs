@@ -7,6 +7,7 @@ use flotilla_model::limits::{MESSAGE_BYTES_MAX, PATCH_BYTES_MAX};
 use flotilla_port::budget::Reservation;
 use flotilla_port::schedule;
 use flotilla_proto::api_error::ApiError;
+use tokio::sync::watch;
 
 use super::Replica;
 use crate::machine::command::{Command, Operation, PatchStep, PatchTarget};
@@ -22,12 +23,13 @@ const ATTEMPTS_MAX: usize = 8;
 const PATCHED_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 4 * 3;
 /// The rows of the concurrent steps of one patch by filter, in all partitions together.
 const STEPS_BYTES_MAX: usize = PATCH_BYTES_MAX / 4;
+/// No patch waits for the memory of rows up to this total size, in bytes.
+const SMALL_PATCH_BYTES_MAX: usize = 128 << 10;
 
 impl Replica {
     /// Evaluates and proposes a command in the newest layout, and waits until it is applied.
     pub(super) async fn propose_evaluated(&self, command: Command) -> Result<Reply, ApiError> {
         let mut evaluator = Evaluator::new(command, self.store.clone(), self.published_state.clone());
-        let mut memory = Reservation::empty();
         let mut pause = None;
         for attempt in 0..ATTEMPTS_MAX {
             // The proposal of a follower only returns the leader.
@@ -52,7 +54,9 @@ impl Replica {
                     reason,
                 }));
             }
-            reserve_rows(&evaluator.command, bytes, &mut memory)?;
+            check_entry_size(&evaluator.command)?;
+            // During a pause, the other patches could wait for this one.
+            let _memory = self.shared.patch_memory.reserve(bytes, pause.is_none()).await?;
             let pause = pause.as_ref().map(|(_, pause)| pause);
             let affected = evaluator.command.body.rows().len();
             match self.propose_entry(evaluator.command.encode_newest(), affected, pause).await? {
@@ -71,8 +75,7 @@ impl Replica {
     }
 }
 
-/// Reserves the memory of the rows that the state machine writes again, because it cannot fail itself.
-fn reserve_rows(command: &Command, bytes: usize, memory: &mut Reservation) -> Result<(), ApiError> {
+fn check_entry_size(command: &Command) -> Result<(), ApiError> {
     let mut verdicts = command.evaluation.iter().flat_map(|evaluation| evaluation.verdicts.values());
     if verdicts.any(|verdict| verdict.row.is_some()) && encoded_size(command) > PATCHED_BYTES_MAX {
         return Err(ApiError::LimitReached(format!(
@@ -80,6 +83,69 @@ fn reserve_rows(command: &Command, bytes: usize, memory: &mut Reservation) -> Re
             PATCHED_BYTES_MAX >> 20
         )));
     }
-    // The store copies each row.
-    memory.grow((2 * bytes).saturating_sub(memory.bytes()))
+    Ok(())
+}
+
+/// The memory of the rows that the state machines of a node write again. Their leaders reserve it, because a
+/// state machine cannot fail.
+#[derive(Clone, Default)]
+pub struct PatchMemory {
+    /// Each large reservation has a receiver.
+    holders: watch::Sender<()>,
+}
+
+struct RowReservation {
+    _memory: Reservation,
+    _holder: Option<watch::Receiver<()>>,
+}
+
+impl PatchMemory {
+    /// The partitions of a request share its budget. If they exceed it only together, some of them wait.
+    /// Otherwise the request would fail for good after the others have applied their parts.
+    async fn reserve(&self, bytes: usize, may_wait: bool) -> Result<RowReservation, ApiError> {
+        loop {
+            let mut memory = Reservation::empty();
+            let had_holders = !self.holders.is_closed();
+            let holder = (bytes > SMALL_PATCH_BYTES_MAX).then(|| self.holders.subscribe());
+            // The store copies each row.
+            let Err(error) = memory.grow(2 * bytes) else {
+                return Ok(RowReservation { _memory: memory, _holder: holder });
+            };
+            drop(holder);
+            let is_alone = !had_holders && self.holders.is_closed();
+            if is_alone || !may_wait || !matches!(error, ApiError::LimitReached(_)) {
+                return Err(error);
+            }
+            self.holders.closed().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use flotilla_port::budget::{MemoryBudget, RequestAccount};
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn partitions_of_a_patch_take_turns_at_its_budget() {
+        let budget = Arc::new(MemoryBudget::default());
+        budget.set_process_limit(200 << 20);
+        let memory = PatchMemory::default();
+        let request = async {
+            let first = memory.reserve(30 << 20, true).await.unwrap();
+            let mut second = pin!(memory.reserve(30 << 20, true));
+            assert!(second.as_mut().now_or_never().is_none());
+            assert!(memory.reserve(30 << 20, false).await.is_err());
+            drop(first);
+            assert!(second.await.is_ok());
+            assert!(matches!(memory.reserve(60 << 20, true).await, Err(ApiError::LimitReached(_))));
+        };
+        RequestAccount::new(budget, Duration::from_secs(60)).scope(request).await;
+    }
 }

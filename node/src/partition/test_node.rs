@@ -121,6 +121,7 @@ impl ReplicaTestNode {
             query_cache: query_cache.clone(),
             resources: resources.clone(),
             quotas: Arc::default(),
+            patch_memory: Default::default(),
         };
         shared
             .home
