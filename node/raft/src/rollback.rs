@@ -29,6 +29,9 @@ use parking_lot::Mutex;
 use crate::log_store::{LogEnd, LogStore};
 use crate::types::encode;
 
+/// The header in which a node that recovers reports the newest command set of its program.
+pub const COMMAND_SET_HEADER: &str = "flotilla-command-set";
+
 /// Returns the end of a group's log, for a node that recovers.
 pub fn log_end(log: &GroupLog) -> io::Result<peer::LogEnd> {
     let body = encode(&LogStore::new(log.clone()).end()?).map_err(io::Error::other)?;

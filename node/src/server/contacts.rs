@@ -6,16 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_env::clock;
-use flotilla_meta::MetaGroup;
+use flotilla_meta::{COMMAND_SET, MetaGroup};
 use flotilla_model::ids::{META_GROUP, NodeId};
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_proto::api_error::is_from_server;
 use flotilla_proto::peer;
 use flotilla_raft::peers::Peers;
+use flotilla_raft::rollback::COMMAND_SET_HEADER;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use tonic::{Code, Status};
+use tonic::{Code, Request, Status};
 
 use crate::partition::registry::Registry;
 
@@ -108,7 +109,11 @@ impl ContactCaller {
     /// Calls a node once, and records the marks in its answer.
     pub async fn call(&self, node: NodeId, wants_logs: bool) -> Result<peer::ContactResponse, Status> {
         let to = Some(self.peers.recipient(node, META_GROUP));
-        let request = peer::ContactRequest { to, seen: self.peers.guard().seen(node), wants_logs };
+        let mut request =
+            Request::new(peer::ContactRequest { to, seen: self.peers.guard().seen(node), wants_logs });
+        if wants_logs {
+            request.metadata_mut().insert(COMMAND_SET_HEADER, COMMAND_SET.into());
+        }
         let mut client = self.peers.peer(node)?.max_decoding_message_size(MESSAGE_BYTES_MAX);
         // The node reads the end of each of its logs.
         let timeout = self.heartbeat * if wants_logs { 25 } else { 3 };

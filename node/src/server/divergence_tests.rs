@@ -165,6 +165,20 @@ async fn divergent_replica_is_detected_and_rebuilt() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn older_program_cannot_recover_an_old_copy() {
+    let cluster = Cluster::new().await;
+    let peers = &cluster.nodes[1].peers;
+    let first = cluster.nodes[0].id();
+    let to = Some(peers.recipient(first, flotilla_model::ids::META_GROUP));
+    let request = flotilla_proto::peer::ContactRequest { to, seen: None, wants_logs: true };
+    let status = peers.peer(first).unwrap().contact(request).await.unwrap_err();
+    assert!(status.message().contains("upgrade the node"), "{status}");
+    for node in &cluster.nodes {
+        node.stop().await;
+    }
+}
+
 /// A write of the field `n`. All filters select the records with `n < 3`.
 #[derive(Clone, Copy, Debug)]
 enum ModelWrite {

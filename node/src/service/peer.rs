@@ -11,6 +11,7 @@ use flotilla_model::ring::HASH_VERSION;
 use flotilla_proto::api_error::{ApiError, invalid};
 use flotilla_proto::convert::{map_to_wire, node_from_wire};
 use flotilla_proto::peer::{self, peer_server};
+use flotilla_raft::rollback::COMMAND_SET_HEADER;
 use tonic::{Request, Response};
 
 use super::former_process::{check_former_process, check_ordinal};
@@ -125,6 +126,8 @@ impl peer_server::Peer for PeerService {
     }
 
     async fn contact(&self, request: Request<peer::ContactRequest>) -> RpcResult<peer::ContactResponse> {
+        let command_set =
+            request.metadata().get(COMMAND_SET_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
         let peer::ContactRequest { to, seen, wants_logs } = request.into_inner();
         check_target(&self.node.peers, to.as_ref())?;
         let guard = self.node.peers.guard();
@@ -135,6 +138,8 @@ impl peer_server::Peer for PeerService {
             ..Default::default()
         };
         if wants_logs {
+            // An older program opens a copy from before the upgrade. Without a reply, it accepts no entry.
+            self.check_command_set(command_set.unwrap_or(0)).map_err(ApiError::from)?;
             let map = self.node.meta.map();
             let members =
                 PlacementMap { epoch: map.epoch, nodes: map.nodes.clone(), ..PlacementMap::default() };
