@@ -33,6 +33,8 @@ struct TestMachine {
     machine: PartitionMachine,
     store: Arc<Store>,
     signals: WorkerSignals,
+    /// The entries of `commit`, with their replies.
+    log: Vec<(bytes::Bytes, Reply)>,
 }
 
 fn open(dir: &Path) -> TestMachine {
@@ -48,7 +50,7 @@ fn open_with(dir: &Path, spec: CollectionSpec, options: Options) -> TestMachine 
     let store = Arc::new(store);
     let signals = WorkerSignals::default();
     let machine = PartitionMachine::new(COLLECTION, store.clone(), restored, signals.clone()).unwrap();
-    TestMachine { machine, store, signals }
+    TestMachine { machine, store, signals, log: Vec::new() }
 }
 
 impl TestMachine {

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 
 use flotilla_model::filter::{Filter, text};
 use flotilla_model::patch::Patch;
+use flotilla_model::payload_change::PatchOptions;
 use flotilla_model::record::{Key, Record, Value};
 use flotilla_model::schema::CollectionSpec;
 use flotilla_port::{PortKind, PortLimits, Ports};
@@ -184,6 +185,7 @@ async fn older_program_cannot_recover_an_old_copy() {
 enum ModelWrite {
     Upsert(u64, i64),
     UpsertMatching(u64, i64),
+    PatchIf(u64, i64),
     PatchMatching(i64),
     DeleteMatching,
 }
@@ -194,10 +196,11 @@ impl ModelWrite {
     fn random(rng: &mut TestRandom) -> ModelWrite {
         let key = rng.below(ModelWrite::KEYS as usize) as u64;
         let n = rng.below(5) as i64;
-        match rng.below(7) {
+        match rng.below(8) {
             0 => ModelWrite::DeleteMatching,
             1 => ModelWrite::PatchMatching(n),
             2 | 3 => ModelWrite::UpsertMatching(key, n),
+            4 => ModelWrite::PatchIf(key, n),
             _ => ModelWrite::Upsert(key, n),
         }
     }
@@ -221,6 +224,10 @@ impl ModelWrite {
                 };
                 WriteOperation::Upsert(records(key, n).into(), Some(conditions))
             }
+            ModelWrite::PatchIf(key, n) => {
+                let options = PatchOptions { condition: Some(filter), change: None };
+                WriteOperation::Patch(vec![Patch::new(key).set("n", n)], options, Default::default())
+            }
             ModelWrite::PatchMatching(n) => {
                 WriteOperation::PatchMatching(filter, Patch::new(0).set("n", n).edit)
             }
@@ -233,7 +240,8 @@ impl ModelWrite {
         let matches = model.values().filter(|n| **n < 3).count() as u64;
         match self {
             ModelWrite::UpsertMatching(key, _) if model.get(&key).is_some_and(|n| *n >= 3) => return 0,
-            ModelWrite::Upsert(key, n) | ModelWrite::UpsertMatching(key, n) => {
+            ModelWrite::PatchIf(key, _) if model.get(&key).is_none_or(|n| *n >= 3) => return 0,
+            ModelWrite::Upsert(key, n) | ModelWrite::UpsertMatching(key, n) | ModelWrite::PatchIf(key, n) => {
                 model.insert(key, n);
                 return 1;
             }
@@ -259,6 +267,10 @@ async fn concurrent_writes_with_filters_have_the_results_of_their_log_order() {
             })
             .await;
             history.push((result.log_index, write, result.affected));
+            if serial == 4 * client {
+                // The writes of the other clients are between their evaluation and their reply.
+                let _ = cluster.leader().await.1.group().transfer_to_best_follower().await;
+            }
         }
         history
     });

@@ -29,7 +29,22 @@ impl TestMachine {
         let short = self.machine.try_apply(index, &entry, &mut 0);
         let reply = short.unwrap_or_else(|| self.machine.apply(index, &entry)).unwrap();
         self.publish(index);
+        self.log.push((entry, reply.clone()));
         reply
+    }
+
+    /// Opens the folder again, and replays the entries after the last seal.
+    fn restart(mut self) -> TestMachine {
+        let manifest = self.store.manifest_path();
+        let log = std::mem::take(&mut self.log);
+        drop(self);
+        let mut reopened = open(manifest.parent().unwrap());
+        let sealed = reopened.store.view().at as usize;
+        for (index, (entry, reply)) in (1..).zip(&log).skip(sealed) {
+            assert_eq!(reopened.machine.apply(index, entry).unwrap(), *reply, "entry {index}");
+            reopened.publish(index);
+        }
+        TestMachine { log, ..reopened }
     }
 
     fn commit_plain(&mut self, body: Operation) -> Reply {
@@ -100,6 +115,9 @@ fn evaluated_commands_have_the_results_of_their_log_position() {
     let rng = &mut TestRandom::new(1);
     let mut rejections = 0;
     for round in 1..=240 {
+        if round % 7 == 0 {
+            std::mem::swap(&mut leader, &mut follower);
+        }
         let version = leader.store.view().at + 1;
         let rows = random_rows(rng);
         for replica in [&mut leader, &mut follower, &mut oracle] {
@@ -126,6 +144,9 @@ fn evaluated_commands_have_the_results_of_their_log_position() {
                 replica.seal();
             }
             replica.commit_plain(Operation::Delete(DeleteTarget::Keys(deleted.clone())));
+        }
+        if round % 11 == 0 {
+            follower = follower.restart();
         }
         if rng.one_in(2) {
             evaluator.command.evaluation.as_mut().unwrap().weight_max = 0;

@@ -27,7 +27,7 @@ use super::super::Ownership;
 use super::super::ownership::OwnershipState;
 use crate::machine::command::{Command, Operation};
 use crate::machine::moves::{ImportCursor, MoveStep, PublishedState};
-use crate::machine::{Machine as _, PartitionMachine, Rejection, Reply, RequestId, WorkerSignals};
+use crate::machine::{Evaluator, Machine as _, PartitionMachine, Rejection, Reply, RequestId, WorkerSignals};
 use crate::worker::slot_moves::{MoveContext, MoveSource, MoveTarget, StepError, StepResult};
 
 pub const COLLECTION: CollectionId = CollectionId::from_u128(77);
@@ -109,7 +109,16 @@ impl SimulatedPartition {
 
     pub fn propose(&mut self, request: Option<RequestId>, body: Operation) -> Reply {
         let command = Command::new(COLLECTION, request, body);
-        self.log.push(command.encode().unwrap());
+        if !command.body.needs_evaluation() {
+            return self.commit(command.encode().unwrap());
+        }
+        let mut evaluator = Evaluator::new(command, self.running().store.clone(), self.published_state());
+        evaluator.run().unwrap();
+        self.commit(evaluator.command.encode_newest().unwrap())
+    }
+
+    fn commit(&mut self, entry: bytes::Bytes) -> Reply {
+        self.log.push(entry);
         self.apply(self.log.len() as u64)
     }
 
