@@ -141,7 +141,7 @@ impl StateMachine {
         // A new task belongs to no request.
         let applied = task::spawn(async move {
             tokio::select! {
-                result = schedule::compute(move || machine.lock().apply(index, &command)) => result.ok(),
+                result = schedule::compute_for(owner, move || machine.lock().apply(index, &command)) => result.ok(),
                 // The incomplete state is never published, and the next start applies the command again.
                 () = stopped.notified(), if is_unbounded => None,
             }

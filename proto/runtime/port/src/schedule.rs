@@ -27,7 +27,7 @@ use std::task::Poll;
 use flotilla_proto::api_error::ApiError;
 use futures::FutureExt as _;
 
-pub use self::computation::{Computation, compute};
+pub use self::computation::{Computation, compute, compute_for};
 pub use self::fair_queue::{FairQueue, Turn};
 pub(crate) use self::scheduled::Scheduled;
 use self::supervisor::Place;

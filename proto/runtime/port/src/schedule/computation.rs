@@ -32,7 +32,16 @@ pub struct Computation<T> {
 
 /// Starts a function of the current request outside of the runtime. Several of them can run in parallel.
 pub fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Computation<T> {
-    Computation::start(RequestAccount::current_or_background(), work)
+    Computation::start(RequestAccount::current_or_background(), None, work)
+}
+
+/// Like [`compute`], for work outside of requests. Each `owner` has its own limit on threads, so its work
+/// starts while that of another one never ends. On the cores, all of them still count as one owner.
+pub fn compute_for<T: Send + 'static>(
+    owner: Option<u64>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Computation<T> {
+    Computation::start(RequestAccount::current_or_background(), owner, work)
 }
 
 /// Runs a function under supervision.
@@ -42,6 +51,7 @@ type Job = Box<dyn FnOnce(Supervision<'_>) + Send>;
 impl<T: Send + 'static> Computation<T> {
     pub(super) fn start(
         account: RequestAccount,
+        owner: Option<u64>,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Computation<T> {
         let (sender, result) = oneshot::channel();
@@ -52,18 +62,19 @@ impl<T: Send + 'static> Computation<T> {
             let outcome = supervise(&mut || value = work.take().map(|work| work()));
             let _ = sender.send(outcome.and_then(|_| value.ok_or_else(unfinished)));
         });
-        Computation { result, _entry: enqueue(account, &caller, job), _caller: caller }
+        Computation { result, _entry: enqueue(account, owner, &caller, job), _caller: caller }
     }
 }
 
 /// The queue starts the thread itself. If it woke the caller instead, that poll could wait for the same turn.
-fn enqueue(account: RequestAccount, caller: &Arc<()>, job: Job) -> Option<QueueEntry> {
+fn enqueue(account: RequestAccount, owner: Option<u64>, caller: &Arc<()>, job: Job) -> Option<QueueEntry> {
     let runtime = Handle::current();
     let place = Place::OwnThread.if_scheduled();
     let caller = Arc::downgrade(caller);
     let deadline = DEADLINE.get();
     let span = tracing::Span::current();
-    let ticket = account.ticket();
+    let mut ticket = account.ticket();
+    ticket.owner = owner.unwrap_or(ticket.owner);
     let start = move |turn| {
         runtime.spawn_blocking(move || {
             let _guards = (turn, span.enter());

@@ -100,7 +100,7 @@ impl<S: Send + 'static, T: Send + 'static> Scheduled<S, T> {
         let recorder = Arc::new(WakeRecorder::default());
         let waker = Waker::from(recorder.clone());
         let poll_source = self.poll_source;
-        let computation = Computation::start(self.account.clone(), move || {
+        let computation = Computation::start(self.account.clone(), None, move || {
             let poll = poll_source(&mut source, &mut Context::from_waker(&waker));
             (source, poll)
         });

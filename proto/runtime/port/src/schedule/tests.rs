@@ -81,6 +81,13 @@ async fn endless_requests_share_the_cores_and_end_with_their_callers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn endless_applies_leave_threads_to_other_owners() {
+    let endless_apply = || std::iter::repeat_n(10, usize::MAX).for_each(meter::charge);
+    let _running: Vec<_> = (0..100).map(|_| compute_for(Some(u64::MAX), endless_apply)).collect();
+    assert_eq!(compute_for(Some(u64::MAX - 1), || 7).await, Ok(7));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn operator_stops_computing_and_waiting_requests() {
     let (started, mut starts) = mpsc::unbounded_channel();
     let computing = endless(started.clone()).boxed();
