@@ -16,6 +16,7 @@ pub mod server;
 use std::sync::Arc;
 
 use flotilla_proto::v1;
+use futures::future::BoxFuture;
 use tonic::{Request, Response, Status};
 
 use self::decode::{Decode, accept};
@@ -34,6 +35,9 @@ type Reply<T> = Result<Response<T>, Status>;
 /// [`AuthorizedCall`](flotilla_proto::access::AuthorizedCall) in its extensions has the rights and the tenant
 /// of that caller. Without one, it has all rights. Calls with the same [`RequestSteps`](crate::RequestSteps)
 /// are admitted together, and use the same collections.
+///
+/// Methods that call nodes or models return boxed futures. An optimized crate compiles its own copy of each
+/// `async fn` that it awaits, with all futures below it.
 #[derive(Clone, Debug)]
 pub struct PublicApi(pub(crate) Arc<Router>);
 
@@ -58,15 +62,17 @@ impl PublicApi {
 
     /// Returns the highest memory use among the nodes with replicas of a collection, in percent of the node's
     /// limit. Ignores nodes that do not answer.
-    pub async fn memory_percent(&self, collection: &PinnedPlacement) -> u64 {
-        let Some(map) = self.0.placement.map() else { return 0 };
-        let reports = self.0.reports.nodes(&map, self.0.deadline(&Default::default())).await;
-        let nodes = collection.partitions.iter().flat_map(|partition| partition.replica_nodes());
-        let percents = nodes.filter_map(|node| {
-            let resources = reports.of(node).ok()?.resources.as_ref()?;
-            resources.memory_bytes.saturating_mul(100).checked_div(resources.memory_limit_bytes)
-        });
-        percents.max().unwrap_or(0)
+    pub fn memory_percent<'a>(&'a self, collection: &'a PinnedPlacement) -> BoxFuture<'a, u64> {
+        Box::pin(async move {
+            let Some(map) = self.0.placement.map() else { return 0 };
+            let reports = self.0.reports.nodes(&map, self.0.deadline(&Default::default())).await;
+            let nodes = collection.partitions.iter().flat_map(|partition| partition.replica_nodes());
+            let percents = nodes.filter_map(|node| {
+                let resources = reports.of(node).ok()?.resources.as_ref()?;
+                resources.memory_bytes.saturating_mul(100).checked_div(resources.memory_limit_bytes)
+            });
+            percents.max().unwrap_or(0)
+        })
     }
 
     /// Returns the schema and the partitions of a collection from the placement map. Calls no node, and does

@@ -11,6 +11,7 @@ use flotilla_models::{Output, Priority};
 use flotilla_port::budget::RequestAccount;
 use flotilla_proto::api_error::invalid;
 use flotilla_proto::convert::check_model_query;
+use futures::future::BoxFuture;
 use tonic::{Request, Status};
 
 use super::{PublicApi, Reply};
@@ -82,19 +83,19 @@ impl PublicApi {
     ///
     /// # Errors
     /// Those of the upsert.
-    pub async fn derive(&self, request: Request<DeriveRequest>) -> Reply<DerivedRecords> {
-        let router = &*self.0;
-        let response = router.run(Operation::read("embed"), request, |_, message, deadline| async move {
-            let placement = router.placement.pinned(&message.collection, deadline).await?;
-            let context =
-                ReadContext { router, placement: &placement, options: &ReadOptions::default(), deadline };
-            let mut records = message.records;
-            let mut derivation = Derivation { skipped: message.skipped, ..Derivation::default() };
-            derivation.add_to_records(context, &mut records).await?;
-            RequestAccount::reserve_for_request(records.iter().map(Bytes::len).sum())?;
-            Ok(DerivedRecords { records, warnings: derivation.warnings.sentences().collect() })
-        });
-        response.await
+    pub fn derive(&self, request: Request<DeriveRequest>) -> BoxFuture<'_, Reply<DerivedRecords>> {
+        let response =
+            self.0.run(Operation::read("embed"), request, |router, message, deadline| async move {
+                let placement = router.placement.pinned(&message.collection, deadline).await?;
+                let context =
+                    ReadContext { router, placement: &placement, options: &ReadOptions::default(), deadline };
+                let mut records = message.records;
+                let mut derivation = Derivation { skipped: message.skipped, ..Derivation::default() };
+                derivation.add_to_records(context, &mut records).await?;
+                RequestAccount::reserve_for_request(records.iter().map(Bytes::len).sum())?;
+                Ok(DerivedRecords { records, warnings: derivation.warnings.sentences().collect() })
+            });
+        Box::pin(response)
     }
 
     /// Computes vectors, after the authorization and the admission of the caller.
@@ -102,21 +103,23 @@ impl PublicApi {
     /// # Errors
     /// `INVALID_ARGUMENT` if the model is not allowed or does not fit the vector, and the errors of the
     /// model.
-    pub async fn embed(&self, request: Request<EmbedRequest>) -> Result<EmbedResponse, Status> {
-        let response = self.0.run(Operation::read("embed"), request, |_, message, deadline| async move {
-            let model = configured_name(&self.0, &message.model);
-            let outputs = embed(&self.0, EmbedRequest { model: model.clone(), ..message }, deadline).await?;
-            let truncated = outputs.iter().filter(|output| output.is_truncated).count();
-            let warning = (truncated > 0).then(|| {
-                format!(
-                    "{truncated} of {} texts are too long for model `{model}`, and were truncated",
-                    outputs.len()
-                )
+    pub fn embed(&self, request: Request<EmbedRequest>) -> BoxFuture<'_, Result<EmbedResponse, Status>> {
+        let response =
+            self.0.run(Operation::read("embed"), request, |router, message, deadline| async move {
+                let model = configured_name(router, &message.model);
+                let outputs =
+                    embed(router, EmbedRequest { model: model.clone(), ..message }, deadline).await?;
+                let truncated = outputs.iter().filter(|output| output.is_truncated).count();
+                let warning = (truncated > 0).then(|| {
+                    format!(
+                        "{truncated} of {} texts are too long for model `{model}`, and were truncated",
+                        outputs.len()
+                    )
+                });
+                let vectors = outputs.into_iter().map(|output| Vector::Dense(output.value)).collect();
+                Ok(EmbedResponse { vectors, warning })
             });
-            let vectors = outputs.into_iter().map(|output| Vector::Dense(output.value)).collect();
-            Ok(EmbedResponse { vectors, warning })
-        });
-        Ok(response.await?.into_inner())
+        Box::pin(async { Ok(response.await?.into_inner()) })
     }
 }
 

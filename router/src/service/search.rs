@@ -26,13 +26,15 @@ impl PublicApi {
     }
 
     /// Runs searches like `Search.SearchBatch`.
-    pub async fn run_batch(
+    pub fn run_batch(
         &self,
         request: Request<Vec<SearchMessage>>,
-    ) -> Reply<passed::SearchBatchResponse> {
-        let scope = self.0.scope(&request)?;
-        let deadline = self.0.deadline(request.metadata());
-        search_batch(&self.0, &scope, request.into_inner(), deadline).await.map(Response::new)
+    ) -> BoxFuture<'_, Reply<passed::SearchBatchResponse>> {
+        Box::pin(async move {
+            let scope = self.0.scope(&request)?;
+            let deadline = self.0.deadline(request.metadata());
+            search_batch(&self.0, &scope, request.into_inner(), deadline).await.map(Response::new)
+        })
     }
 }
 
