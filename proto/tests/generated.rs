@@ -92,7 +92,10 @@ fn generate_qdrant(out: &Path) {
     let mut plain = descriptors.clone();
     plain.file.iter_mut().for_each(|file| file.source_code_info = None);
     std::fs::write(out.join("qdrant.bin"), plain.encode_to_vec()).unwrap();
-    generator(out).compile_fds(descriptors).unwrap();
+    let mut messages = generator(out);
+    messages.extern_path(".qdrant.Filter", "crate::EncodedFilter");
+    messages.extern_path(".qdrant.MinShould", "crate::grpc::filter::EncodedMinShould");
+    messages.compile_fds(descriptors).unwrap();
 }
 
 /// Returns the files below `folder` by relative path.

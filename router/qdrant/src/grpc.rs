@@ -6,7 +6,7 @@
 
 mod codec;
 mod collections;
-mod filter;
+pub(crate) mod filter;
 mod from_json;
 mod hits;
 mod into_body;

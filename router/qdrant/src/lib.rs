@@ -99,6 +99,7 @@ use flotilla_router::PublicApi;
 use flotilla_router::server::HttpApi;
 
 use crate::endpoints::RestServer;
+pub use crate::grpc::filter::EncodedFilter;
 pub use crate::snapshot_store::{FileContent, SnapshotStore, StoredSnapshot};
 use crate::state::SharedState;
 

@@ -1420,27 +1420,6 @@ impl TokenizerType {
         }
     }
 }
-/// All members hold. An empty list of conditions always holds.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Filter {
-    /// at least one of these holds
-    #[prost(message, repeated, tag = "1")]
-    pub should: ::prost::alloc::vec::Vec<Condition>,
-    #[prost(message, repeated, tag = "2")]
-    pub must: ::prost::alloc::vec::Vec<Condition>,
-    #[prost(message, repeated, tag = "3")]
-    pub must_not: ::prost::alloc::vec::Vec<Condition>,
-    #[prost(message, optional, tag = "4")]
-    pub min_should: ::core::option::Option<MinShould>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct MinShould {
-    #[prost(message, repeated, tag = "1")]
-    pub conditions: ::prost::alloc::vec::Vec<Condition>,
-    /// at least this number of the conditions hold
-    #[prost(uint64, tag = "2")]
-    pub min_count: u64,
-}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Condition {
     #[prost(oneof = "condition::ConditionOneOf", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
@@ -1457,7 +1436,7 @@ pub mod condition {
         #[prost(message, tag = "3")]
         HasId(super::HasIdCondition),
         #[prost(message, tag = "4")]
-        Filter(super::Filter),
+        Filter(crate::EncodedFilter),
         #[prost(message, tag = "5")]
         IsNull(super::IsNullCondition),
         #[prost(message, tag = "6")]
@@ -1501,7 +1480,7 @@ pub struct NestedCondition {
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
-    pub filter: ::core::option::Option<Filter>,
+    pub filter: ::core::option::Option<crate::EncodedFilter>,
 }
 /// Tests of the values at the path `key`. One of them holds.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1900,7 +1879,7 @@ pub struct AcornSearchParams {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct IdfParams {
     #[prost(message, optional, tag = "1")]
-    pub corpus: ::core::option::Option<Filter>,
+    pub corpus: ::core::option::Option<crate::EncodedFilter>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OrderBy {
@@ -2227,7 +2206,7 @@ pub struct PrefetchQuery {
     #[prost(string, optional, tag = "3")]
     pub using: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(message, optional, tag = "4")]
-    pub filter: ::core::option::Option<Filter>,
+    pub filter: ::core::option::Option<crate::EncodedFilter>,
     #[prost(message, optional, tag = "5")]
     pub params: ::core::option::Option<SearchParams>,
     #[prost(float, optional, tag = "6")]
@@ -2248,7 +2227,7 @@ pub struct QueryPoints {
     #[prost(string, optional, tag = "4")]
     pub using: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(message, optional, tag = "5")]
-    pub filter: ::core::option::Option<Filter>,
+    pub filter: ::core::option::Option<crate::EncodedFilter>,
     #[prost(message, optional, tag = "6")]
     pub params: ::core::option::Option<SearchParams>,
     #[prost(float, optional, tag = "7")]
@@ -2298,7 +2277,7 @@ pub struct QueryPointGroups {
     #[prost(string, optional, tag = "4")]
     pub using: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(message, optional, tag = "5")]
-    pub filter: ::core::option::Option<Filter>,
+    pub filter: ::core::option::Option<crate::EncodedFilter>,
     #[prost(message, optional, tag = "6")]
     pub params: ::core::option::Option<SearchParams>,
     #[prost(float, optional, tag = "7")]
@@ -2437,7 +2416,7 @@ pub struct SearchPoints {
     #[prost(float, repeated, tag = "2")]
     pub vector: ::prost::alloc::vec::Vec<f32>,
     #[prost(message, optional, tag = "3")]
-    pub filter: ::core::option::Option<Filter>,
+    pub filter: ::core::option::Option<crate::EncodedFilter>,
     #[prost(uint64, tag = "4")]
     pub limit: u64,
     #[prost(message, optional, tag = "6")]
@@ -2475,7 +2454,7 @@ pub struct SearchPointGroups {
     #[prost(float, repeated, tag = "2")]
     pub vector: ::prost::alloc::vec::Vec<f32>,
     #[prost(message, optional, tag = "3")]
-    pub filter: ::core::option::Option<Filter>,
+    pub filter: ::core::option::Option<crate::EncodedFilter>,
     /// number of groups
     #[prost(uint32, tag = "4")]
     pub limit: u32,
@@ -2511,7 +2490,7 @@ pub struct RecommendPoints {
     #[prost(message, repeated, tag = "3")]
     pub negative: ::prost::alloc::vec::Vec<PointId>,
     #[prost(message, optional, tag = "4")]
-    pub filter: ::core::option::Option<Filter>,
+    pub filter: ::core::option::Option<crate::EncodedFilter>,
     #[prost(uint64, tag = "5")]
     pub limit: u64,
     #[prost(message, optional, tag = "7")]
@@ -2557,7 +2536,7 @@ pub struct RecommendPointGroups {
     #[prost(message, repeated, tag = "3")]
     pub negative: ::prost::alloc::vec::Vec<PointId>,
     #[prost(message, optional, tag = "4")]
-    pub filter: ::core::option::Option<Filter>,
+    pub filter: ::core::option::Option<crate::EncodedFilter>,
     /// number of groups
     #[prost(uint32, tag = "5")]
     pub limit: u32,
@@ -2635,7 +2614,7 @@ pub struct DiscoverPoints {
     #[prost(message, repeated, tag = "3")]
     pub context: ::prost::alloc::vec::Vec<ContextExamplePair>,
     #[prost(message, optional, tag = "4")]
-    pub filter: ::core::option::Option<Filter>,
+    pub filter: ::core::option::Option<crate::EncodedFilter>,
     #[prost(uint64, tag = "5")]
     pub limit: u64,
     #[prost(message, optional, tag = "6")]
@@ -2688,7 +2667,7 @@ pub struct UpsertPoints {
     #[prost(message, optional, tag = "5")]
     pub shard_key_selector: ::core::option::Option<ShardKeySelector>,
     #[prost(message, optional, tag = "6")]
-    pub update_filter: ::core::option::Option<Filter>,
+    pub update_filter: ::core::option::Option<crate::EncodedFilter>,
     /// in seconds, as in all requests
     #[prost(uint64, optional, tag = "7")]
     pub timeout: ::core::option::Option<u64>,
@@ -2709,7 +2688,7 @@ pub mod points_selector {
         #[prost(message, tag = "1")]
         Points(super::PointsIdsList),
         #[prost(message, tag = "2")]
-        Filter(super::Filter),
+        Filter(crate::EncodedFilter),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2748,7 +2727,7 @@ pub struct UpdatePointVectors {
     #[prost(message, optional, tag = "5")]
     pub shard_key_selector: ::core::option::Option<ShardKeySelector>,
     #[prost(message, optional, tag = "6")]
-    pub update_filter: ::core::option::Option<Filter>,
+    pub update_filter: ::core::option::Option<crate::EncodedFilter>,
     #[prost(uint64, optional, tag = "7")]
     pub timeout: ::core::option::Option<u64>,
 }
@@ -2845,7 +2824,7 @@ pub mod points_update_operation {
         #[prost(message, optional, tag = "2")]
         pub shard_key_selector: ::core::option::Option<super::ShardKeySelector>,
         #[prost(message, optional, tag = "3")]
-        pub update_filter: ::core::option::Option<super::Filter>,
+        pub update_filter: ::core::option::Option<crate::EncodedFilter>,
         #[prost(enumeration = "super::UpdateMode", optional, tag = "4")]
         pub update_mode: ::core::option::Option<i32>,
     }
@@ -2893,7 +2872,7 @@ pub mod points_update_operation {
         #[prost(message, optional, tag = "2")]
         pub shard_key_selector: ::core::option::Option<super::ShardKeySelector>,
         #[prost(message, optional, tag = "3")]
-        pub update_filter: ::core::option::Option<super::Filter>,
+        pub update_filter: ::core::option::Option<crate::EncodedFilter>,
     }
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct DeleteVectors {
@@ -3011,7 +2990,7 @@ pub struct ScrollPoints {
     #[prost(string, tag = "1")]
     pub collection_name: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
-    pub filter: ::core::option::Option<Filter>,
+    pub filter: ::core::option::Option<crate::EncodedFilter>,
     /// the first point of the page
     #[prost(message, optional, tag = "3")]
     pub offset: ::core::option::Option<PointId>,
@@ -3033,7 +3012,7 @@ pub struct CountPoints {
     #[prost(string, tag = "1")]
     pub collection_name: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
-    pub filter: ::core::option::Option<Filter>,
+    pub filter: ::core::option::Option<crate::EncodedFilter>,
     #[prost(message, optional, tag = "5")]
     pub shard_key_selector: ::core::option::Option<ShardKeySelector>,
     #[prost(uint64, optional, tag = "6")]
@@ -3046,7 +3025,7 @@ pub struct FacetCounts {
     #[prost(string, tag = "2")]
     pub key: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "3")]
-    pub filter: ::core::option::Option<Filter>,
+    pub filter: ::core::option::Option<crate::EncodedFilter>,
     #[prost(uint64, optional, tag = "4")]
     pub limit: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "6")]
@@ -3060,7 +3039,7 @@ pub struct SearchMatrixPoints {
     #[prost(string, tag = "1")]
     pub collection_name: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
-    pub filter: ::core::option::Option<Filter>,
+    pub filter: ::core::option::Option<crate::EncodedFilter>,
     /// number of points
     #[prost(uint64, optional, tag = "3")]
     pub sample: ::core::option::Option<u64>,

@@ -1,14 +1,47 @@
 //! Filters in requests.
 
-use super::into_body::{IntoBody, impl_objects, impl_oneofs, impl_wrappers, non_empty, or_default};
+use bytes::Bytes;
+use prost::Message;
+
+use super::into_body::{
+    IntoBody, decoded_list, impl_objects, impl_oneofs, impl_wrappers, non_empty, or_default,
+};
 use crate::body_value::BodyValue;
 use crate::messages::*;
 
+/// Has the encoding of `qdrant.Filter`. Each [`Condition`] stays encoded until the endpoint parses it, like
+/// the text of a JSON body. The port has already limited the depth of the message.
+#[derive(Clone, PartialEq, Message)]
+pub struct EncodedFilter {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    should: Vec<Bytes>,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    must: Vec<Bytes>,
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    must_not: Vec<Bytes>,
+    #[prost(message, optional, tag = "4")]
+    min_should: Option<EncodedMinShould>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct EncodedMinShould {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    conditions: Vec<Bytes>,
+    #[prost(uint64, tag = "2")]
+    min_count: u64,
+}
+
+fn decoded(conditions: Vec<Bytes>) -> BodyValue {
+    decoded_list::<Condition>(conditions)
+}
+
+fn clause(conditions: Vec<Bytes>) -> Option<BodyValue> {
+    non_empty(conditions).map(decoded)
+}
+
 impl_objects! {
-    Filter => {
-        should = non_empty(should), must = non_empty(must), must_not = non_empty(must_not), min_should
-    }
-    MinShould => { conditions, min_count }
+    EncodedFilter => { should = clause(should), must = clause(must), must_not = clause(must_not), min_should }
+    EncodedMinShould => { conditions = decoded(conditions), min_count }
     // With both ranges, the member occurs twice, and the endpoint rejects the condition.
     FieldCondition => {
         key, r#match as "match", range, datetime_range as "range", values_count, geo_bounding_box, geo_radius,
@@ -63,10 +96,14 @@ mod tests {
 
     type Converted = Result<Option<std::sync::Arc<flotilla_model::filter::Filter>>, String>;
 
+    fn encoded(condition_one_of: Option<ConditionOneOf>) -> Bytes {
+        Condition { condition_one_of }.encode_to_vec().into()
+    }
+
     /// Converts the filter with this condition, and the same filter in JSON.
     fn converted(condition: ConditionOneOf, json: &Value) -> [Converted; 2] {
-        let must = vec![Condition { condition_one_of: Some(condition) }];
-        let message = messages::Filter { must, ..Default::default() };
+        let must = vec![encoded(Some(condition))];
+        let message = EncodedFilter { must, ..Default::default() };
         let spec = CollectionSpec::default();
         let read =
             [FilterJson::deserialize(message.into_body()), FilterJson::deserialize(json!({"must": [json]}))];
@@ -89,11 +126,8 @@ mod tests {
         let geo_box = GeoBoundingBox { top_left: Some(near), bottom_right: Some(far) };
         let id = PointId { point_id_options: Some(PointIdOptions::Num(7)) };
         let empty = || ConditionOneOf::IsEmpty(IsEmptyCondition { key: "a".into() });
-        let inner = messages::Filter {
-            should: vec![
-                Condition { condition_one_of: Some(empty()) },
-                Condition { condition_one_of: Some(matches(MatchValue::Boolean(true))) },
-            ],
+        let inner = EncodedFilter {
+            should: vec![encoded(Some(empty())), encoded(Some(matches(MatchValue::Boolean(true))))],
             ..Default::default()
         };
         for (message, json) in [
@@ -159,6 +193,14 @@ mod tests {
     }
 
     #[test]
+    fn condition_with_invalid_text_is_rejected() {
+        let must = vec![Bytes::from_static(b"\x0a\x03\x0a\x01\xff")];
+        let error =
+            FilterJson::deserialize(EncodedFilter { must, ..Default::default() }.into_body()).unwrap_err();
+        assert!(error.to_string().contains("FieldCondition.key"), "{error}");
+    }
+
+    #[test]
     fn datetimes_become_texts() {
         let time = prost_types::Timestamp { seconds: 1_767_225_600, nanos: 0 };
         let datetime_range = Some(DatetimeRange { gt: Some(time), ..Default::default() });
@@ -171,8 +213,8 @@ mod tests {
     #[test]
     fn invalid_conditions_are_not_ignored() {
         let converted = |condition_one_of| {
-            let must = vec![Condition { condition_one_of }];
-            let read = FilterJson::deserialize(messages::Filter { must, ..Default::default() }.into_body());
+            let must = vec![encoded(condition_one_of)];
+            let read = FilterJson::deserialize(EncodedFilter { must, ..Default::default() }.into_body());
             read.map_err(|error| error.to_string())?
                 .convert(&CollectionSpec::default())
                 .map_err(|failure| failure.text)

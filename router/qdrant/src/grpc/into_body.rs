@@ -3,6 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+use flotilla_proto::charged_input::ChargedInput;
+use prost::Message;
+
 use crate::body_value::BodyValue;
 
 /// A part of a message with a counterpart in JSON.
@@ -135,6 +139,14 @@ pub(super) fn enum_body(number: impl Into<Option<i32>>, names: &[&'static str]) 
         Some(name) => name.into_member(),
         None => i64::from(number).into_member(),
     }
+}
+
+/// Decodes each message when the endpoint reads it. An invalid one becomes a text. The endpoint rejects the
+/// text, and its error contains it.
+pub(super) fn decoded_list<M: Message + Default + IntoBody>(messages: Vec<Bytes>) -> BodyValue {
+    BodyValue::list(messages, |bytes| {
+        M::decode(ChargedInput(bytes)).map_or_else(|error| error.to_string().into(), M::into_body)
+    })
 }
 
 /// Omits an empty list.

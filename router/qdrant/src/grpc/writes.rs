@@ -1,11 +1,11 @@
 //! Writes of points.
 
 use bytes::Bytes;
-use flotilla_proto::charged_input::ChargedInput;
 use prost::Message;
 
+use super::filter::EncodedFilter;
 use super::into_body::{
-    IntoBody, enum_body, impl_conversions, impl_objects, impl_oneofs, impl_wrappers, or_default,
+    IntoBody, decoded_list, enum_body, impl_conversions, impl_objects, impl_oneofs, impl_wrappers, or_default,
 };
 use super::request::{EndpointRequest, RequestMessage};
 use crate::body_value::{BodyValue, Member};
@@ -32,7 +32,7 @@ pub(super) struct EncodedUpsert {
     #[prost(message, optional, tag = "5")]
     shard_key_selector: Option<ShardKeySelector>,
     #[prost(message, optional, tag = "6")]
-    update_filter: Option<Filter>,
+    update_filter: Option<EncodedFilter>,
     #[prost(uint64, optional, tag = "7")]
     timeout: Option<u64>,
     #[prost(int32, optional, tag = "8")]
@@ -86,12 +86,8 @@ impl_conversions! {
     };
 }
 
-/// An invalid point becomes a text. The endpoint rejects the text, and its error contains it.
 fn decoded(points: Vec<Bytes>) -> BodyValue {
-    BodyValue::list(points, |bytes| {
-        PointStruct::decode(ChargedInput(bytes))
-            .map_or_else(|error| error.to_string().into(), PointStruct::into_body)
-    })
+    decoded_list::<PointStruct>(points)
 }
 
 /// Returns a change of the selected points. `members` describe the change.
