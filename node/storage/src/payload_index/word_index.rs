@@ -20,8 +20,10 @@
 mod builder;
 mod dictionary;
 mod filter;
+mod form_set;
 mod pattern;
 mod sections;
+mod spill_buffer;
 mod writer;
 
 use std::ops::Range;

@@ -1,7 +1,7 @@
 //! Inverts texts in memory. Each word costs one lookup in a hash table, and each different word is stemmed
 //! once.
 
-use std::collections::HashMap;
+use std::path::Path;
 
 use flotilla_index::metered;
 use flotilla_meter as meter;
@@ -9,8 +9,8 @@ use flotilla_model::filter::FieldCondition;
 use flotilla_model::fulltext::{Analyzer, Tokenizer, hides_parts};
 use flotilla_model::record::{Payload, Value, visit_values};
 use flotilla_model::schema::FieldType;
-use foldhash::fast::RandomState;
 
+use super::form_set::FormSet;
 use super::sections::{ByteSink, SectionWriter};
 use crate::Fault;
 
@@ -39,13 +39,25 @@ impl TextField {
     }
 }
 
+/// The row and the position of all occurrences, by the number of their form.
+struct InvertedForms {
+    occurrences: Vec<[u32; 2]>,
+    /// The start of each form, and the end.
+    starts: Vec<usize>,
+}
+
+impl InvertedForms {
+    fn of(&self, form: u32) -> &[[u32; 2]] {
+        &self.occurrences[self.starts[form as usize]..self.starts[form as usize + 1]]
+    }
+}
+
 /// Collects the words of a field, row by row.
 pub(crate) struct WordIndexBuilder {
     path: Vec<String>,
     analyzer: Analyzer,
     tokenizer: Tokenizer,
-    /// Forms are numbered by their first occurrence.
-    numbers: HashMap<Box<str>, u32, RandomState>,
+    forms: FormSet,
     form_bytes: usize,
     /// The number of the form and the position of each word.
     occurrences: Vec<[u32; 2]>,
@@ -62,7 +74,7 @@ impl WordIndexBuilder {
             path: field.name.split('.').map(str::to_owned).collect(),
             analyzer: field.analyzer.clone(),
             tokenizer: Tokenizer::new(&field.analyzer),
-            numbers: HashMap::default(),
+            forms: FormSet::default(),
             form_bytes: 0,
             occurrences: Vec::new(),
             lengths: Vec::new(),
@@ -94,12 +106,10 @@ impl WordIndexBuilder {
             let base =
                 self.occurrences[before..].last().map_or(0, |[_, position]| position.saturating_add(2));
             self.tokenizer.for_each(text, |token| {
-                let number = self.numbers.get(token.form).copied().unwrap_or_else(|| {
-                    let next = self.numbers.len() as u32;
-                    self.numbers.insert(token.form.into(), next);
+                let (number, is_new) = self.forms.insert(token.form);
+                if is_new {
                     self.form_bytes += FORM_BYTES + 2 * token.form.len();
-                    next
-                });
+                }
                 self.occurrences.push([number, base.saturating_add(token.position)]);
             });
             false
@@ -109,41 +119,35 @@ impl WordIndexBuilder {
         self.hidden.extend(has_hidden.then_some(row));
     }
 
-    /// Writes the index of the rows so far.
-    pub(super) fn write(&self, sink: &mut ByteSink<'_>) -> Result<(), Fault> {
+    /// Writes the index of the rows so far. `path` is the file of the sink, if it has one.
+    pub(super) fn write(&self, sink: &mut ByteSink<'_>, path: Option<&Path>) -> Result<(), Fault> {
         let lengths: Vec<u16> =
             self.lengths.iter().map(|length| u16::try_from(*length).unwrap_or(u16::MAX)).collect();
-        let mut sections = SectionWriter::new(&lengths, sink);
+        let mut sections = SectionWriter::new(&lengths, sink, path);
         for rows in [&self.several, &self.hidden] {
             rows.iter().for_each(|row| sections.list.add_count(*row, 1));
             sections.end_marks();
         }
-        let (inverted, starts) = self.invert();
-        // In the order of their numbers, so that the work of the sort does not depend on the seed.
-        let mut forms: Vec<(&str, &[[u32; 2]])> = vec![Default::default(); self.numbers.len()];
-        for (form, &number) in &self.numbers {
-            let number = number as usize;
-            forms[number] = (&**form, &inverted[starts[number]..starts[number + 1]]);
-        }
-        forms.sort_unstable_by(|(a, _), (b, _)| metered::compare(a, b));
-        for (form, occurrences) in &forms {
+        let inverted = self.invert();
+        let mut forms: Vec<u32> = (0..self.forms.len() as u32).collect();
+        forms.sort_unstable_by(|a, b| metered::compare(self.forms.bytes(*a), self.forms.bytes(*b)));
+        for &form in &forms {
+            let occurrences = inverted.of(form);
             meter::charge(3 * occurrences.len());
             occurrences.iter().for_each(|[row, position]| sections.list.add_occurrence(*row, *position));
-            sections.end_form(form.as_bytes())?;
+            sections.end_form(self.forms.bytes(form))?;
         }
         sections.end_dictionary()?;
         if self.analyzer.has_forms() {
-            self.write_terms(&forms, &mut sections)?;
+            self.write_terms(&forms, &inverted, &mut sections)?;
         }
         sections.end_dictionary()?;
         sections.finish()
     }
 
-    /// Returns the row and the position of all occurrences, by the number of their form, and the start of
-    /// each form and of the end.
-    fn invert(&self) -> (Vec<[u32; 2]>, Vec<usize>) {
+    fn invert(&self) -> InvertedForms {
         // A counting sort, which keeps the order within a form.
-        let mut starts = vec![0; self.numbers.len() + 1];
+        let mut starts = vec![0; self.forms.len() + 1];
         self.occurrences.iter().for_each(|[number, _]| starts[*number as usize + 1] += 1);
         for number in 1..starts.len() {
             starts[number] += starts[number - 1];
@@ -159,23 +163,26 @@ impl WordIndexBuilder {
             }
         }
         assert_eq!(occurrences.len(), 0, "each occurrence belongs to a row");
-        (inverted, starts)
+        InvertedForms { occurrences: inverted, starts }
     }
 
-    /// `forms` are sorted, each with its occurrences.
+    /// `forms` contains the numbers in the order of the texts.
     fn write_terms(
         &self,
-        forms: &[(&str, &[[u32; 2]])],
+        forms: &[u32],
+        inverted: &InvertedForms,
         sections: &mut SectionWriter<'_, '_>,
     ) -> Result<(), Fault> {
-        let mut terms: Vec<(String, u32)> =
-            metered::each(200, forms).map(|(form, _)| self.analyzer.term_of_form(form)).zip(0..).collect();
+        let mut terms: Vec<(String, u32)> = metered::each(200, forms)
+            .map(|form| self.analyzer.term_of_form(self.forms.text(*form)))
+            .zip(0..)
+            .collect();
         // Here and below, the stable sort is faster, because it merges sorted runs.
         terms.sort_by(metered::compare);
         for group in terms.chunk_by(|(a, _), (b, _)| a == b) {
             let ordinals: Vec<u32> = group.iter().map(|(_, ordinal)| *ordinal).collect();
             if ordinals.len() > 1 {
-                let occurrences = ordinals.iter().flat_map(|ordinal| forms[*ordinal as usize].1);
+                let occurrences = ordinals.iter().flat_map(|ordinal| inverted.of(forms[*ordinal as usize]));
                 let mut rows: Vec<u32> = occurrences.map(|[row, _]| *row).collect();
                 rows.sort();
                 rows.into_iter().for_each(|row| sections.list.add_count(row, 1));

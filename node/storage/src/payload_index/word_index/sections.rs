@@ -1,8 +1,11 @@
-//! Writes the sections of a word index in their order, as a stream. Only the lengths, one list and the words
-//! of one dictionary stay in memory.
+//! Writes the sections of a word index in their order, as a stream. For a file, only the lengths and one
+//! list stay in memory.
+
+use std::path::Path;
 
 use flotilla_index::postings::{PostingsWriter, push_varint};
 
+use super::spill_buffer::SpillBuffer;
 use crate::Fault;
 
 pub(super) const LENGTHS: usize = 0;
@@ -29,16 +32,18 @@ pub(super) struct SectionWriter<'a, 'b> {
     flushed_bytes: u64,
     ends: Vec<u64>,
     /// The last two sections of the current dictionary.
-    offsets: Vec<u8>,
-    texts: Vec<u8>,
+    offsets: SpillBuffer<'a>,
+    texts: SpillBuffer<'a>,
 }
 
 impl<'a, 'b> SectionWriter<'a, 'b> {
-    pub(super) fn new(lengths: &'a [u16], sink: &'a mut ByteSink<'b>) -> Self {
+    /// `path` is the file of the sink, if it has one.
+    pub(super) fn new(lengths: &'a [u16], sink: &'a mut ByteSink<'b>, path: Option<&'a Path>) -> Self {
         let buffer: Vec<u8> = lengths.iter().flat_map(|length| length.to_le_bytes()).collect();
         let ends = vec![buffer.len() as u64];
         let list = PostingsWriter::default();
-        SectionWriter { list, lengths, sink, buffer, flushed_bytes: 0, ends, offsets: vec![], texts: vec![] }
+        let [offsets, texts] = [path; 2].map(SpillBuffer::new);
+        SectionWriter { list, lengths, sink, buffer, flushed_bytes: 0, ends, offsets, texts }
     }
 
     fn position(&self) -> u64 {
@@ -73,9 +78,9 @@ impl<'a, 'b> SectionWriter<'a, 'b> {
     }
 
     fn begin_value(&mut self, word: &[u8]) -> Result<(), Fault> {
-        self.offsets.extend((self.texts.len() as u64).to_le_bytes());
-        self.offsets.extend(self.position().to_le_bytes());
-        self.texts.extend_from_slice(word);
+        let offsets = [self.texts.len(), self.position()].map(u64::to_le_bytes);
+        self.offsets.push(offsets.as_flattened())?;
+        self.texts.push(word)?;
         if self.buffer.len() >= BUFFER_BYTES { self.flush() } else { Ok(()) }
     }
 
@@ -83,10 +88,11 @@ impl<'a, 'b> SectionWriter<'a, 'b> {
         // The last offsets are the ends of the last word and value.
         self.begin_value(&[])?;
         self.ends.push(self.position());
-        for section in [std::mem::take(&mut self.offsets), std::mem::take(&mut self.texts)] {
-            self.flush()?;
-            self.buffer = section;
-            self.ends.push(self.position());
+        self.flush()?;
+        for section in [&mut self.offsets, &mut self.texts] {
+            self.flushed_bytes += section.len();
+            section.drain(&mut *self.sink)?;
+            self.ends.push(self.flushed_bytes);
         }
         Ok(())
     }

@@ -44,14 +44,14 @@ impl WordIndexWriter {
     /// Moves the collected rows to a temporary file.
     pub(crate) fn end_part(&mut self) -> Result<(), Fault> {
         let path = self.path.with_added_extension(self.parts.len().to_string());
-        self.parts.push(Arc::new(in_temporary_file(&path, |sink| self.builder.write(sink))?));
+        self.parts.push(Arc::new(in_temporary_file(&path, |sink, path| self.builder.write(sink, path))?));
         self.builder = WordIndexBuilder::new(&self.field);
         Ok(())
     }
 
     /// Writes the index to its path. The caller syncs the file.
     pub(crate) fn finish(&self) -> Result<(), Fault> {
-        write_file(&self.path, |sink| self.write(sink))
+        write_file(&self.path, |sink| self.write(sink, Some(&self.path)))
     }
 
     /// Returns the index without keeping a file: in memory, if all rows are.
@@ -59,24 +59,24 @@ impl WordIndexWriter {
         if self.parts.is_empty() {
             self.builder.finish()
         } else {
-            in_temporary_file(&self.path, |sink| self.write(sink))
+            in_temporary_file(&self.path, |sink, path| self.write(sink, path))
         }
     }
 
-    fn write(&self, sink: &mut ByteSink<'_>) -> Result<(), Fault> {
+    fn write(&self, sink: &mut ByteSink<'_>, path: Option<&Path>) -> Result<(), Fault> {
         if self.parts.is_empty() {
-            return self.builder.write(sink);
+            return self.builder.write(sink, path);
         }
         let mut parts = self.parts.clone();
         parts.push(Arc::new(self.builder.finish()?));
-        merge(&parts, sink)
+        merge(&parts, sink, path)
     }
 }
 
 impl WordIndexBuilder {
     /// Returns the index of the rows so far, in memory.
     pub(crate) fn finish(&self) -> Result<WordIndex, Fault> {
-        in_memory(|sink| self.write(sink))
+        in_memory(|sink| self.write(sink, None))
     }
 }
 
@@ -88,14 +88,14 @@ impl WordIndex {
         is_obsolete: &dyn Fn() -> bool,
     ) -> Result<WordIndex, Fault> {
         in_memory(|sink| {
-            merge(parts, &mut |bytes| if is_obsolete() { Err(Fault::Cancelled) } else { sink(bytes) })
+            merge(parts, &mut |bytes| if is_obsolete() { Err(Fault::Cancelled) } else { sink(bytes) }, None)
         })
     }
 }
 
 /// Like [`WordIndex::merge`]. The caller syncs the file.
 pub(crate) fn merge_to_file(parts: &[Arc<WordIndex>], path: &Path) -> Result<(), Fault> {
-    write_file(path, |sink| merge(parts, sink))
+    write_file(path, |sink| merge(parts, sink, Some(path)))
 }
 
 fn in_memory(write: impl FnOnce(&mut ByteSink<'_>) -> Result<(), Fault>) -> Result<WordIndex, Fault> {
@@ -117,35 +117,42 @@ fn write_file(path: &Path, write: impl FnOnce(&mut ByteSink<'_>) -> Result<(), F
 /// disk, so the index is in memory if the file cannot be written.
 fn in_temporary_file(
     path: &Path,
-    write: impl Fn(&mut ByteSink<'_>) -> Result<(), Fault>,
+    write: impl Fn(&mut ByteSink<'_>, Option<&Path>) -> Result<(), Fault>,
 ) -> Result<WordIndex, Fault> {
-    let file = write_file(path, &write).and_then(|()| VerifiedFile::unverified(path).at_path(path));
+    let file = write_file(path, |sink| write(sink, Some(path)))
+        .and_then(|()| VerifiedFile::unverified(path).at_path(path));
     // A file that remains is never read, and is removed with its segment.
     let _ = fs::remove_file(path);
-    file.map_or_else(|_| in_memory(write), |file| WordIndex::open(path, file))
+    file.map_or_else(|_| in_memory(|sink| write(sink, None)), |file| WordIndex::open(path, file))
 }
 
-fn merge(parts: &[Arc<WordIndex>], sink: &mut ByteSink<'_>) -> Result<(), Fault> {
+fn merge(parts: &[Arc<WordIndex>], sink: &mut ByteSink<'_>, path: Option<&Path>) -> Result<(), Fault> {
     let mut lengths = Vec::new();
     let mut bases = Vec::with_capacity(parts.len());
     for part in parts {
         bases.push(lengths.len() as u32);
         lengths.extend(part.lengths()?.0.iter().map(|length| u16::from_le_bytes(*length)));
     }
-    let mut sections = SectionWriter::new(&lengths, sink);
+    let mut sections = SectionWriter::new(&lengths, sink, path);
     for section in [SEVERAL, HIDDEN] {
         for (part, base) in parts.iter().zip(&bases) {
             sections.list.add_list(part.list(part.section(section)?)?, *base);
         }
         sections.end_marks();
     }
-    // By part and by the ordinal of a form in it: the ordinal in the result.
+    let mut has_terms = false;
+    for part in parts {
+        has_terms |= part.dictionary(TERMS)?.len() > 0;
+    }
+    // By part and by the ordinal of a form in it: the ordinal in the result. Only terms refer to it.
     let mut new_ordinals = vec![Vec::new(); parts.len()];
     let mut ordinal = 0;
     for_each_word(parts, FORMS, |form, values| {
         for (part, value) in values {
             sections.list.add_list(parts[*part].list_in(FORMS, value.clone())?, bases[*part]);
-            new_ordinals[*part].push(ordinal);
+            if has_terms {
+                new_ordinals[*part].push(ordinal);
+            }
         }
         ordinal += 1;
         sections.end_form(form)
