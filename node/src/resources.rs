@@ -44,6 +44,13 @@ tokio::task_local! {
     pub(crate) static WRITE_STREAM: Option<RequestAccount>;
 }
 
+/// Returns the time until the next sample of the memory: that in which requests could fill the rest of the
+/// limit, at 8 MiB per millisecond. A limit of 0 is unknown.
+pub fn sample_interval(used: u64, limit: u64) -> Duration {
+    let free = if limit == 0 { u64::MAX } else { limit.saturating_sub(used) };
+    Duration::from_millis((free >> 23).clamp(20, 250))
+}
+
 /// Memory and disk limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, SmartDefault)]
 pub struct Options {

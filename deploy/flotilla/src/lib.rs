@@ -48,6 +48,7 @@ mod fill;
 mod gpu;
 mod lifecycle;
 mod mcp;
+mod memory_monitor;
 mod models;
 pub mod node;
 mod open;

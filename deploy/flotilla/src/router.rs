@@ -101,6 +101,7 @@ impl RouterArgs {
             .map_err(|error| lifecycle::explain_bind_error(error, address))?;
         let address = listener.local_addr()?;
         let qdrant_listeners = listen_for_qdrant(&config.qdrant_addresses()).await?;
+        crate::memory_monitor::start(config.memory_limit())?;
         let options = flotilla_router::Options {
             nodes,
             memory_bytes: config.memory_limit(),

@@ -71,6 +71,7 @@ async fn serve(watched: WatchedConfig, folder: PathBuf) -> anyhow::Result<()> {
     let stop = stop_signal()?;
     let reloads = reload_signal()?;
     let config = watched.config();
+    crate::memory_monitor::start(config.memory_limit())?;
     let listen = SocketAddr::new(config.server.bind, config.server.port);
     let options = Options::from_config(&config, &folder)?;
     let scheme =

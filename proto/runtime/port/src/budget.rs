@@ -11,6 +11,9 @@
 //!
 //! **Small requests** have a reserve that large ones cannot use, and some of them may exceed the share of
 //! their caller. So a caller can search while its large responses wait.
+//!
+//! **Other memory.** Unsealed rows and index builds can use more than the other half of the process. So a
+//! large request must also fit into the memory that is [really free](set_free_process_memory).
 
 mod account;
 mod connection;
@@ -63,6 +66,13 @@ const FORWARDED_CHARS_MAX: usize = 256;
 const PEAK_LIFETIME: Duration = Duration::from_secs(3);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
+static FREE_PROCESS_BYTES: AtomicUsize = AtomicUsize::new(usize::MAX);
+
+/// Sets the measured number of bytes by which this process can still grow, for all its budgets.
+pub fn set_free_process_memory(bytes: u64) {
+    FREE_PROCESS_BYTES.store(usize::try_from(bytes).unwrap_or(usize::MAX), Ordering::Relaxed);
+}
+
 /// The party whose share a request uses.
 #[derive(Clone, Copy, Debug)]
 pub enum Owner<'a> {
@@ -96,6 +106,7 @@ impl<'a> Owner<'a> {
 pub struct MemoryBudget {
     limit: AtomicUsize,
     used: AtomicUsize,
+    free_process_bytes: &'static AtomicUsize,
     /// The highest recent usage of one share: its bytes, its owner, and the time.
     peak: Mutex<Option<(usize, u64, Instant)>>,
     connection_count: AtomicUsize,
@@ -152,6 +163,7 @@ impl Default for MemoryBudget {
         MemoryBudget {
             limit: AtomicUsize::new(usize::MAX),
             used: AtomicUsize::new(0),
+            free_process_bytes: &FREE_PROCESS_BYTES,
             peak: Mutex::default(),
             connection_count: AtomicUsize::new(0),
             connections: ConnectionTotals::default(),
@@ -255,7 +267,14 @@ impl MemoryBudget {
                  memory.max_heap_mb leaves for other callers",
                 limit - used
             ),
-            _ => return Ok(()),
+            _ if is_small => return Ok(()),
+            name => {
+                let free = self.free_process_bytes.load(Ordering::Relaxed);
+                if bytes + name.as_ref().map_or(0, |_| other_bytes) <= free {
+                    return Ok(());
+                }
+                format!("the server is short of memory: only {free} bytes of memory.max_heap_mb are free")
+            }
         };
         self.release(share, bytes);
         Err(exhausted(reason))

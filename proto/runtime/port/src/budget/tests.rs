@@ -118,3 +118,15 @@ fn nested_call_and_its_request_count_as_one() {
     assert_eq!(nested(30 * MIB), Ok(()), "the request does not compete with its own call");
     assert!(matches!(nested(70 * MIB), Err(ApiError::LimitReached(_))), "no retry can succeed");
 }
+
+#[test]
+fn large_requests_share_the_free_memory_of_the_process() {
+    static FREE: AtomicUsize = AtomicUsize::new(10 * MIB);
+    let budget = Arc::new(MemoryBudget { free_process_bytes: &FREE, ..MemoryBudget::default() });
+    budget.set_process_limit(256 << 20);
+    let requests = ["tenant:a", "tenant:b"].map(|owner| fill(&budget, Owner::Forwarded(owner), 4 * MIB));
+    assert_eq!(requests.each_ref().map(Vec::len), [2, 2]);
+    FREE.store(0, Ordering::Relaxed);
+    assert!(matches!(request(&budget, Owner::Everyone, MIB), Err(ApiError::Exhausted { .. })));
+    assert!(request(&budget, Owner::Everyone, 1_000).is_ok());
+}

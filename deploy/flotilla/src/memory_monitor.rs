@@ -1,0 +1,52 @@
+//! Measures the memory of a server process, for the budget of its requests.
+//!
+//! The allocator keeps freed memory for at least a second, which saves page faults. Large requests free
+//! hundreds of megabytes in that time. So above half of the limit, the monitor returns it to the system.
+
+use std::{io, thread};
+
+use flotilla_node::env::memory;
+use flotilla_node::resources::sample_interval;
+use flotilla_port::budget::set_free_process_memory;
+use mimalloc as _;
+use tokio::runtime::Handle;
+
+/// An idle server uses about 70 MiB. With a limit below this one, it would refuse most large requests.
+const LIMIT_MIN: u64 = 192 << 20;
+/// Number of idle threads that release their memory between two samples.
+const THREADS_PER_SAMPLE: u32 = 4;
+
+// SAFETY: this is the signature in `mimalloc.h`. Any thread may call the function at any time.
+unsafe extern "C" {
+    safe fn mi_collect(force: bool);
+}
+
+/// Starts a thread that runs until the process ends. `limit` is in bytes; 0 means that it is unknown.
+pub(crate) fn start(limit: u64) -> io::Result<()> {
+    if limit > 0 && memory::used().is_some() {
+        let runtime = Handle::current();
+        thread::Builder::new().name("memory".to_owned()).spawn(move || run(limit, &runtime))?;
+    }
+    Ok(())
+}
+
+fn run(limit: u64, runtime: &Handle) {
+    loop {
+        let mut used = memory::used().unwrap_or(0);
+        let interval = sample_interval(used, limit);
+        if used > limit / 2 {
+            mi_collect(true);
+            used = memory::used().unwrap_or(0);
+        }
+        set_free_process_memory(limit.max(LIMIT_MIN).saturating_sub(used));
+        if used <= limit / 3 * 2 {
+            thread::sleep(interval);
+            continue;
+        }
+        // Each thread also keeps megabytes that only it can release. The pool wakes its idle threads in turn.
+        for _ in 0..THREADS_PER_SAMPLE {
+            runtime.spawn_blocking(|| mi_collect(true));
+            thread::sleep(interval / THREADS_PER_SAMPLE);
+        }
+    }
+}
