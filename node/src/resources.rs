@@ -13,13 +13,13 @@
 pub mod load;
 pub mod pressure_step;
 pub mod reserve_file;
+mod write_allowances;
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 pub use flotilla_env::usage::{self, MemoryPurpose, MemoryUsage};
 use flotilla_env::{clock, memory};
-use flotilla_port::budget::RequestAccount;
 use flotilla_proto::api_error::ApiError;
 use parking_lot::Mutex;
 use smart_default::SmartDefault;
@@ -28,6 +28,7 @@ use tokio::sync::watch;
 use self::load::NodeLoadStats;
 use self::pressure_step::PRESSURE_STEPS;
 pub use self::pressure_step::PressureStep;
+use self::write_allowances::WriteAllowances;
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The reserve is at most 1/20 of the disk.
@@ -38,11 +39,6 @@ const RESERVE_HYSTERESIS_DIVISOR: u64 = 4;
 const RESERVE_FILE_BYTES_MIN: u64 = 4 << 20;
 /// The reserve file is large enough to rewrite the largest segment if 1/8 of it is live.
 const RESERVE_FILE_SEGMENT_DIVISOR: u64 = 8;
-
-tokio::task_local! {
-    /// The account of a router's stream of small writes, which have none of their own.
-    pub(crate) static WRITE_STREAM: Option<RequestAccount>;
-}
 
 /// Returns the time until the next sample of the memory: that in which requests could fill the rest of the
 /// limit, at 8 MiB per millisecond. A limit of 0 is unknown.
@@ -135,6 +131,9 @@ pub struct ResourceLimits {
     used: AtomicU64,
     limit: AtomicU64,
     step: AtomicU8,
+    /// The memory at which the system ends the process, in bytes.
+    system_limit: u64,
+    allowances: Mutex<WriteAllowances>,
     disk: Mutex<DiskSpace>,
     /// Size of the writes since the last sample of the disk, in bytes.
     written_bytes: AtomicU64,
@@ -160,6 +159,8 @@ impl ResourceLimits {
             used: AtomicU64::new(0),
             limit: AtomicU64::new(0),
             step: AtomicU8::new(0),
+            system_limit: memory::limit().unwrap_or(u64::MAX),
+            allowances: Mutex::default(),
             disk: Mutex::default(),
             written_bytes: AtomicU64::new(0),
             requested_bytes: AtomicU64::new(u64::MAX),
@@ -317,7 +318,7 @@ impl ResourceLimits {
     /// # Errors
     /// [`ApiError::Exhausted`]. Nothing was written, and deletes are still accepted.
     pub fn check_write_capacity(&self) -> Result<(), ApiError> {
-        if self.pressure_step() >= PressureStep::RefuseWrites && !self.is_pressure_from_others() {
+        if self.pressure_step() >= PressureStep::RefuseWrites {
             let (used, limit) = self.memory();
             let what = format!(
                 "the node is short of memory: it uses {} of {} MiB, and rejects writes from {:.0} % on; delete records, or add \
@@ -331,14 +332,18 @@ impl ResourceLimits {
         self.check_disk_space()
     }
 
-    /// Whether there would be no pressure without the requests of other callers, and some memory is left.
-    fn is_pressure_from_others(&self) -> bool {
-        let account = WRITE_STREAM.try_with(Option::clone).unwrap_or_else(|_| RequestAccount::current());
-        let share = account.as_ref().map_or(0, RequestAccount::memory_of_others) as f64
-            / self.memory().1.max(1) as f64;
-        let pressure = self.pressure();
-        pressure < PressureStep::FromDisk.threshold()
-            && pressure - share < PressureStep::SealEarly.threshold()
+    /// Whether a write of this size to this collection continues in spite of memory pressure.
+    pub(crate) fn take_allowance(&self, collection: &str, bytes: u64) -> bool {
+        let (used, limit) = self.memory();
+        // Unlike the limit of the system, a configured one may be exceeded by 20 %.
+        let used_max = (limit + limit / 5).min(self.system_limit - self.system_limit / 50);
+        used < used_max && self.allowances.lock().take(collection, bytes, limit)
+    }
+
+    /// `unsealed` contains the full name of the collection and the unsealed bytes of each replica.
+    pub(crate) fn renew_allowances<'a>(&self, unsealed: impl IntoIterator<Item = (&'a str, u64)>) {
+        let allowances = WriteAllowances::new(unsealed, self.memory().1);
+        *self.allowances.lock() = allowances;
     }
 
     /// Rejects a write if the free disk space is below the reserve.
@@ -370,10 +375,6 @@ impl ResourceLimits {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use flotilla_port::budget::{MemoryBudget, Owner};
-
     use super::*;
 
     const MIB: u64 = 1 << 20;
@@ -423,25 +424,17 @@ mod tests {
     }
 
     #[test]
-    fn requests_of_one_tenant_do_not_stop_small_writes_of_another() {
+    fn only_small_writes_of_small_owners_continue_under_pressure() {
         let limits = ResourceLimits::default();
-        let budget = Arc::new(MemoryBudget::default());
-        let request = |owner: &str| {
-            let account = RequestAccount::new(budget.clone(), RETRY_AFTER);
-            account.clone().enter(|| RequestAccount::open(Owner::Forwarded(owner))).unwrap();
-            account
-        };
-        let may_write = |used: u64| {
-            limits.apply_memory_sample(used * MIB, 100 * MIB);
-            ["tenant:a", "tenant:b"]
-                .map(|owner| request(owner).enter(|| limits.check_write_capacity().is_ok()))
-        };
-        assert_eq!(may_write(85), [false, false]);
-        let large = request("tenant:a");
-        large.clone().enter(|| RequestAccount::reserve_for_request(40 << 20)).unwrap();
-        assert_eq!([may_write(85), may_write(96)], [[false, true], [false, false]]);
-        drop(large);
-        assert_eq!(may_write(85), [false, true], "the sample can be older");
+        limits.apply_memory_sample(100 * MIB, 100 * MIB);
+        limits.renew_allowances([("a/x", 12 * MIB), ("a/y", 0), ("b/x", MIB)]);
+        assert_eq!(["a/y", "b/x", "new"].map(|name| limits.take_allowance(name, 100)), [false, true, true]);
+        let accepted = [MIB, 40_000, 40_000, 100].map(|bytes| limits.take_allowance("b/x", bytes));
+        assert_eq!(accepted, [false, true, false, true]);
+        limits.renew_allowances([("a/x", MIB)]);
+        assert!(limits.take_allowance("a/x", 100) && limits.take_allowance("b/x", 40_000));
+        limits.apply_memory_sample(120 * MIB, 100 * MIB);
+        assert!(!limits.take_allowance("b/x", 100));
     }
 
     #[test]

@@ -67,7 +67,7 @@ impl Replica {
             return Err(ApiError::Unavailable(reason.to_owned()));
         }
         // Like other writes, imports wait while background work is too far behind.
-        self.wait_for_capacity().await?;
+        self.wait_for_capacity(|| usize::MAX).await?;
         let reply: ImportReply = match self.step(step).await {
             Ok(_) => {
                 let moves = self.published_state.moves();

@@ -56,7 +56,7 @@ impl Replica {
     ) -> Result<(u64, LogIndex), ApiError> {
         let rows = records.rows(&self.store.spec(), ownership)?;
         self.check_tenant_limits()?;
-        self.wait_for_capacity().await?;
+        self.wait_for_capacity(|| rows.iter().map(StoredRow::size).sum()).await?;
         let rows = match self.version_gate().check_row_versions() {
             Ok(()) => self.reduce_unchanged(rows).await?,
             Err(_) if self.fits_older_replicas(&rows) => rows,

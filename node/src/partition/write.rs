@@ -19,7 +19,7 @@ use tracing::Instrument as _;
 use super::quota::QuotaReservation;
 use super::{Ownership, RecordBatch, Replica, admit};
 use crate::machine::command::{Command, Operation, PatchTarget, UpsertConditions};
-use crate::machine::log_format::VersionGate;
+use crate::machine::log_format::{VersionGate, encoded_size};
 use crate::machine::{RejectedRecord, Rejection, Reply, RequestId};
 
 /// Maximum time that a delete waits until the log has disk space again.
@@ -66,13 +66,20 @@ pub struct WriteResult {
 }
 
 impl Replica {
-    /// Checks the node's memory and disk limits, and waits while background work is too far behind.
+    /// Checks the node's memory and disk limits, and waits while background work is too far behind. `bytes`
+    /// returns the size of the write, and is only called if one of them is short.
     ///
     /// # Errors
     /// [`ApiError::Exhausted`] if memory or disk space is short, or the background work does not catch up in
     /// time.
-    pub(super) async fn wait_for_capacity(&self) -> Result<(), ApiError> {
-        self.shared.resources.check_write_capacity()?;
+    pub(super) async fn wait_for_capacity(&self, bytes: impl FnOnce() -> usize) -> Result<(), ApiError> {
+        let resources = &self.shared.resources;
+        if let Err(error) = resources.check_write_capacity() {
+            if !resources.take_allowance(&self.spec().name, bytes() as u64) {
+                return Err(error);
+            }
+            resources.check_disk_space()?;
+        }
         self.worker.wait_while_behind().await.map_err(|error| self.check_serving().err().unwrap_or(error))
     }
 
@@ -106,7 +113,7 @@ impl Replica {
         let body = admit::apply_tenant_limits(body, &self.ownership())?;
         // Deletes free space, so they are accepted even when memory or disk space is short.
         if !matches!(body, Operation::Delete(_)) {
-            self.wait_for_capacity().await?;
+            self.wait_for_capacity(|| encoded_size(&body)).await?;
         } else if self.group.check_disk_space().is_err() {
             Box::pin(self.wait_for_log_space()).await;
         }

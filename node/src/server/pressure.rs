@@ -1,10 +1,10 @@
-//! Frees memory under pressure. Checks the memory 4 times per second.
+//! Frees memory under pressure. Checks the memory 4 times per second, and more often near the limit.
 //!
 //! Each [`PressureStep`] adds an action:
 //!
-//! - `seal_early`: seals the largest growing segment, one after the other.
-//! - `refuse_writes`: rejects writes ([`ResourceLimits::check_write_capacity`]) and drops views older than 2
-//!   seconds.
+//! - `seal_early`: seals the largest growing segments.
+//! - `refuse_writes`: rejects writes ([`ResourceLimits::check_write_capacity`]) except for small ones, and
+//!   drops views older than 2 seconds.
 //! - `stop_builds`: workers start no index builds and merges ([`ResourceLimits::wait_until_builds_allowed`]).
 //! - `drop_caches`: aborts running builds and clears all caches.
 //! - `from_disk`: drops all views and halves the number of concurrent reads.
@@ -15,18 +15,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_env::clock;
 use flotilla_port::schedule::CORES;
 use flotilla_storage::vector_cache::VectorCache;
 
 use crate::partition::Replica;
 use crate::partition::registry::Registry;
-use crate::resources::{PressureStep, ResourceLimits};
+use crate::resources::{PressureStep, ResourceLimits, sample_interval};
 
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The CPU time is sampled on every 4th tick.
-const SLOW_CHECK_TICKS: u64 = 4;
-/// Minimum size of a growing segment that is sealed early, in bytes.
-const EARLY_SEAL_BYTES_MIN: u64 = 1 << 20;
+/// Interval at which the actions of a step are repeated.
+const ACTION_INTERVAL: Duration = Duration::from_millis(250);
+const CPU_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum size of a growing segment that is sealed early, in bytes. Many small ones can fill the memory.
+const EARLY_SEAL_BYTES_MIN: u64 = 64 << 10;
+/// A round of early seals needs the first number of growing bytes, and ends after the second one.
+const ROUND_BYTES_MIN: u64 = 1 << 20;
+const ROUND_BYTES_MAX: u64 = 4 << 20;
 /// Maximum age of views, kept for the second phase of searches, while memory is short.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(2);
 
@@ -46,20 +50,35 @@ impl PressureController {
 
     /// Runs until the task is aborted.
     pub async fn run(self) {
-        let mut ticks = tokio::time::interval(CHECK_INTERVAL);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        for tick in 0_u64.. {
-            ticks.tick().await;
-            if tick % SLOW_CHECK_TICKS == 0 {
+        let mut acted_at = clock::now();
+        let mut cpu_sampled_at = clock::now();
+        loop {
+            if cpu_sampled_at.elapsed() >= CPU_INTERVAL {
+                cpu_sampled_at = clock::now();
                 self.resources.sample_cpu();
             }
             let (before, now) = self.resources.sample_memory();
+            let (used, limit) = self.resources.memory();
             if let Some(vectors) = VectorCache::existing() {
-                vectors.set_memory_limit(self.resources.memory().1);
+                vectors.set_memory_limit(limit);
             }
             self.log_change(before, now);
-            self.free_resources(before, now).await;
+            if before.max(now) >= PressureStep::RefuseWrites {
+                self.renew_allowances();
+            }
+            if now != before || acted_at.elapsed() >= ACTION_INTERVAL {
+                acted_at = clock::now();
+                self.free_resources(before, now).await;
+            }
+            clock::sleep(sample_interval(used, limit)).await;
         }
+    }
+
+    fn renew_allowances(&self) {
+        let replicas = self.registry.serving();
+        let unsealed: Vec<_> =
+            replicas.iter().map(|replica| (replica.spec(), replica.store.unsealed_bytes())).collect();
+        self.resources.renew_allowances(unsealed.iter().map(|(spec, bytes)| (spec.name.as_str(), *bytes)));
     }
 
     fn log_change(&self, before: PressureStep, now: PressureStep) {
@@ -93,12 +112,20 @@ impl PressureController {
             let age_max = if is_last { Duration::ZERO } else { VIEW_AGE_MAX };
             replicas.iter().for_each(|replica| replica.views.evict(age_max, is_last));
         }
-        let largest = replicas
-            .iter()
-            .map(|replica| (replica.store.growing_bytes(), replica))
-            .max_by_key(|(bytes, _)| *bytes);
-        if let Some((bytes, replica)) = largest.filter(|(bytes, _)| *bytes >= EARLY_SEAL_BYTES_MIN) {
+        let sealable = replicas.iter().filter(|replica| !replica.store.is_full());
+        let mut growing: Vec<_> = sealable.map(|replica| (replica.store.growing_bytes(), replica)).collect();
+        growing.retain(|(bytes, _)| *bytes >= EARLY_SEAL_BYTES_MIN);
+        growing.sort_by_key(|(bytes, _)| *bytes);
+        // Seals that free almost nothing would only create small segments.
+        if growing.iter().map(|(bytes, _)| bytes).sum::<u64>() < ROUND_BYTES_MIN {
+            return;
+        }
+        let mut sealed_bytes = 0;
+        while sealed_bytes < ROUND_BYTES_MAX
+            && let Some((bytes, replica)) = growing.pop()
+        {
             seal(replica, bytes).await;
+            sealed_bytes += bytes;
         }
     }
 }

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use flotilla_env::task;
 use flotilla_meta::MetaGroup;
-use flotilla_port::budget::RequestAccount;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::call_timeout;
 use flotilla_proto::shard::shard_server::Shard;
@@ -29,7 +28,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{DEADLINE_MAX, RpcResult};
-use crate::resources::WRITE_STREAM;
 
 /// Maximum number of running writes per stream. Beyond it, new writes are refused.
 const RUNNING_MAX: usize = 16_384;
@@ -64,10 +62,8 @@ impl writes_server::Writes for WriteStreamService {
         let (results, outgoing) = mpsc::channel(BUFFERED_RESULTS_MAX);
         let shard = self.shard.clone();
         let shutdown = self.meta.streams_ended();
-        let account = RequestAccount::current();
         task::spawn(async move {
-            let serving = serve(shard, request.into_inner(), &results, shutdown);
-            if let Err(status) = WRITE_STREAM.scope(account, serving).await {
+            if let Err(status) = serve(shard, request.into_inner(), &results, shutdown).await {
                 // The router may have disconnected.
                 let _ = results.send(Err(status)).await;
             }

@@ -31,6 +31,9 @@ async fn memory_pressure_rejects_writes_but_not_deletes() {
         (replica.store.growing_bytes() == 0 && usage.of(MemoryPurpose::Vectors) == 0).then_some(())
     });
     sealed.await.unwrap();
+    // With this limit, the write is small.
+    node.resources.apply_memory_sample(99 << 20, 100 << 20);
+    upsert(&replica, 30..31).await.unwrap();
     node.resources.apply_memory_sample(50, 100);
     upsert(&replica, 30..40).await.unwrap();
 

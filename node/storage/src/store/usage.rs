@@ -55,6 +55,11 @@ impl Store {
         self.state.lock().growing.bytes() as u64
     }
 
+    /// Returns the size of the growing and the frozen segments, in bytes.
+    pub fn unsealed_bytes(&self) -> u64 {
+        self.state.lock().in_memory().map(|rows| rows.bytes() as u64).sum()
+    }
+
     /// Drops the cached filter results.
     pub fn drop_caches(&self) {
         let sealed = self.state.lock().sealed.clone();

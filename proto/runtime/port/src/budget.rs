@@ -33,7 +33,6 @@ use flotilla_proto::access::Caller;
 use flotilla_proto::api_error::{ApiError, OVER_BUDGET_ADVICE};
 use parking_lot::Mutex;
 use prometheus::core::Collector;
-use tokio::time::Instant;
 
 pub(crate) use self::account::Ticket;
 pub use self::account::progress::{RequestLabel, RequestList, RequestProgress, TRANSFER_STAGE};
@@ -62,8 +61,6 @@ const CALLER_REQUESTS_MAX: usize = 4_096;
 const SHARES_MAX: usize = 10_000;
 /// Maximum length of the name of an owner in a call to a node.
 const FORWARDED_CHARS_MAX: usize = 256;
-/// Released memory can remain in the allocator, and in the samples of a node, for this long.
-const PEAK_LIFETIME: Duration = Duration::from_secs(3);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 static FREE_PROCESS_BYTES: AtomicUsize = AtomicUsize::new(usize::MAX);
@@ -107,8 +104,6 @@ pub struct MemoryBudget {
     limit: AtomicUsize,
     used: AtomicUsize,
     free_process_bytes: &'static AtomicUsize,
-    /// The highest recent usage of one share: its bytes, its owner, and the time.
-    peak: Mutex<Option<(usize, u64, Instant)>>,
     connection_count: AtomicUsize,
     connections: ConnectionTotals,
     everyone: Arc<CallerShare>,
@@ -164,7 +159,6 @@ impl Default for MemoryBudget {
             limit: AtomicUsize::new(usize::MAX),
             used: AtomicUsize::new(0),
             free_process_bytes: &FREE_PROCESS_BYTES,
-            peak: Mutex::default(),
             connection_count: AtomicUsize::new(0),
             connections: ConnectionTotals::default(),
             everyone,
@@ -288,23 +282,7 @@ impl MemoryBudget {
 
     fn release(&self, share: &CallerShare, bytes: usize) {
         self.used.fetch_sub(bytes, Ordering::Relaxed);
-        let share_bytes = share.bytes.fetch_sub(bytes, Ordering::Relaxed);
-        if bytes > SMALL_REQUEST_BYTES {
-            let mut peak = self.peak.lock();
-            if peak.is_none_or(|(highest, _, at)| highest <= share_bytes || at.elapsed() > PEAK_LIFETIME) {
-                *peak = Some((share_bytes, share.runtime.owner, Instant::now()));
-            }
-        }
-    }
-
-    /// Returns the bytes that other owners use, or have used a moment ago.
-    fn used_by_others(&self, share: &CallerShare) -> usize {
-        let peak = *self.peak.lock();
-        let peak =
-            peak.filter(|(_, owner, at)| *owner != share.runtime.owner && at.elapsed() <= PEAK_LIFETIME);
-        let own =
-            share.bytes.load(Ordering::Relaxed) + share.connections.buffered_bytes.load(Ordering::Relaxed);
-        self.used().saturating_sub(own).max(peak.map_or(0, |(bytes, ..)| bytes))
+        share.bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 }
 

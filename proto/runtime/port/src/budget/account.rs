@@ -205,11 +205,6 @@ impl RequestAccount {
         CURRENT.try_with(|account| account.runtime_share().map(|share| share.owner)).ok().flatten()
     }
 
-    /// Returns the memory that other owners use or have just used. Returns 0 for a large request.
-    pub fn memory_of_others(&self) -> usize {
-        if self.is_large() { 0 } else { self.0.budget.used_by_others(self.0.share()) }
-    }
-
     /// Makes this account current while `work` runs.
     pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(self, work)
