@@ -42,7 +42,7 @@ mod search;
 pub mod staging;
 pub mod stopped;
 #[cfg(test)]
-mod test_node;
+pub(crate) mod test_node;
 pub mod usage;
 mod views;
 mod write;

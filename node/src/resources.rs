@@ -12,6 +12,7 @@
 
 pub mod load;
 pub mod pressure_step;
+pub(crate) mod replica_capacity;
 pub mod reserve_file;
 mod write_allowances;
 

@@ -26,6 +26,7 @@ use flotilla_log::Lanes;
 use flotilla_model::ids::{CollectionId, Epoch, LogIndex, NodeId, PartitionId};
 use flotilla_model::placement::{CollectionPlacement, PlacementMap};
 use flotilla_model::schema::CollectionSpec;
+use flotilla_port::schedule::{self, FairQueue};
 use flotilla_proto::api_error::ApiError;
 use flotilla_raft::GroupStart;
 use flotilla_raft::handler::RaftHandler;
@@ -33,7 +34,7 @@ use flotilla_raft::snapshot_receiver::SnapshotReceiver;
 use flotilla_raft::snapshot_sender::Throttle;
 use flotilla_storage::Fault;
 use futures::StreamExt as _;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 pub use self::erasure::ErasureProgress;
@@ -46,8 +47,11 @@ use super::quota::StorageQuotas;
 use super::staging::{StagedId, Staging};
 use super::{Replica, ReplicaContext};
 use crate::resources::ResourceLimits;
+use crate::resources::replica_capacity::ReplicaCapacity;
 
 const CONCURRENT_OPENS_MAX: usize = 4;
+/// Maximum number of replicas that requests create at the same time.
+const FIRST_USES_MAX: usize = 16;
 /// Interval between the checks whether replicas that belong to other nodes can be removed.
 const REMOVAL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -72,12 +76,16 @@ pub struct Registry {
     pub(crate) lanes: Arc<Lanes>,
     shared: ReplicaContext,
     replicas: Arc<RwLock<BTreeMap<PartitionId, ReplicaEntry>>>,
+    specs: Mutex<BTreeMap<CollectionId, Weak<CollectionSpec>>>,
     applied_epoch: watch::Sender<Epoch>,
     /// Whether the placement map is at least as new as this process. Until then, the registry creates no
     /// replicas.
     is_map_current: watch::Sender<bool>,
     /// Serializes changes to the set of replicas.
     change_lock: tokio::sync::Mutex<()>,
+    pub(crate) capacity: ReplicaCapacity,
+    /// The turns of the requests that open replicas without records.
+    first_uses: FairQueue,
     pub(crate) cuts: Arc<Cuts>,
     pub(crate) staging: Arc<Staging>,
     /// Weak, because the runner owns the node.
@@ -98,9 +106,14 @@ impl Registry {
             lanes,
             shared,
             replicas: Arc::default(),
+            specs: Mutex::default(),
             applied_epoch: watch::Sender::new(Epoch(0)),
             is_map_current: watch::Sender::new(false),
             change_lock: tokio::sync::Mutex::new(()),
+            capacity: ReplicaCapacity::default(),
+            first_uses: FairQueue::with_owner_capacity(FIRST_USES_MAX, |all| {
+                if schedule::is_contended() { 1 } else { all }
+            }),
             cuts: Arc::default(),
             staging,
             backup_runner: OnceLock::new(),
@@ -259,7 +272,7 @@ impl Registry {
         match self.opened_entry(id).await {
             Some(ReplicaEntry::Serving(replica)) => {
                 if *replica.spec() != collection.spec {
-                    replica.set_spec(Arc::new(collection.spec.clone()));
+                    replica.set_spec(self.shared_spec(collection));
                 }
                 replica.apply_placement(collection);
             }
@@ -277,7 +290,7 @@ impl Registry {
                 // A stale map may contain a replica that has moved to another node since.
                 let folder_exists = fs::exists(&folder).unwrap_or(true);
                 if folder_exists || is_fresh {
-                    let spec = Arc::new(collection.spec.clone());
+                    let spec = self.shared_spec(collection);
                     self.open(id, collection.id, spec, self.start_mode(collection, id)).await;
                 }
                 if let Some(ReplicaEntry::Serving(replica)) = self.replicas.read().get(&id) {
@@ -285,6 +298,20 @@ impl Registry {
                 }
             }
         }
+    }
+
+    /// Returns the specification that another replica already uses, or a copy. It can have megabytes.
+    fn shared_spec(&self, collection: &CollectionPlacement) -> Arc<CollectionSpec> {
+        let mut specs = self.specs.lock();
+        let current = specs.get(&collection.id).and_then(Weak::upgrade);
+        current.filter(|spec| **spec == collection.spec).unwrap_or_else(|| {
+            let spec = Arc::new(collection.spec.clone());
+            if specs.len().is_power_of_two() {
+                specs.retain(|_, spec| spec.strong_count() > 0);
+            }
+            specs.insert(collection.id, Arc::downgrade(&spec));
+            spec
+        })
     }
 
     /// The first replicas of a partition create its group together. Later replicas join it and receive its

@@ -189,6 +189,11 @@ impl meta_server::Meta for MetaService {
         let owner = tenancy.map(tenancy_from_wire).transpose().map_err(invalid)?.map(Owner::from);
         respond(timeout, async {
             schedule::prepare(200 * spec.word_list_bytes()).await;
+            let NodeHandles { registry, meta, .. } = &self.node;
+            // The map of a follower can be stale, and its proposal only returns the leader.
+            let limit =
+                if meta.group().is_leader() { registry.resources().memory_fraction(1) } else { u64::MAX };
+            let _reserved = registry.capacity.reserve(&meta.map(), &spec, limit)?;
             let placement = self.node.meta.create(spec, owner).await?;
             self.node.registry.wait_for_epoch(placement.epoch, timeout).await?;
             let warnings = replica_warning(&placement, shard_nodes).into_iter().collect();

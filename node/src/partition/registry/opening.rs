@@ -102,6 +102,7 @@ impl Registry {
             replicas.insert(id, ReplicaEntry::InTransition(opened));
             closed.placement
         };
+        let spec = self.shared_spec(&placement);
         let start = self.start_mode(&placement, id);
         let replicas = self.replicas.clone();
         let folder = self.folder_of(id);
@@ -109,7 +110,6 @@ impl Registry {
         let shared = self.shared.clone();
         let peers = shared.home.peers.clone();
         let open = task::spawn(async move {
-            let spec = Arc::new(placement.spec.clone());
             let opened = Replica::open(id, start, placement.id, spec, folder, &lanes, &shared).await;
             let entry = ReplicaEntry::of(id, opened);
             if let ReplicaEntry::Serving(replica) = &entry {
@@ -128,6 +128,8 @@ impl Registry {
 
     /// Opens a replica if it is closed, and returns its entry.
     pub(super) async fn open_on_use(&self, id: PartitionId) -> Option<ReplicaEntry> {
+        // One request can use 256 new partitions, each of which creates files and elects a leader.
+        let _turn = if self.is_unused(id) { Some(Box::pin(self.first_uses.acquire()).await) } else { None };
         loop {
             self.open_closed(id);
             match self.opened_entry(id).await {
@@ -207,8 +209,9 @@ impl Registry {
         let id = replica.id();
         let _guard = self.change_lock.lock().await;
         let map = maps.borrow().clone();
-        let Some((collection, _)) = map.partition(id).filter(|(c, _)| can_stay_closed(c)) else { return };
-        let placement = Arc::new(collection.clone());
+        let collection =
+            map.collections.iter().find(|c| c.id == replica.collection() && c.partition(id).is_some());
+        let Some(placement) = collection.filter(|c| can_stay_closed(c)).map(|c| c.share()) else { return };
         let (closing, closed) = watch::channel(());
         {
             let mut replicas = self.replicas.write();

@@ -87,3 +87,16 @@ async fn idle_replica_without_records_is_closed_and_opened_again() {
     assert!(!reopened.is_empty_and_quiet());
     node.close().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_replicas_open_in_turns_and_share_their_spec() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = ReplicaTestNode::empty(dir.path(), worker::Options::default());
+    node.registry.reconcile(&map_of_single_node(20), true).await;
+    let mut requests = Box::pin(futures::future::try_join_all((1..=20).map(|id| node.replica(id))));
+    assert!(futures::poll!(&mut requests).is_pending());
+    assert!(!node.registry.unused().is_empty());
+    let specs: Vec<_> = requests.await.unwrap().iter().map(|replica| replica.spec()).collect();
+    assert!(specs.iter().all(|spec| Arc::ptr_eq(spec, &specs[0])));
+    node.close().await;
+}

@@ -1,0 +1,91 @@
+//! Limits the number of replicas by the memory of a node, because no countermeasure frees an open replica.
+
+use std::sync::{Arc, Weak};
+
+use flotilla_meta::catalogue::replica_placement::replica_count;
+use flotilla_model::limits::PARTITIONS_MAX;
+use flotilla_model::placement::PlacementMap;
+use flotilla_model::schema::CollectionSpec;
+use flotilla_model::tenant::split_qualified_name;
+use flotilla_proto::api_error::ApiError;
+use parking_lot::Mutex;
+
+/// Memory limit per replica. An open one without records uses about half of it.
+const LIMIT_BYTES_PER_REPLICA: u64 = 192 << 10;
+
+/// The collections that are being created.
+#[derive(Default)]
+pub(crate) struct ReplicaCapacity(Mutex<Vec<Weak<ReservedReplicas>>>);
+
+/// The replicas of a collection that the placement map does not contain yet.
+pub(crate) struct ReservedReplicas {
+    collection: String,
+    count: usize,
+}
+
+impl ReplicaCapacity {
+    /// Rejects a new collection if nodes with this memory limit cannot open its replicas. As in the budget of
+    /// requests, a tenant gets more replicas only while it has no more than remain free.
+    pub fn reserve(
+        &self,
+        map: &PlacementMap,
+        spec: &CollectionSpec,
+        limit: u64,
+    ) -> Result<Arc<ReservedReplicas>, ApiError> {
+        let nodes = map.nodes.iter().filter(|node| node.accepts_replicas()).count().max(1);
+        let count =
+            spec.partitions as usize * nodes.min(replica_count(spec.replication_factor, nodes) as usize);
+        let new = Arc::new(ReservedReplicas { collection: spec.name.clone(), count });
+        if map.resolve(&spec.name).is_some() || spec.partitions > PARTITIONS_MAX {
+            // The catalogue reports these faults.
+            return Ok(new);
+        }
+        let tenant = split_qualified_name(&spec.name).0;
+        let weight =
+            |name: &str| if tenant.is_some() && split_qualified_name(name).0 == tenant { 2 } else { 1 };
+        let mut needed = count;
+        for collection in &map.collections {
+            let replicas: usize =
+                collection.partitions.iter().map(|partition| partition.replicas.len()).sum();
+            needed += replicas * weight(&collection.spec.name);
+        }
+        let mut reserved = self.0.lock();
+        reserved.retain(|other| other.strong_count() > 0);
+        for other in reserved.iter().filter_map(Weak::upgrade) {
+            if other.collection != spec.name && map.resolve(&other.collection).is_none() {
+                needed += other.count * weight(&other.collection);
+            }
+        }
+        let capacity = limit / LIMIT_BYTES_PER_REPLICA * nodes as u64;
+        if needed as u64 <= capacity {
+            reserved.push(Arc::downgrade(&new));
+            return Ok(new);
+        }
+        Err(ApiError::LimitReached(format!(
+            "memory.max_heap_mb allows {capacity} replicas of partitions, and a tenant half of those that others leave: use fewer \
+         partitions, delete a collection, or add memory"
+        )))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::partition::test_node::placement;
+
+    #[test]
+    fn tenant_leaves_replicas_for_others() {
+        let mut map = placement(40);
+        map.collections[0].spec.name = "a/old".to_owned();
+        let capacity = ReplicaCapacity::default();
+        let reserve = |name: &str, partitions| {
+            let spec = CollectionSpec { name: name.to_owned(), partitions, ..Default::default() };
+            capacity.reserve(&map, &spec, 100 * LIMIT_BYTES_PER_REPLICA)
+        };
+        assert!(reserve("a/new", 21).is_err() && reserve("new", 61).is_err());
+        assert!(reserve("b/new", 60).is_ok());
+        let _running = reserve("a/new", 20).unwrap();
+        assert!(reserve("a/more", 1).is_err() && reserve("b/new", 41).is_err());
+        assert!(reserve("a/old", 99).is_ok(), "the catalogue reports the conflict");
+    }
+}
