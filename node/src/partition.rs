@@ -160,6 +160,8 @@ pub struct Replica {
     /// Whether the last short search took long, probably because its data was not in memory.
     is_cold: AtomicBool,
     pub(crate) worker: Arc<Worker>,
+    /// See [`WorkerSignals::is_short_of_memory`].
+    pub(crate) is_short_of_memory: Arc<AtomicBool>,
     digests: Arc<Digests>,
     quarantine: Arc<Quarantine>,
     shared: ReplicaContext,
@@ -238,6 +240,7 @@ impl Replica {
             computing: Arc::default(),
             is_cold: AtomicBool::new(false),
             worker,
+            is_short_of_memory: signals.is_short_of_memory,
             digests: signals.digests,
             quarantine: signals.quarantine,
             shared: shared.clone(),

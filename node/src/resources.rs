@@ -341,6 +341,11 @@ impl ResourceLimits {
         used < used_max && self.allowances.lock().take(collection, bytes, limit)
     }
 
+    /// Whether even the committed writes of this collection should wait for memory.
+    pub(crate) fn must_delay_applies(&self, collection: &str) -> bool {
+        self.pressure() >= PressureStep::StopBuilds.threshold() && self.allowances.lock().excludes(collection)
+    }
+
     /// `unsealed` contains the full name of the collection and the unsealed bytes of each replica.
     pub(crate) fn renew_allowances<'a>(&self, unsealed: impl IntoIterator<Item = (&'a str, u64)>) {
         let allowances = WriteAllowances::new(unsealed, self.memory().1);
@@ -430,6 +435,7 @@ mod tests {
         limits.apply_memory_sample(100 * MIB, 100 * MIB);
         limits.renew_allowances([("a/x", 12 * MIB), ("a/y", 0), ("b/x", MIB)]);
         assert_eq!(["a/y", "b/x", "new"].map(|name| limits.take_allowance(name, 100)), [false, true, true]);
+        assert_eq!(["a/y", "b/x"].map(|name| limits.must_delay_applies(name)), [true, false]);
         let accepted = [MIB, 40_000, 40_000, 100].map(|bytes| limits.take_allowance("b/x", bytes));
         assert_eq!(accepted, [false, true, false, true]);
         limits.renew_allowances([("a/x", MIB)]);

@@ -137,6 +137,11 @@ pub trait Machine: Send + Sync + 'static {
     /// Makes as much state durable as possible without waiting for further commands. Called before the log is
     /// purged. Afterwards [`Machine::durable_mark`] returns the new position.
     fn checkpoint(&mut self) -> Result<(), Fault>;
+
+    /// Whether long commands should wait, because the machine must free memory first.
+    fn is_short_of_memory(&self) -> bool {
+        false
+    }
 }
 
 /// Reason why a step of a slot move was rejected.

@@ -16,9 +16,10 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_env::{Fault, random, task};
+use flotilla_env::{Fault, clock, random, task};
 use flotilla_model::ids::LogIndex;
 use flotilla_port::schedule::{self, FairQueue};
 use futures::{Stream, StreamExt as _};
@@ -40,6 +41,9 @@ const BATCH_MAX: usize = 256;
 const MARK_BYTES: usize = 256;
 /// One owner can use this fraction (1/n) of [`LONG_APPLIES`].
 const OWNER_DIVISOR: usize = 8;
+/// A long command waits at most this number of pauses for memory, because it may free some itself.
+const MEMORY_PAUSES_MAX: usize = 50;
+const MEMORY_PAUSE: Duration = Duration::from_millis(20);
 
 /// Limits each owner to one long command per core. Otherwise its partitions could occupy all threads for work
 /// outside of requests, each with the rows of a command in memory.
@@ -54,6 +58,8 @@ pub struct StateMachine {
     machine: Arc<Mutex<Box<dyn Machine>>>,
     /// The work on the runtime since the last yield.
     inline_work: usize,
+    /// Ends the batch while memory is short, because only published rows can be sealed.
+    must_publish: bool,
     /// Notified when the group has stopped.
     pub(crate) stopped: Arc<Notify>,
     /// A long command holds the only permit. Closed when the group has stopped.
@@ -96,6 +102,7 @@ impl StateMachine {
         Ok(StateMachine {
             machine: Arc::new(Mutex::new(machine)),
             inline_work: 0,
+            must_publish: false,
             stopped: Arc::default(),
             applying: Arc::new(Semaphore::new(1)),
             mark,
@@ -135,6 +142,13 @@ impl StateMachine {
         let is_unbounded = self.is_unbounded(&command);
         let owner = self.machine.lock().owner();
         let _turn = if is_unbounded { None } else { Some(LONG_APPLIES.acquire_for(owner).await) };
+        // Followers cannot refuse writes, and a leader can have accepted many small patches of large records.
+        for _ in 0..MEMORY_PAUSES_MAX {
+            if !self.machine.lock().is_short_of_memory() {
+                break;
+            }
+            clock::sleep(MEMORY_PAUSE).await;
+        }
         let _applying = self.applying.acquire().await.map_err(|_| Fault::Cancelled)?;
         let machine = self.machine.clone();
         let stopped = self.stopped.clone();
@@ -161,7 +175,10 @@ impl StateMachine {
                 let short = self.machine.lock().try_apply(log_id.index, &proposal.0, &mut self.inline_work);
                 match short {
                     Some(reply) => reply?,
-                    None => Box::pin(self.apply_long(log_id.index, proposal.0)).await?,
+                    None => {
+                        self.must_publish = self.machine.lock().is_short_of_memory();
+                        Box::pin(self.apply_long(log_id.index, proposal.0)).await?
+                    }
                 }
             }
             EntryPayload::Membership(membership) => {
@@ -227,7 +244,7 @@ impl RaftStateMachine<Types> for StateMachine {
             })?;
             replies.extend(responder.map(|responder| (responder, reply)));
             count += 1;
-            if count == BATCH_MAX {
+            if std::mem::take(&mut self.must_publish) || count == BATCH_MAX {
                 self.publish(&mut replies)?;
                 count = 0;
             }

@@ -55,6 +55,8 @@ pub struct WorkerSignals {
     pub frozen: Arc<Notify>,
     /// Set to freeze the growing segment at the next checkpoint.
     pub freeze_wanted: Arc<AtomicBool>,
+    /// Set while the node is nearly out of memory, and the owner of the store has many unsealed rows.
+    pub is_short_of_memory: Arc<AtomicBool>,
     /// The digests that `Digest` commands stored.
     pub digests: Arc<Digests>,
     /// Takes the replica out of service after a fault of the state machine or of the background work.
@@ -311,7 +313,14 @@ impl Machine for PartitionMachine {
         if std::mem::take(&mut self.has_new_replacements) {
             self.published_state.replaces.send_replace(Arc::new(self.replaces.summary()));
         }
-        if self.store.needs_seal() && !self.store.is_full() { self.freeze() } else { Ok(()) }
+        // The checkpoint of an early seal waits behind all committed entries.
+        let is_due = self.store.needs_seal()
+            || self.is_short_of_memory() && self.signals.freeze_wanted.load(Ordering::SeqCst);
+        if is_due && !self.store.is_full() { self.freeze() } else { Ok(()) }
+    }
+
+    fn is_short_of_memory(&self) -> bool {
+        self.signals.is_short_of_memory.load(Ordering::Relaxed)
     }
 
     fn link(&mut self, into: &std::path::Path) -> Result<Vec<u8>, Fault> {

@@ -1,4 +1,4 @@
-//! Decides which writes continue under memory pressure: small ones of the owners with the fewest unsealed rows.
+//! Decides which writes continue under memory pressure: small ones of owners with few unsealed rows.
 //!
 //! An owner is a tenant, or a collection without one. The rows of these owners are limited together, so their
 //! writes are harmless whatever has caused the pressure.
@@ -35,6 +35,11 @@ impl WriteAllowances {
             total <= limit / UNSEALED_DIVISOR
         });
         WriteAllowances(largest.map(|(owner, _)| (owner.to_owned(), u64::MAX)).collect())
+    }
+
+    /// Whether the owner of the collection has too many unsealed rows for an allowance.
+    pub fn excludes(&self, collection: &str) -> bool {
+        self.0.get(owner_of(collection)) == Some(&u64::MAX)
     }
 
     /// Counts a write, or returns false if it exceeds the allowance.

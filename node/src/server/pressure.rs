@@ -6,6 +6,7 @@
 //! - `refuse_writes`: rejects writes ([`ResourceLimits::check_write_capacity`]) except for small ones, and
 //!   drops views older than 2 seconds.
 //! - `stop_builds`: workers start no index builds and merges ([`ResourceLimits::wait_until_builds_allowed`]).
+//!   The owners of the most unsealed rows apply long commands slowly.
 //! - `drop_caches`: aborts running builds and clears all caches.
 //! - `from_disk`: drops all views and halves the number of concurrent reads.
 //!
@@ -13,6 +14,7 @@
 //! reads come from disk.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flotilla_env::clock;
@@ -79,6 +81,11 @@ impl PressureController {
         let unsealed: Vec<_> =
             replicas.iter().map(|replica| (replica.spec(), replica.store.unsealed_bytes())).collect();
         self.resources.renew_allowances(unsealed.iter().map(|(spec, bytes)| (spec.name.as_str(), *bytes)));
+        for (replica, (spec, _)) in replicas.iter().zip(&unsealed) {
+            replica
+                .is_short_of_memory
+                .store(self.resources.must_delay_applies(&spec.name), Ordering::Relaxed);
+        }
     }
 
     fn log_change(&self, before: PressureStep, now: PressureStep) {
