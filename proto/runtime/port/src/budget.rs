@@ -243,7 +243,7 @@ impl MemoryBudget {
         if request_bytes > usable {
             let reason = format!(
                 "the request needs at least {request_bytes} bytes of memory, but memory.max_heap_mb allows {usable} for one request and its \
-                 response: {OVER_BUDGET_ADVICE}"
+                 response: {OVER_BUDGET_ADVICE}, such as fewer records, groups or conditions"
             );
             return Err(ApiError::LimitReached(reason));
         }
