@@ -14,7 +14,6 @@ pub mod node_channel;
 pub mod node_client;
 pub(crate) mod node_monitor;
 pub(crate) mod node_wait;
-pub(crate) mod owner_connections;
 pub mod placement;
 pub mod pool;
 pub(crate) mod random;

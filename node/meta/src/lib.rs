@@ -440,7 +440,7 @@ impl MetaGroup {
     }
 
     async fn forward(&self, leader: NodeId, command: &Bytes) -> Result<Vec<u8>, ApiError> {
-        let mut client = self.node_context.peers.peer(leader)?;
+        let mut client = self.node_context.peers.submissions(leader)?;
         let to = Some(self.node_context.peers.recipient(leader, META_GROUP));
         let mut request = tonic::Request::new(peer::Envelope { to, body: command.clone() });
         request.set_timeout(Duration::from_secs(5));

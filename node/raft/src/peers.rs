@@ -26,6 +26,7 @@ use std::time::Duration;
 use flotilla_model::ids::{META_GROUP, NodeId, PartitionId};
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_model::placement::{Node, PlacementMap};
+use flotilla_port::OwnerConnections;
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::peer;
 use flotilla_proto::peer::peer_client::PeerClient;
@@ -92,7 +93,9 @@ struct PeerConnections {
     bulk: AuthenticatedChannel,
     data: AuthenticatedChannel,
     /// For the calls of routers that do not reach the node themselves.
-    relay: AuthenticatedChannel,
+    relay: Arc<OwnerConnections>,
+    /// For changes of the catalogue. They can be large, and must not delay votes and heartbeats.
+    submissions: AuthenticatedChannel,
 }
 
 impl Peers {
@@ -260,7 +263,9 @@ impl Peers {
     ) -> Result<PeerConnections, tonic::transport::Error> {
         assert_ne!(node, self.node, "a node has no connections to itself");
         let peer_endpoint = endpoint(peer_address, &self.trust)?;
-        let connect = || connect::connect_lazy(&peer_endpoint, &self.trust);
+        let trust = self.trust.clone();
+        let relay = Arc::new(OwnerConnections::new(move || connect::connect_lazy(&peer_endpoint, &trust)));
+        let connect = || relay.connect();
         let calls = connect();
         let channels =
             std::iter::once(calls.clone()).chain(std::iter::repeat_with(connect)).take(CONNECTIONS);
@@ -274,7 +279,8 @@ impl Peers {
             append_queues,
             bulk: connect(),
             data: connect::connect_lazy(&endpoint(address, &self.trust)?, &self.trust),
-            relay: connect(),
+            submissions: connect(),
+            relay,
         })
     }
 
@@ -337,8 +343,14 @@ impl Peers {
         Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    /// Returns the channel to the peer port of `node` for relayed calls of routers.
-    pub fn relay(&self, node: NodeId) -> Result<AuthenticatedChannel, ApiError> {
+    /// Like [`Peers::peer`], on the connection for changes of the catalogue.
+    pub fn submissions(&self, node: NodeId) -> Result<PeerClient<AuthenticatedChannel>, ApiError> {
+        let client = PeerClient::new(self.with_peer(node, |peer| peer.submissions.clone())?);
+        Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX))
+    }
+
+    /// Returns the connections to the peer port of `node` for relayed calls of routers.
+    pub fn relay(&self, node: NodeId) -> Result<Arc<OwnerConnections>, ApiError> {
         self.with_peer(node, |peer| peer.relay.clone())
     }
 

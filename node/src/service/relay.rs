@@ -12,7 +12,7 @@ use axum::extract::Request;
 use axum::middleware::{Next, from_fn};
 use axum::response::Response;
 use flotilla_model::ids::NodeId;
-use flotilla_port::node_call::{check_call, collect_cost, within_timeout};
+use flotilla_port::node_call::{check_call, collect_cost, named_owner, within_timeout};
 use flotilla_proto::api_error::ApiError;
 use flotilla_proto::call_timeout;
 use flotilla_raft::peers::Peers;
@@ -47,14 +47,15 @@ pub fn sending(routes: Routes, peers: Arc<Peers>) -> Routes {
         async move {
             match other {
                 None => serve(request, next).await,
-                Some((node, Ok(channel))) => match channel.oneshot(request.map(tonic::body::Body::new)).await
-                {
-                    Ok(mut response) => {
-                        collect_cost(response.headers_mut());
-                        response.map(axum::body::Body::new)
+                Some((node, Ok(connections))) => {
+                    match connections.call(named_owner(&request), request.map(tonic::body::Body::new)).await {
+                        Ok(mut response) => {
+                            collect_cost(response.headers_mut());
+                            response.map(axum::body::Body::new)
+                        }
+                        Err(error) => unavailable(format!("cannot relay the call to node {node}: {error}")),
                     }
-                    Err(error) => unavailable(format!("cannot relay the call to node {node}: {error}")),
-                },
+                }
                 Some((_, Err(error))) => unavailable(error.to_string()),
             }
         }

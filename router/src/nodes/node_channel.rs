@@ -15,11 +15,11 @@ use bytes::Bytes;
 use flotilla_model::ids::NodeId;
 use flotilla_model::placement::PlacementMap;
 use flotilla_port::budget::Reservation;
-use flotilla_port::{node_call, schedule};
+use flotilla_port::{OwnerConnections, node_call, schedule};
 use flotilla_proto::shard::shard_server::Shard;
 use flotilla_security::AuthenticatedChannel;
 use flotilla_trace::Hop;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, Either};
 use hyper::body::Frame;
 use tokio::sync::watch;
 use tonic::Status;
@@ -28,7 +28,6 @@ use tonic::codegen::http::{Request, Response};
 use tonic::service::Routes;
 use tower::ServiceExt as _;
 
-use crate::nodes::owner_connections::OwnerConnections;
 use crate::nodes::task::AbortOnDrop;
 use crate::nodes::write_queue::WriteQueue;
 
@@ -114,16 +113,14 @@ impl tower::Service<Request<Body>> for NodeChannel {
         match self {
             NodeChannel::Remote(node) => {
                 let is_read = READ_METHODS.contains(&request.uri().path());
-                let connection = node_call::add_owner(&mut request).map(|owner| node.owners.select(owner));
-                let response = connection.as_deref().unwrap_or(&node.channel).clone().oneshot(request);
+                let response = match node_call::add_owner(&mut request) {
+                    Some(owner) => Either::Left(node.owners.call(owner, request)),
+                    None => Either::Right(node.channel.clone().oneshot(request)),
+                };
                 Box::pin(async move {
                     let mut response = response.await?;
                     node_call::collect_cost(response.headers_mut());
-                    Ok(if is_read {
-                        response.map(|body| ReservedFrames::body(body, connection))
-                    } else {
-                        response
-                    })
+                    Ok(if is_read { response.map(ReservedFrames::body) } else { response })
                 })
             }
             NodeChannel::Local(services) => {
@@ -159,12 +156,11 @@ const READ_METHODS: [&str; 6] = [
 struct ReservedFrames {
     body: Body,
     memory: Reservation,
-    _connection: Option<Arc<AuthenticatedChannel>>,
 }
 
 impl ReservedFrames {
-    fn body(body: Body, connection: Option<Arc<AuthenticatedChannel>>) -> Body {
-        Body::new(ReservedFrames { body, memory: Reservation::empty(), _connection: connection })
+    fn body(body: Body) -> Body {
+        Body::new(ReservedFrames { body, memory: Reservation::empty() })
     }
 }
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 use flotilla_model::ids::NodeId;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_model::placement::PlacementMap;
+use flotilla_port::OwnerConnections;
 use flotilla_proto::api_error::{ApiError, status_text};
 use flotilla_proto::shard::backups_client::BackupsClient;
 use flotilla_proto::shard::meta_client::MetaClient;
@@ -26,7 +27,6 @@ use tonic::transport::Endpoint;
 
 use crate::nodes::node_channel::{INPROC, NodeChannel};
 use crate::nodes::node_client::NodeClient;
-use crate::nodes::owner_connections::OwnerConnections;
 
 /// Maximum number of connections in the cache. A full cache is emptied, and connections are reopened when
 /// they are needed.

@@ -38,6 +38,7 @@ pub mod json_error;
 mod limits;
 pub mod messages;
 pub mod node_call;
+mod owner_connections;
 pub mod pages;
 mod penalty;
 pub mod receive;
@@ -85,6 +86,7 @@ pub use crate::browser_policy::BrowserPolicy;
 use crate::budget::{MemoryBudget, RequestAccount};
 use crate::connection_state::{ConnectionState, TrackedIo};
 pub use crate::limits::{PortKind, PortLimits};
+pub use crate::owner_connections::OwnerConnections;
 use crate::penalty::{AddressPenalties, is_protocol_violation};
 
 /// Label values of the metric of closed connections.

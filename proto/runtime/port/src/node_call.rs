@@ -28,9 +28,14 @@ fn has_owner(path: &str) -> bool {
 
 /// Adds the tenant or the key of the current request to a call, and returns it.
 pub fn add_owner<B>(call: &mut Request<B>) -> Option<HeaderValue> {
-    let owner = RequestAccount::forwarded_owner().filter(|_| has_owner(call.uri().path()))?;
+    let owner = RequestAccount::forwarded_owner()?;
     call.headers_mut().insert(&OWNER_HEADER, owner.clone());
     Some(owner)
+}
+
+/// Returns the owner that a call names, or an empty value.
+pub fn named_owner<B>(call: &Request<B>) -> HeaderValue {
+    call.headers().get(&OWNER_HEADER).cloned().unwrap_or(HeaderValue::from_static(""))
 }
 
 /// Like [`check_messages`], with the owner that the call names. The caller must be an authenticated member.
@@ -96,6 +101,7 @@ mod tests {
                 .body(axum::body::Body::empty())
                 .unwrap();
             read.clone().enter(|| add_owner(&mut call));
+            assert_eq!(named_owner(&call), "tenant:acme", "each call uses the connection of its owner");
             let served = account(&node);
             served.clone().enter(|| drop(check_call(call)));
             served
