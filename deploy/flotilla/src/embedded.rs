@@ -194,10 +194,10 @@ pub struct Embedded {
 ///
 /// # Errors
 /// If an address is not available.
-pub async fn listen_for_qdrant(addresses: &[SocketAddr]) -> anyhow::Result<Vec<TcpListener>> {
+pub fn listen_for_qdrant(addresses: &[SocketAddr]) -> anyhow::Result<Vec<TcpListener>> {
     let mut listeners = Vec::with_capacity(addresses.len());
-    for address in addresses {
-        listeners.push(TcpListener::bind(address).await.map_err(|error| {
+    for &address in addresses {
+        listeners.push(flotilla_port::listen(address).map_err(|error| {
             anyhow::anyhow!("cannot listen on {address}: {error}; see qdrant.rest_port and qdrant.grpc_port")
         })?);
     }
@@ -213,13 +213,13 @@ impl Embedded {
         // Open the port first: if it is in use, the folder is not touched.
         let listener = match options.listen {
             Some(address) => {
-                let result = TcpListener::bind(address).await;
+                let result = flotilla_port::listen(address);
                 Some(result.with_context(|| format!("cannot listen on {address}"))?)
             }
             None => None,
         };
         let address = listener.as_ref().map(|listener| listener.local_addr()).transpose()?;
-        let qdrant_listeners = listen_for_qdrant(&options.qdrant_listen).await?;
+        let qdrant_listeners = listen_for_qdrant(&options.qdrant_listen)?;
         let memory_bytes = options.node.resources.memory_limit();
         let device = options.node.device.clone();
         let node = Arc::new(Node::open(options.node).await?);

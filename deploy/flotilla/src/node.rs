@@ -42,8 +42,6 @@ use crate::{backup, embedded, lifecycle};
 const READY_TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout for the transfer of leaderships at shutdown.
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of connections that wait to be accepted.
-const BACKLOG: u32 = 1_024;
 
 /// Timeout for the placement map from a router, and the pause before the next attempt.
 const ROUTER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -208,17 +206,11 @@ async fn add_seeds_from_router(member: &mut Member) -> anyhow::Result<()> {
 /// Binds a port without listening. Until [`listen`], connections are refused at once. Otherwise callers would
 /// wait for a response while a member opens its data.
 fn bind_port(address: SocketAddr) -> anyhow::Result<TcpSocket> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
-    let bound_socket = socket.and_then(|socket| {
-        socket.set_reuseaddr(true)?;
-        socket.bind(address)?;
-        Ok(socket)
-    });
-    bound_socket.map_err(|error| lifecycle::explain_bind_error(error, address))
+    flotilla_port::bind(address).map_err(|error| lifecycle::explain_bind_error(error, address))
 }
 
 fn listen(socket: TcpSocket, address: SocketAddr) -> anyhow::Result<TcpListener> {
-    socket.listen(BACKLOG).map_err(|error| lifecycle::explain_bind_error(error, address))
+    socket.listen(flotilla_port::BACKLOG).map_err(|error| lifecycle::explain_bind_error(error, address))
 }
 
 /// Stops a node that cannot serve as a member, and returns the error for the exit.

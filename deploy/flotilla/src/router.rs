@@ -15,7 +15,6 @@ use flotilla_router::{Router, server};
 use flotilla_security::tls::CertificateRole;
 use futures::future::try_join_all;
 use prometheus::Registry;
-use tokio::net::TcpListener;
 
 use crate::config::member::{self, MemberRole};
 use crate::config::reload::{WatchedConfig, reload_signal};
@@ -96,11 +95,10 @@ impl RouterArgs {
         let telemetry = Telemetry::open(&config.telemetry, "flotilla-router")?;
         let port = if watched.is_set("server.port") { config.server.port } else { PORT };
         let address = SocketAddr::new(config.server.bind, port);
-        let listener = TcpListener::bind(address)
-            .await
-            .map_err(|error| lifecycle::explain_bind_error(error, address))?;
+        let listener =
+            flotilla_port::listen(address).map_err(|error| lifecycle::explain_bind_error(error, address))?;
         let address = listener.local_addr()?;
-        let qdrant_listeners = listen_for_qdrant(&config.qdrant_addresses()).await?;
+        let qdrant_listeners = listen_for_qdrant(&config.qdrant_addresses())?;
         crate::memory_monitor::start(config.memory_limit())?;
         let options = flotilla_router::Options {
             nodes,

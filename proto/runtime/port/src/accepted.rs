@@ -1,15 +1,37 @@
 //! Accepts connections, and completes their TLS handshakes.
 
 use std::io;
+use std::net::SocketAddr;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use flotilla_security::tls;
 use futures::{Stream, StreamExt as _};
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 /// Pause after a failed accept.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Maximum number of connections that wait to be accepted. A further client retries only after a second.
+pub const BACKLOG: u32 = 4_096;
+
+/// Binds a port without listening.
+///
+/// # Errors
+/// If the address is not available.
+pub fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    Ok(socket)
+}
+
+/// Opens a port with the [`BACKLOG`].
+///
+/// # Errors
+/// If the address is not available.
+pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    bind(address)?.listen(BACKLOG)
+}
 
 /// Returns the connections of a listener. Errors, such as the lack of a free file descriptor, do not end the
 /// stream.

@@ -80,7 +80,7 @@ use tonic::transport::server::Connected;
 use tower::ServiceExt as _;
 
 use crate::accepted::Accepted;
-pub use crate::accepted::incoming;
+pub use crate::accepted::{BACKLOG, bind, incoming, listen};
 use crate::body::{InFlight, RequestBody, RequestRemainder, ResponseBody};
 pub use crate::browser_policy::BrowserPolicy;
 use crate::budget::{MemoryBudget, RequestAccount};
