@@ -9,6 +9,8 @@ use flotilla_security::tls;
 use futures::{Stream, StreamExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
+use crate::socket::{Hangup, Socket};
+
 /// Pause after a failed accept.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Maximum number of connections that wait to be accepted. A further client retries only after a second.
@@ -61,6 +63,7 @@ pub(crate) struct Accepted<IO> {
     pub io: IO,
     /// Whether the client does not use TLS although the port requires it.
     pub lacks_tls: bool,
+    pub hangup: Hangup,
 }
 
 impl Accepted<tls::Stream> {
@@ -70,7 +73,8 @@ impl Accepted<tls::Stream> {
             Some(server) => !server.is_requested_by(&stream).await?,
             None => false,
         };
-        let io = tls::accept(stream, server.as_ref().filter(|_| !lacks_tls)).await?;
-        Ok(Accepted { io, lacks_tls })
+        let (socket, hangup) = Socket::new(stream);
+        let io = tls::accept(socket, server.as_ref().filter(|_| !lacks_tls)).await?;
+        Ok(Accepted { io, lacks_tls, hangup })
     }
 }

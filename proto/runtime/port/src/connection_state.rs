@@ -29,6 +29,7 @@ pub(crate) struct ConnectionState {
     opened_at: Instant,
     bytes_read: AtomicUsize,
     has_requests: AtomicBool,
+    has_read_all: AtomicBool,
     /// Start of the current stalled write, in milliseconds since the connection started, plus 1; 0: none.
     stalled_since: AtomicU64,
     /// Bytes of unread responses, and when the client last read some, in milliseconds since the connection
@@ -49,6 +50,7 @@ impl ConnectionState {
             opened_at: Instant::now(),
             bytes_read: AtomicUsize::new(0),
             has_requests: AtomicBool::new(false),
+            has_read_all: AtomicBool::new(false),
             stalled_since: AtomicU64::new(0),
             unread_bytes: AtomicUsize::new(0),
             last_read_at: AtomicU64::new(0),
@@ -66,6 +68,11 @@ impl ConnectionState {
     /// Whether the client has not sent a request with credentials yet.
     pub(crate) fn lacks_owner(&self) -> bool {
         self.account.as_ref().is_some_and(|account| !account.has_owner())
+    }
+
+    /// Whether the last read found no further data. The HTTP library then notices a hangup itself.
+    pub(crate) fn has_read_all(&self) -> bool {
+        self.has_read_all.load(Ordering::Relaxed)
     }
 
     fn now(&self) -> u64 {
@@ -167,6 +174,7 @@ impl<IO: AsyncRead + Unpin> AsyncRead for TrackedIo<IO> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let TrackedIo { io, connection, pause, frames } = &mut *self;
+        connection.has_read_all.store(false, Ordering::Relaxed);
         let share =
             ready!(connection.account.as_ref().map_or(Poll::Ready(None), |account| account.poll_room(cx)));
         if pause.is_none() {
@@ -180,6 +188,7 @@ impl<IO: AsyncRead + Unpin> AsyncRead for TrackedIo<IO> {
         let filled_before = buf.filled().len();
         let outcome = Pin::new(io).poll_read(cx, buf);
         let bytes = buf.filled().len() - filled_before;
+        connection.has_read_all.store(bytes == 0, Ordering::Relaxed);
         if connection.bytes_read.load(Ordering::Relaxed) < PREFACE_BYTES {
             connection.bytes_read.fetch_add(bytes, Ordering::Relaxed);
         }

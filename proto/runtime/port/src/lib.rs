@@ -43,6 +43,7 @@ pub mod pages;
 mod penalty;
 pub mod receive;
 pub mod schedule;
+mod socket;
 #[cfg(test)]
 mod tests;
 
@@ -88,6 +89,7 @@ use crate::connection_state::{ConnectionState, TrackedIo};
 pub use crate::limits::{PortKind, PortLimits};
 pub use crate::owner_connections::OwnerConnections;
 use crate::penalty::{AddressPenalties, is_protocol_violation};
+use crate::socket::Hangup;
 
 /// Label values of the metric of closed connections.
 const REASONS: [&str; 7] = ["full", "displaced", "flood", "handshake", "idle", "stalled", "protocol"];
@@ -338,7 +340,7 @@ impl PortServer {
         IO: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
     {
         let incoming = incoming.filter_map(|next| std::future::ready(next.ok().map(|io| (None, io))));
-        let open = |io| std::future::ready(Ok(Accepted { io, lacks_tls: false }));
+        let open = |io| std::future::ready(Ok(Accepted { io, lacks_tls: false, hangup: Hangup::default() }));
         self.accept_connections(incoming, open, routes, shutdown).await;
     }
 
@@ -448,7 +450,7 @@ async fn serve_connection<IO, F>(
         () = state.closed() => return,
         opened = tokio::time::timeout(limits.connection_timeout, open) => opened,
     };
-    let Accepted { io, lacks_tls } = match opened {
+    let Accepted { io, lacks_tls, hangup } = match opened {
         Ok(Ok(accepted)) => accepted,
         Ok(Err(error)) => {
             tracing::debug!(%error, "the handshake of a connection failed");
@@ -534,12 +536,13 @@ async fn serve_connection<IO, F>(
             () = sleep_if_some(limits.connection_age(kind)) => {}
         }
     });
+    let mut hangup = pin!(hangup.wait());
     let mut is_closing = false;
     loop {
         let serving = poll_fn(|cx| {
             let poll = connection.as_mut().poll(cx);
             state.account.iter().for_each(|account| account.finish_receiving());
-            poll
+            if poll.is_pending() && !state.has_read_all() { hangup.as_mut().poll(cx).map(Ok) } else { poll }
         });
         tokio::select! {
             result = serving => {

@@ -437,3 +437,15 @@ async fn one_caller_cannot_take_all_connections() {
     assert!(server.closed("displaced") > 0);
     assert!(connections[0].send_request(call("/livez"), true).unwrap().0.await.is_ok());
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn request_with_unread_data_ends_when_its_client_leaves() {
+    let server = start_server(PortLimits::default()).await;
+    let mut stream = server.dial().await;
+    // The HTTP library reads no further while it has the start of the next request.
+    stream.write_all(b"POST /slow HTTP/1.1\r\nhost: localhost\r\n\r\nPOST").await.unwrap();
+    eventually("the connection is open", || (server.open() == 1).then_some(())).await;
+    drop(stream);
+    eventually("the connection is closed", || (server.open() == 0).then_some(())).await;
+}

@@ -9,6 +9,7 @@ mod files;
 mod member_certificate;
 mod stream;
 
+use std::borrow::Borrow;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -21,12 +22,12 @@ use hyper_util::rt::TokioIo;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{AlertDescription, CertificateError, ClientConfig, ServerConfig};
 use tokio::net::TcpStream;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tonic::codegen::http::Uri;
 use webpki::EndEntityCert;
 
 pub use self::member_certificate::{CertificateReport, MemberCertificate, role_in_file};
-pub use self::stream::Stream;
+pub use self::stream::{Stream, Transport};
 use crate::reload::Reload;
 use crate::{FileError, Reloaded, SecurityMetrics, der};
 
@@ -162,15 +163,17 @@ impl TlsServer {
         is_tls
     }
 
-    async fn handshake(&self, socket: TcpStream) -> io::Result<Stream> {
+    async fn handshake<S: Transport + Borrow<TcpStream>>(&self, socket: S) -> io::Result<Stream> {
         let acceptor = TlsAcceptor::from(self.config.get());
         let accepted = tokio::time::timeout(HANDSHAKE_MAX, acceptor.accept(socket)).await;
-        accepted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map(Stream::tls).inspect_err(
-            |error| {
+        accepted
+            .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+            .map(TlsStream::Server)
+            .map(Stream::tls)
+            .inspect_err(|error| {
                 self.metrics.handshakes_failed.inc();
                 tracing::debug!(%error, "a TLS handshake failed");
-            },
-        )
+            })
     }
 }
 
@@ -178,9 +181,12 @@ impl TlsServer {
 ///
 /// # Errors
 /// The handshake fails or times out.
-pub async fn accept(socket: TcpStream, server: Option<&TlsServer>) -> io::Result<Stream> {
+pub async fn accept<S: Transport + Borrow<TcpStream>>(
+    socket: S,
+    server: Option<&TlsServer>,
+) -> io::Result<Stream> {
     // Disable Nagle's algorithm, because responses are written as whole messages.
-    socket.set_nodelay(true)?;
+    S::borrow(&socket).set_nodelay(true)?;
     match server {
         Some(server) => server.handshake(socket).await,
         None => Ok(Stream::plain(socket)),
@@ -235,7 +241,7 @@ impl TlsClient {
         socket.set_nodelay(true)?;
         let connected = TlsConnector::from(self.config.get()).connect(name, socket).await;
         let connected = connected.map_err(|error| explain_handshake_error(error, &uri))?;
-        let stream = Stream::tls(connected);
+        let stream = Stream::tls(TlsStream::Client(connected));
         let role = stream.identity().and_then(|identity| identity.role);
         match self.expects {
             Some(expected) if role != Some(expected) => {

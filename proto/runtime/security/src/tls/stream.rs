@@ -1,5 +1,6 @@
 //! A connection with or without TLS, and the identity of the other side.
 
+use std::borrow::Borrow;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,10 +13,10 @@ use tonic::transport::server::Connected;
 
 use super::{Connection, Identity};
 
-trait Transport: AsyncRead + AsyncWrite + std::fmt::Debug + Send + Sync {}
+/// The bytes of a connection in both directions.
+pub trait Transport: AsyncRead + AsyncWrite + std::fmt::Debug + Unpin + Send + Sync + 'static {}
 
-impl Transport for TcpStream {}
-impl Transport for TlsStream<TcpStream> {}
+impl<T: AsyncRead + AsyncWrite + std::fmt::Debug + Unpin + Send + Sync + 'static> Transport for T {}
 
 /// A connection with or without TLS.
 #[derive(Debug)]
@@ -26,17 +27,16 @@ pub struct Stream {
 
 impl Stream {
     /// Creates a connection without TLS.
-    pub fn plain(socket: TcpStream) -> Stream {
-        let connection = Connection { remote: socket.peer_addr().ok(), identity: None };
+    pub fn plain<S: Transport + Borrow<TcpStream>>(socket: S) -> Stream {
+        let connection = Connection { remote: S::borrow(&socket).peer_addr().ok(), identity: None };
         Stream { transport: Box::pin(socket), connection }
     }
 
-    pub(super) fn tls(stream: impl Into<TlsStream<TcpStream>>) -> Stream {
-        let stream = stream.into();
+    pub(super) fn tls<S: Transport + Borrow<TcpStream>>(stream: TlsStream<S>) -> Stream {
         let (socket, session) = stream.get_ref();
         let first = session.peer_certificates().and_then(|all| all.first());
         let identity = first.and_then(Identity::read).map(Arc::new);
-        let connection = Connection { remote: socket.peer_addr().ok(), identity };
+        let connection = Connection { remote: S::borrow(socket).peer_addr().ok(), identity };
         Stream { transport: Box::pin(stream), connection }
     }
 
