@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use self::progress::RequestProgress;
 use super::connection::{ConnectionAccount, UnownedRequest};
 use super::runtime_share::{RuntimeShare, next_id};
-use super::{CALLER_REQUESTS_MAX, CallerShare, Cost, MemoryBudget, Owner, exhausted};
+use super::{CALLER_REQUESTS_MAX, CallerShare, Cost, MemoryBudget, Owner, SMALL_REQUEST_BYTES, exhausted};
 
 /// An account gets its memory from the budget in steps of this size. A small request thus changes the shared
 /// counters only twice.
@@ -73,9 +73,10 @@ struct Balance {
 }
 
 /// Working memory usually has reservations. The rest counts twice, because a list can double its capacity
-/// before the next checkpoint.
+/// before the next checkpoint. This margin must not turn a small request into a large one.
 fn needed_bytes(used: usize, working: usize) -> usize {
-    used.saturating_add(working.saturating_sub(used).saturating_mul(2))
+    let margin = working.saturating_sub(used.max(SMALL_REQUEST_BYTES));
+    used.max(working).saturating_add(margin)
 }
 
 /// The position of one wait in a fair queue.

@@ -43,6 +43,16 @@ fn each_caller_leaves_as_much_as_it_uses() {
 }
 
 #[test]
+fn small_request_can_compute_beyond_the_share() {
+    let budget = budget();
+    let caller = caller("a", None);
+    let _large = request(&budget, Owner::Caller(&caller), 100 * MIB).unwrap();
+    let small = request(&budget, Owner::Caller(&caller), 0).unwrap();
+    assert_eq!(small.resize_working_memory(0, 200_000), Ok(()));
+    assert!(small.resize_working_memory(200_000, 300_000).is_err());
+}
+
+#[test]
 fn one_request_can_exceed_the_share_but_not_the_budget() {
     let budget = budget();
     let caller = caller("a", None);
