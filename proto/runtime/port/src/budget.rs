@@ -40,8 +40,8 @@ pub use self::account::{QueuePlace, RequestAccount, Reservation};
 use self::connection::ConnectionTotals;
 pub(crate) use self::connection::{Backlog, ConnectionAccount};
 pub use self::cost::{COST_HEADER, Cost};
-use self::runtime_share::RuntimeShare;
-pub(crate) use self::runtime_share::{Expiry, cores};
+pub use self::runtime_share::cores_of_owner;
+pub(crate) use self::runtime_share::{CONTENTION, PollKind, RuntimeShare, cores};
 use self::usage_metrics::{UsageCounters, UsageMetrics};
 
 /// The budget of a process without a known memory limit, in bytes.
@@ -106,6 +106,8 @@ pub struct MemoryBudget {
     free_process_bytes: &'static AtomicUsize,
     connection_count: AtomicUsize,
     connections: ConnectionTotals,
+    /// For new connections, by a hash of their address. A flood of them then spares most other hosts.
+    newcomers: [Arc<RuntimeShare>; 16],
     everyone: Arc<CallerShare>,
     anonymous: Arc<CallerShare>,
     tenants: Mutex<HashMap<String, Arc<CallerShare>>>,
@@ -161,6 +163,7 @@ impl Default for MemoryBudget {
             free_process_bytes: &FREE_PROCESS_BYTES,
             connection_count: AtomicUsize::new(0),
             connections: ConnectionTotals::default(),
+            newcomers: std::array::from_fn(|_| RuntimeShare::new()),
             everyone,
             anonymous,
             usage,

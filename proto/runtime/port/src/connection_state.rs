@@ -5,6 +5,7 @@
 //! periodically, so that connections need no timers of their own.
 
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -14,15 +15,13 @@ use std::time::Duration;
 use prometheus::IntGauge;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::budget::{ConnectionAccount, MemoryBudget};
+use crate::budget::{ConnectionAccount, MemoryBudget, RuntimeShare};
 use crate::data_frames::{DataFrameCounter, FRAME_OVERHEAD_BYTES, PREFACE_BYTES};
-use crate::schedule;
 
-/// The time of a read, without one nanosecond for each byte.
-const READ_NANOS: u64 = 5_000;
+/// The connection of a client yields after it has read this number of bytes without a wait.
+const POLL_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug)]
 pub(crate) struct ConnectionState {
@@ -61,8 +60,17 @@ impl ConnectionState {
     }
 
     /// Counts the connection of a client in the budget.
-    pub(crate) fn open_account(&mut self, budget: Arc<MemoryBudget>, connections_max: usize) {
-        self.account = Some(ConnectionAccount::new(budget, connections_max, self.close_signal.clone()));
+    pub(crate) fn open_account(
+        &mut self,
+        budget: Arc<MemoryBudget>,
+        connections_max: usize,
+        from: Option<IpAddr>,
+    ) {
+        self.account = Some(ConnectionAccount::new(budget, connections_max, from, self.close_signal.clone()));
+    }
+
+    pub(crate) fn runtime_share(&self) -> Option<&Arc<RuntimeShare>> {
+        self.account.as_ref()?.runtime_share()
     }
 
     /// Whether the client has not sent a request with credentials yet.
@@ -156,14 +164,14 @@ fn signed(bytes: usize) -> i64 {
 pub(crate) struct TrackedIo<IO> {
     io: IO,
     connection: Arc<ConnectionState>,
-    /// Ends when the runtime has served other callers.
-    pause: Option<JoinHandle<()>>,
+    /// The bytes since the last wait, with the overhead of their frames.
+    poll_bytes: usize,
     frames: DataFrameCounter,
 }
 
 impl<IO> TrackedIo<IO> {
     pub(crate) fn new(io: IO, connection: Arc<ConnectionState>) -> TrackedIo<IO> {
-        TrackedIo { io, connection, pause: None, frames: DataFrameCounter::new() }
+        TrackedIo { io, connection, poll_bytes: 0, frames: DataFrameCounter::new() }
     }
 }
 
@@ -173,17 +181,15 @@ impl<IO: AsyncRead + Unpin> AsyncRead for TrackedIo<IO> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let TrackedIo { io, connection, pause, frames } = &mut *self;
+        let TrackedIo { io, connection, poll_bytes, frames } = &mut *self;
         connection.has_read_all.store(false, Ordering::Relaxed);
-        let share =
-            ready!(connection.account.as_ref().map_or(Poll::Ready(None), |account| account.poll_room(cx)));
-        if pause.is_none() {
-            *pause =
-                share.filter(|share| share.must_wait() && schedule::is_enabled()).map(|share| share.wait());
+        let earlier_bytes = std::mem::take(poll_bytes);
+        if earlier_bytes > POLL_BYTES_MAX {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
         }
-        if let Some(task) = pause {
-            let _ = ready!(Pin::new(task).poll(cx));
-            *pause = None;
+        if let Some(account) = &connection.account {
+            ready!(account.poll_room(cx));
         }
         let filled_before = buf.filled().len();
         let outcome = Pin::new(io).poll_read(cx, buf);
@@ -195,9 +201,7 @@ impl<IO: AsyncRead + Unpin> AsyncRead for TrackedIo<IO> {
         if let Some(account) = connection.account.as_ref().filter(|_| bytes > 0) {
             let overhead = frames.count(&buf.filled()[filled_before..]) * FRAME_OVERHEAD_BYTES;
             account.add_received(bytes, overhead);
-            if let Some(share) = share {
-                share.record_poll(Duration::from_nanos(READ_NANOS + (bytes + overhead) as u64), false);
-            }
+            *poll_bytes = earlier_bytes + bytes + overhead;
         }
         outcome
     }

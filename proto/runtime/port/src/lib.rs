@@ -42,6 +42,7 @@ mod owner_connections;
 pub mod pages;
 mod penalty;
 pub mod receive;
+mod rejection;
 pub mod schedule;
 mod socket;
 #[cfg(test)]
@@ -58,10 +59,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use axum::http::{Request, Response};
-use flotilla_model::Violation;
+use axum::http::{Request, Response, Version};
 use flotilla_proto::access::is_grpc_call;
-use flotilla_proto::api_error::{ApiError, limit_trailers};
+use flotilla_proto::api_error::limit_trailers;
 use flotilla_security::tls;
 use flotilla_trace::Hop;
 use futures::future::BoxFuture;
@@ -89,6 +89,8 @@ use crate::connection_state::{ConnectionState, TrackedIo};
 pub use crate::limits::{PortKind, PortLimits};
 pub use crate::owner_connections::OwnerConnections;
 use crate::penalty::{AddressPenalties, is_protocol_violation};
+use crate::rejection::{missing_tls, rejection};
+use crate::schedule::Pacer;
 use crate::socket::Hangup;
 
 /// Label values of the metric of closed connections.
@@ -102,8 +104,6 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Range of the interval between two checks of all connections.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
-/// Maximum size of buffered responses per connection, in bytes. Beyond it, the port rejects further calls.
-const CONNECTION_UNREAD_BYTES_MAX: usize = 32 << 20;
 /// Maximum size of buffered responses of all connections, in bytes. Beyond it, or beyond half of the memory
 /// budget, stalled connections are closed after [`STALL_TIMEOUT_UNDER_PRESSURE`].
 const TOTAL_UNREAD_BYTES_MAX: usize = 256 << 20;
@@ -283,7 +283,7 @@ impl PortState {
     fn new_connection(&self, permit: &ConnectionPermit) -> Arc<ConnectionState> {
         let mut state = ConnectionState::new(self.shared.waiting.clone());
         if !self.kind.allows_idle_streams {
-            state.open_account(self.shared.budget.clone(), self.limits().connections_max);
+            state.open_account(self.shared.budget.clone(), self.limits().connections_max, permit.from);
         }
         let state = Arc::new(state);
         if self.kind.has_authentication && !permit.is_overflow {
@@ -445,6 +445,9 @@ async fn serve_connection<IO, F>(
         }
     }
     let limits = port.limits();
+    let mut pacer = Pacer::default();
+    let mut open = pin!(open);
+    let open = poll_fn(|cx| pacer.poll(state.runtime_share(), cx, |cx| open.as_mut().poll(cx)));
     let opened = tokio::select! {
         biased;
         () = state.closed() => return,
@@ -497,7 +500,16 @@ async fn serve_connection<IO, F>(
                 None => {
                     let mut request = Request::from_parts(head, RequestBody::new(&remainder, idle));
                     request.extensions_mut().insert(connect_info);
-                    match schedule::run(account.clone(), routes.oneshot(request)).await {
+                    // Until its owner is known, the task of a call is a part of its connection.
+                    let has_task = request.version() == Version::HTTP_2;
+                    let mut pacer = Pacer::default();
+                    let mut running = pin!(schedule::run(account.clone(), routes.oneshot(request)));
+                    let paced = poll_fn(|cx| {
+                        let is_new = has_task && account.runtime_share().is_none();
+                        let share = if is_new { state.runtime_share() } else { None };
+                        pacer.poll(share, cx, |cx| running.as_mut().poll(cx))
+                    });
+                    match paced.await {
                         Ok(Ok(response)) => response,
                         Err(stop) => tonic::Status::from(stop).into_http(),
                     }
@@ -540,9 +552,15 @@ async fn serve_connection<IO, F>(
     let mut is_closing = false;
     loop {
         let serving = poll_fn(|cx| {
-            let poll = connection.as_mut().poll(cx);
-            state.account.iter().for_each(|account| account.finish_receiving());
-            if poll.is_pending() && !state.has_read_all() { hangup.as_mut().poll(cx).map(Ok) } else { poll }
+            pacer.poll(state.runtime_share(), cx, |cx| {
+                let poll = connection.as_mut().poll(cx);
+                state.account.iter().for_each(|account| account.finish_receiving());
+                if poll.is_pending() && !state.has_read_all() {
+                    hangup.as_mut().poll(cx).map(Ok)
+                } else {
+                    poll
+                }
+            })
         });
         tokio::select! {
             result = serving => {
@@ -571,28 +589,4 @@ async fn sleep_if_some(duration: Option<Duration>) {
         Some(duration) => tokio::time::sleep(duration).await,
         None => std::future::pending().await,
     }
-}
-
-/// Returns the error for a client without TLS on a port that requires it.
-fn missing_tls(kind: PortKind) -> ApiError {
-    Violation::new("url", format!("this port requires TLS: {}", kind.tls_advice)).into()
-}
-
-/// Returns the error for a request that the port rejects, or `None` to serve it. `exceeded_limit` is the
-/// limit on connections, if this connection exceeds it.
-fn rejection(exceeded_limit: Option<usize>, connection: &ConnectionState) -> Option<ApiError> {
-    let unread_bytes = connection.unread_bytes();
-    let what = match (exceeded_limit, unread_bytes > CONNECTION_UNREAD_BYTES_MAX) {
-        (Some(limit), _) => format!(
-            "server.max_connections and memory.max_heap_mb: the limit of {limit} connections is reached"
-        ),
-        (None, true) => {
-            format!(
-                "{unread_bytes} bytes of responses are buffered on this connection, the limit is {CONNECTION_UNREAD_BYTES_MAX}: \
-                 read them first"
-            )
-        }
-        (None, false) => return None,
-    };
-    Some(ApiError::Exhausted { what, retry_after: RETRY_AFTER })
 }

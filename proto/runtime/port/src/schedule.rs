@@ -1,6 +1,6 @@
 //! Decides when and on which thread a request computes.
 //!
-//! **Short polls** run on the threads of the runtime. After the polls of one owner have taken a millisecond,
+//! **Short polls** run on the threads of the runtime. After the polls of one owner have taken 0.5 to 2 ms,
 //! its further ones wait until the runtime has served its other tasks and the network.
 //!
 //! **Long work** runs on other threads, which take turns on the cores in a [`FairQueue`]. A turn ends at a
@@ -15,6 +15,7 @@
 
 mod computation;
 mod fair_queue;
+mod pacer;
 mod scheduled;
 mod stopwatch;
 mod supervisor;
@@ -29,18 +30,14 @@ use futures::FutureExt as _;
 
 pub use self::computation::{Computation, compute, compute_for};
 pub use self::fair_queue::{FairQueue, Turn};
+pub(crate) use self::pacer::Pacer;
 pub(crate) use self::scheduled::Scheduled;
-use self::supervisor::Place;
-pub use self::supervisor::{CORES, cores_of_owner, current_cost, is_contended, try_inline, with_deadline};
+pub use self::supervisor::{CORES, current_cost, is_contended, try_inline, with_deadline};
 use crate::budget::RequestAccount;
+pub use crate::budget::cores_of_owner;
 
 /// The work to parse, convert or encode one byte.
 const BYTE_WORK: usize = 5;
-
-/// Whether the runtime has several threads and a real clock.
-pub(crate) fn is_enabled() -> bool {
-    Place::Runtime.if_scheduled() == Place::Runtime
-}
 
 /// Continues on a thread that is suitable for this much work, until the request next waits. `usize::MAX`
 /// stands for work of unknown length. With 0, only the past work and the memory of the request count.

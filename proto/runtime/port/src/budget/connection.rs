@@ -7,6 +7,7 @@
 //! A connection belongs to the owner of its first request with credentials. Requests without an owner, such
 //! as pages and refused calls, count here too.
 
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
@@ -17,8 +18,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::runtime_share::RuntimeShare;
-use super::{CallerShare, MemoryBudget, exhausted};
+use super::runtime_share::{CONTENTION, RuntimeShare};
+use super::{CallerShare, FEW_REQUESTS, MemoryBudget, exhausted};
 
 /// The memory of each connection, and the part of it for buffered data.
 const CONNECTION_BYTES: usize = 64 << 10;
@@ -28,9 +29,8 @@ const CONNECTIONS_DIVISOR: usize = 3;
 const BUFFERS_DIVISOR: usize = 4;
 /// An owner may have this multiple of the connections that remain for others.
 const CONNECTIONS_PER_FREE: usize = 3;
-/// The memory of a request before it reads its body, and the time to accept it.
+/// The memory of a request before it reads its body.
 const HEAD_BYTES: usize = 8 << 10;
-const HEAD_TIME: Duration = Duration::from_micros(10);
 /// The reads of this number of connections cannot fill the queue of the runtime.
 const FEW_CONNECTIONS: usize = 16;
 
@@ -57,6 +57,7 @@ pub(crate) struct ConnectionAccount {
     budget: Arc<MemoryBudget>,
     connections_max: usize,
     owner: OnceLock<Arc<CallerShare>>,
+    address_hash: usize,
     close_signal: Arc<Notify>,
     buffers: Mutex<ConnectionBuffers>,
 }
@@ -82,6 +83,7 @@ impl ConnectionAccount {
     pub(crate) fn new(
         budget: Arc<MemoryBudget>,
         connections_max: usize,
+        from: Option<IpAddr>,
         close_signal: Arc<Notify>,
     ) -> Arc<ConnectionAccount> {
         budget.connection_count.fetch_add(1, Ordering::Relaxed);
@@ -90,6 +92,11 @@ impl ConnectionAccount {
             connections_max: connections_max.min(budget.connections_max()),
             budget,
             owner: OnceLock::new(),
+            address_hash: match from {
+                Some(IpAddr::V4(address)) => address.octets().into_iter().map(usize::from).sum(),
+                Some(IpAddr::V6(address)) => address.octets().into_iter().map(usize::from).sum(),
+                None => 0,
+            },
             close_signal,
             buffers: Mutex::default(),
         })
@@ -148,9 +155,8 @@ impl ConnectionAccount {
         result
     }
 
-    /// Waits until there is memory for one more read. Returns the share of the runtime that this read uses,
-    /// if the connection can be part of a flood.
-    pub(crate) fn poll_room(&self, context: &Context<'_>) -> Poll<Option<&Arc<RuntimeShare>>> {
+    /// Waits until there is memory for one more read.
+    pub(crate) fn poll_room(&self, context: &Context<'_>) -> Poll<()> {
         let mut buffers = self.buffers.lock();
         let earlier = buffers.reader.take();
         if !self.may_read(&buffers) {
@@ -158,9 +164,20 @@ impl ConnectionAccount {
             buffers.reader = Some((context.waker().clone(), since));
             return Poll::Pending;
         }
-        let share = self.share();
-        let has_many = share.connections.with_owner.load(Ordering::Relaxed) > FEW_CONNECTIONS;
-        Poll::Ready((has_many || buffers.has_served_unowned).then_some(&share.runtime))
+        Poll::Ready(())
+    }
+
+    /// Returns the share of the runtime that the connection uses, if it can delay other callers or probes.
+    pub(crate) fn runtime_share(&self) -> Option<&Arc<RuntimeShare>> {
+        match self.owner.get() {
+            Some(owner) => {
+                let has_many = owner.connections.with_owner.load(Ordering::Relaxed) > FEW_CONNECTIONS
+                    || owner.requests.load(Ordering::Relaxed) > FEW_REQUESTS;
+                (has_many || CONTENTION.is_pending()).then_some(&owner.runtime)
+            }
+            None if self.buffers.lock().has_served_unowned => Some(&self.budget.anonymous.runtime),
+            None => Some(&self.budget.newcomers[self.address_hash % self.budget.newcomers.len()]),
+        }
     }
 
     /// Resumes the reads if other connections have released memory. Returns how long they have waited.
@@ -260,7 +277,6 @@ pub(super) struct UnownedRequest {
 
 impl UnownedRequest {
     pub(super) fn new(connection: Arc<ConnectionAccount>) -> UnownedRequest {
-        connection.share().runtime.record_poll(HEAD_TIME, false);
         let mut request = UnownedRequest { connection, bytes: 0, is_handed_over: false };
         request.grow(HEAD_BYTES);
         request

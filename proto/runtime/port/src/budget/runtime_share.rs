@@ -2,20 +2,44 @@
 //!
 //! The queue of the runtime is first in, first out. With thousands of short polls of one owner in it, all
 //! other tasks would wait for seconds. So these polls wait here instead.
+//!
+//! While the server has several callers, the polls also rest if their owner uses more than its
+//! [cores](cores_of_owner), including its long work.
 
+use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 /// The time of an owner's polls after which the runtime serves other tasks and the network, in nanoseconds.
-const BURST_NANOS: u64 = 1_000_000;
+const BURST_NANOS: u64 = 500_000;
+/// The same while the server has only one caller, so that only probes and heartbeats can wait.
+const BURST_NANOS_ALONE: u64 = 2_000_000;
+/// The unused time that an owner can save, because timers are late by this much. Long work waits for its own
+/// turns, so it extends a rest by no more than this.
+const TIMER_TICK: Duration = Duration::from_millis(1);
+const REST_MAX: Duration = Duration::from_millis(10);
 /// After a poll has blocked the runtime, the polls of its owner use other threads for this multiple of its
 /// time.
 const EXCLUSION_FACTOR: u32 = 200;
 const EXCLUSION_MAX: Duration = Duration::from_secs(30);
+
+/// Pending while the server has several callers.
+pub(crate) static CONTENTION: Expiry = Expiry::new();
+
+thread_local! {
+    static RECORDED_NANOS: Cell<u64> = const { Cell::new(0) };
+}
+
+/// Returns how many of these cores one owner may use. It leaves one to the other callers, if there are any:
+/// the operating system would delay each step of their short requests by milliseconds.
+pub fn cores_of_owner(cores: usize) -> usize {
+    cores.saturating_sub(usize::from(CONTENTION.is_pending()))
+}
 
 /// Returns the number of cores that this process may use.
 pub(crate) fn cores() -> usize {
@@ -30,13 +54,24 @@ pub(super) fn next_id() -> u64 {
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
+/// Each kind has its own queue, because a connection can also carry the requests of other owners.
+#[derive(Clone, Copy)]
+pub(crate) enum PollKind {
+    Request,
+    Connection,
+}
+
 #[derive(Debug)]
 pub(crate) struct RuntimeShare {
     pub(crate) owner: u64,
     pub(super) exclusion: Expiry,
     burst_nanos: AtomicU64,
+    /// The time of long work during this burst.
+    computed_nanos: AtomicU64,
+    /// When the cores of the owner would have finished the work before this burst.
+    busy_until: Mutex<Instant>,
     /// Each permit resumes one poll after the other, and so occupies at most one thread.
-    resumptions: Semaphore,
+    resumptions: [Semaphore; 2],
 }
 
 impl RuntimeShare {
@@ -45,30 +80,63 @@ impl RuntimeShare {
             owner: next_id(),
             exclusion: Expiry::new(),
             burst_nanos: AtomicU64::new(0),
-            resumptions: Semaphore::new(cores()),
+            computed_nanos: AtomicU64::new(0),
+            busy_until: Mutex::new(Instant::now()),
+            resumptions: std::array::from_fn(|_| Semaphore::new(cores())),
         })
     }
 
     pub(crate) fn record_poll(&self, time: Duration, has_blocked: bool) {
-        self.burst_nanos.fetch_add(time.as_nanos() as u64, Ordering::Relaxed);
+        let nanos = time.as_nanos() as u64;
+        self.burst_nanos.fetch_add(nanos, Ordering::Relaxed);
+        RECORDED_NANOS.set(RECORDED_NANOS.get() + nanos);
         if has_blocked {
             self.exclusion.extend((time * EXCLUSION_FACTOR).min(EXCLUSION_MAX));
         }
     }
 
+    pub(crate) fn record_computation(&self, time: Duration) {
+        self.computed_nanos.fetch_add(time.as_nanos() as u64, Ordering::Relaxed);
+    }
+
+    /// Returns the time of all polls that this thread has recorded.
+    pub(crate) fn recorded_by_thread() -> Duration {
+        Duration::from_nanos(RECORDED_NANOS.get())
+    }
+
+    /// Returns when this number of cores would have finished the work so far.
+    pub(super) fn end_of_burst(&self, cores: usize, now: Instant) -> Instant {
+        let [polls, computed] = [&self.burst_nanos, &self.computed_nanos]
+            .map(|nanos| Duration::from_nanos(nanos.load(Ordering::Relaxed) / cores.max(1) as u64));
+        let start = *self.busy_until.lock();
+        let end = (start + computed).min(start.max(now + TIMER_TICK)) + polls;
+        end.clamp(now - TIMER_TICK, now + REST_MAX)
+    }
+
     /// Whether the next poll must [wait](RuntimeShare::wait).
     pub(crate) fn must_wait(&self) -> bool {
-        self.burst_nanos.load(Ordering::Relaxed) >= BURST_NANOS
+        let nanos = self.burst_nanos.load(Ordering::Relaxed);
+        nanos >= BURST_NANOS_ALONE || (nanos >= BURST_NANOS && CONTENTION.is_pending())
     }
 
     /// Returns a task that ends when a poll may run. The request cannot wait for the permit itself: it would
     /// keep it for as long as its client does not read the response.
-    pub(crate) fn wait(self: &Arc<Self>) -> JoinHandle<()> {
+    pub(crate) fn wait(self: &Arc<Self>, kind: PollKind) -> JoinHandle<()> {
         let share = self.clone();
         tokio::spawn(async move {
-            let _permit = share.resumptions.acquire().await;
+            let _permit = share.resumptions[kind as usize].acquire().await;
             if share.must_wait() {
-                tokio::task::yield_now().await;
+                let now = Instant::now();
+                let end = share.end_of_burst(cores_of_owner(cores()), now);
+                if end > now && CONTENTION.is_pending() {
+                    tokio::time::sleep_until(end.into()).await;
+                } else {
+                    tokio::task::yield_now().await;
+                }
+                // Polls on other threads can have ended meanwhile.
+                let end = share.end_of_burst(cores_of_owner(cores()), now);
+                *share.busy_until.lock() = end;
+                share.computed_nanos.store(0, Ordering::Relaxed);
                 share.burst_nanos.store(0, Ordering::Relaxed);
             }
         })

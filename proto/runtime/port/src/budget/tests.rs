@@ -53,6 +53,16 @@ fn small_request_can_compute_beyond_the_share() {
 }
 
 #[test]
+fn polls_rest_if_their_owner_uses_more_than_its_cores() {
+    let share = RuntimeShare::new();
+    let now = std::time::Instant::now() + Duration::from_secs(1_000);
+    share.record_poll(Duration::from_secs(800), false);
+    assert!(share.end_of_burst(1, now) < now);
+    share.record_computation(Duration::from_secs(800));
+    assert!(share.end_of_burst(1, now) > now && share.end_of_burst(2, now) < now);
+}
+
+#[test]
 fn one_request_can_exceed_the_share_but_not_the_budget() {
     let budget = budget();
     let caller = caller("a", None);

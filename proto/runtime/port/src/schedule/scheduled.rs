@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 
 use super::computation::{Computation, unfinished};
 use super::supervisor::{Place, Supervisor};
-use crate::budget::RequestAccount;
+use crate::budget::{PollKind, RequestAccount};
 
 /// Polls a source `S` for its next `T`. It can be polled again after a value, but not after an error.
 pub(crate) struct Scheduled<S: Send + 'static, T: Send + 'static> {
@@ -127,7 +127,7 @@ impl<S: Send + Unpin + 'static, T: Send + 'static> Future for Scheduled<S, T> {
                     match this.account.runtime_share().filter(|_| this.place == Place::Runtime) {
                         Some(_) if this.account.needs_own_thread() => this.move_to_thread()?,
                         Some(share) if !may_run && share.must_wait() => {
-                            this.state = PollState::Paused(share.wait())
+                            this.state = PollState::Paused(share.wait(PollKind::Request))
                         }
                         _ => return this.poll_here(context)?.map(Ok),
                     }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::fair_queue::{FairQueue, Turn};
 use super::stopwatch::Stopwatch;
-use crate::budget::{Cost, Expiry, RequestAccount, cores};
+use crate::budget::{CONTENTION, Cost, RequestAccount, cores, cores_of_owner};
 
 /// The length of a turn on a core.
 const TURN: Duration = Duration::from_millis(2);
@@ -30,17 +30,10 @@ const POLL_WORK_MAX: u64 = 100 * MILLISECOND as u64;
 const CONTENTION_TIME: Duration = Duration::from_millis(200);
 
 static LAST_OWNER: AtomicU64 = AtomicU64::new(0);
-static CONTENTION: Expiry = Expiry::new();
 
 /// The turns of long work on the cores of this process.
 pub static CORES: LazyLock<FairQueue> =
     LazyLock::new(|| FairQueue::with_owner_capacity(cores(), cores_of_owner));
-
-/// Returns how many of these cores one owner may use. It leaves one to the other callers, if there are any:
-/// the operating system would delay each step of their short requests by milliseconds.
-pub fn cores_of_owner(cores: usize) -> usize {
-    cores.saturating_sub(usize::from(CONTENTION.is_pending()))
-}
 
 thread_local! {
     static CURRENT: RefCell<Option<Supervisor>> = const { RefCell::new(None) };
@@ -188,6 +181,8 @@ impl Supervisor {
         }
         if self.place == Place::Runtime {
             share.record_poll(time, time >= BLOCKING_POLL && time >= blocking_poll());
+        } else {
+            share.record_computation(time);
         }
     }
 }

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use super::*;
-use crate::budget::{MemoryBudget, Owner, Ticket};
+use crate::budget::{ConnectionAccount, MemoryBudget, Owner, Ticket};
 
 fn request(budget: &Arc<MemoryBudget>) -> RequestAccount {
     let account = RequestAccount::new(budget.clone(), Duration::from_secs(60));
@@ -153,6 +153,22 @@ async fn flood_of_short_polls_lets_later_tasks_pass() {
         tokio::spawn(async {});
     });
     assert!(finished_before_probe.await.unwrap() < 10);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn flood_of_new_connections_pauses_only_its_address() {
+    let budget = Arc::new(MemoryBudget::default());
+    let connect = move |host: u8| {
+        ConnectionAccount::new(budget.clone(), 10, Some([10, 0, 0, host].into()), Arc::default())
+    };
+    connect(1).runtime_share().unwrap().record_poll(Duration::from_secs(1), false);
+    // This task occupies the only worker, so no pause can end.
+    let first_polls = tokio::spawn(poll_fn(move |cx| {
+        Poll::Ready(
+            [1, 2].map(|host| Pacer::default().poll(connect(host).runtime_share(), cx, |_| Poll::Ready(()))),
+        )
+    }));
+    assert_eq!(first_polls.await.unwrap(), [Poll::Pending, Poll::Ready(())]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

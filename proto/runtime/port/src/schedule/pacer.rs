@@ -1,0 +1,43 @@
+//! Limits the work of connections on the runtime: handshakes, reads, writes, and the heads of requests.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use futures::FutureExt as _;
+use tokio::task::JoinHandle;
+
+use super::stopwatch::Stopwatch;
+use super::supervisor::Place;
+use crate::budget::{PollKind, RuntimeShare};
+
+/// Pauses one task while its share of the runtime is used up.
+#[derive(Default)]
+pub(crate) struct Pacer {
+    pause: Option<JoinHandle<()>>,
+}
+
+impl Pacer {
+    /// Runs `poll` within the share. Without one, it runs at once and is not measured.
+    pub(crate) fn poll<T>(
+        &mut self,
+        share: Option<&Arc<RuntimeShare>>,
+        context: &mut Context<'_>,
+        poll: impl FnOnce(&mut Context<'_>) -> Poll<T>,
+    ) -> Poll<T> {
+        let Some(share) = share.filter(|_| Place::Runtime.if_scheduled() == Place::Runtime) else {
+            return poll(context);
+        };
+        if self.pause.is_some() || share.must_wait() {
+            let pause = self.pause.get_or_insert_with(|| share.wait(PollKind::Connection));
+            let _ = ready!(pause.poll_unpin(context));
+            self.pause = None;
+        }
+        let stopwatch = Stopwatch::start();
+        let before = RuntimeShare::recorded_by_thread();
+        let result = poll(context);
+        // The requests within this poll have recorded their time themselves.
+        let nested = RuntimeShare::recorded_by_thread() - before;
+        share.record_poll(stopwatch.cpu_time().saturating_sub(nested), false);
+        result
+    }
+}
