@@ -8,6 +8,7 @@ use std::fs as real;
 use std::io::{self, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::UNIX_EPOCH;
 
 pub use super::allocation::Allocation;
@@ -17,6 +18,10 @@ use super::open_mode::OpenMode;
 
 /// Bytes per read in [`File::read_data`].
 const READ_CHUNK_BYTES: usize = 256 << 10;
+/// A new file is synced after this many bytes, because a sync of the log waits for all data that the disk is
+/// writing. Beside a file of 64 MiB, it took up to 105 ms; with steps of 4 MiB 7 ms, and with 1 MiB 2 ms.
+/// `sync_file_range` only reached 24 ms, because it leaves the data in the cache of the disk (2026-12).
+pub const SYNC_STEP_BYTES: usize = 2 << 20;
 
 /// Returns the injected failure for this call in tests. Does nothing in the product.
 fn check_injected_fault(op: FileOp, path: &Path) -> io::Result<()> {
@@ -60,6 +65,9 @@ macro_rules! either {
 pub struct File {
     file: Inner,
     path: PathBuf,
+    /// The bytes written in the current [step](SYNC_STEP_BYTES). `None` for writes in place: their callers
+    /// may repeat a failed write, which must therefore not contain a sync.
+    step_bytes: Option<AtomicUsize>,
 }
 
 /// Opens an existing file for reading.
@@ -91,13 +99,14 @@ pub fn append(path: &Path) -> io::Result<File> {
 
 impl File {
     fn with(mode: OpenMode, path: &Path) -> io::Result<File> {
+        let step_bytes = (mode != OpenMode::Existing).then(AtomicUsize::default);
         #[cfg(any(test, feature = "sim"))]
         if let Some(disk) = super::sim::disk::of(path) {
             let file = disk.open(path, mode).map_err(|error| with_path(path, error))?;
-            return Ok(File { file: Inner::Simulated(file), path: path.to_owned() });
+            return Ok(File { file: Inner::Simulated(file), path: path.to_owned(), step_bytes });
         }
         let file = mode.options().open(path).map_err(|error| with_path(path, error))?;
-        Ok(File { file: Inner::Real(file), path: path.to_owned() })
+        Ok(File { file: Inner::Real(file), path: path.to_owned(), step_bytes })
     }
 
     /// Returns the path that was passed when opening. A later rename does not change it.
@@ -154,14 +163,33 @@ impl File {
     /// Writes all `bytes` at `offset`, and keeps the current position.
     pub fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         check_injected_fault(FileOp::Write, &self.path)?;
-        either!(&self.file, file => file.write_all_at(bytes, offset))
-            .map_err(|error| with_path(&self.path, error))
+        for (part, offset) in bytes.chunks(SYNC_STEP_BYTES).zip((offset..).step_by(SYNC_STEP_BYTES)) {
+            self.prepare_write(part.len())?;
+            either!(&self.file, file => file.write_all_at(part, offset))
+                .map_err(|error| with_path(&self.path, error))?;
+        }
+        Ok(())
+    }
+
+    /// Syncs the file if `len` further bytes would exceed the current step.
+    fn prepare_write(&self, len: usize) -> io::Result<()> {
+        if let Some(step_bytes) = &self.step_bytes
+            && step_bytes.fetch_add(len, Ordering::Relaxed) + len > SYNC_STEP_BYTES
+        {
+            step_bytes.store(len, Ordering::Relaxed);
+            self.sync_data()?;
+        }
+        Ok(())
     }
 
     /// Writes all `bytes` at the current position, which is the end for a file from [`append`].
     pub fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         check_injected_fault(FileOp::Write, &self.path)?;
-        either!(&mut self.file, file => file.write_all(bytes)).map_err(|error| with_path(&self.path, error))
+        bytes.chunks(SYNC_STEP_BYTES).try_for_each(|part| {
+            self.prepare_write(part.len())?;
+            either!(&mut self.file, file => file.write_all(part))
+                .map_err(|error| with_path(&self.path, error))
+        })
     }
 
     /// Returns the length in bytes.
@@ -238,7 +266,9 @@ impl io::Read for File {
 impl Write for File {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         check_injected_fault(FileOp::Write, &self.path)?;
-        either!(&mut self.file, file => file.write(bytes))
+        let part = &bytes[..bytes.len().min(SYNC_STEP_BYTES)];
+        self.prepare_write(part.len())?;
+        either!(&mut self.file, file => file.write(part))
     }
 
     fn flush(&mut self) -> io::Result<()> {

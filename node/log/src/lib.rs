@@ -105,6 +105,10 @@ pub struct Options {
     /// (default 8).
     #[default(8)]
     pub segments_max: usize,
+    /// Whether several callers are active (default: never). A lane then syncs a large batch in steps, so
+    /// that the syncs of the other lanes do not wait for all of it.
+    #[default(_code = "|| false")]
+    pub is_contended: fn() -> bool,
 }
 
 /// Index range and last purge of a group's log.

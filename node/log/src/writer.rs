@@ -197,8 +197,13 @@ impl Writer {
     /// records durable.
     async fn flush(&mut self, sync: bool) -> io::Result<()> {
         if !self.staged.bytes.is_empty() {
-            self.retry_while_disk_full(|| self.active.file.write_at(&self.staged.bytes, self.end)).await?;
-            self.end += self.staged.bytes.len() as u64;
+            for (step, part) in self.staged.bytes.chunks(fs::SYNC_STEP_BYTES).enumerate() {
+                if step > 0 && (self.lane.options.is_contended)() {
+                    self.sync().await?;
+                }
+                self.retry_while_disk_full(|| self.active.file.write_at(part, self.end)).await?;
+                self.end += part.len() as u64;
+            }
             self.lane.counters.records.fetch_add(self.staged.records, Ordering::Relaxed);
             self.lane.counters.bytes.fetch_add(self.staged.bytes.len() as u64, Ordering::Relaxed);
             self.staged.records = 0;

@@ -127,6 +127,8 @@ impl DataFolder {
             return Err(lost_log(path, membership.id));
         }
         let log_dir = path.clone();
+        let options =
+            flotilla_log::Options { is_contended: flotilla_port::schedule::is_contended, ..options };
         let opened =
             task::spawn_cpu(move || Lanes::open(&log_dir, options)).await.map_err(|_| Fault::Cancelled)?;
         let (lanes, recovery) =

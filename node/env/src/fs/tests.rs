@@ -90,3 +90,22 @@ fn read_dir_is_sorted_and_hard_links_share_content() {
     let total = total_bytes(dir.path()).unwrap();
     assert!(0 < free && free <= total, "{free} of {total}");
 }
+
+#[test]
+fn new_files_are_synced_in_steps() {
+    use crate::fault_injection::{Failure, inject};
+
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("f");
+    let bytes: Vec<u8> = (0..=SYNC_STEP_BYTES).map(|offset| (offset % 251) as u8).collect();
+    create(&path).unwrap().write_at(&bytes, 1).unwrap();
+    assert!(read(&path).unwrap()[1..] == bytes);
+
+    let _fault = inject(path.to_str().unwrap(), FileOp::Sync, Failure::Io, None);
+    assert!(create(&path).unwrap().write_at(&bytes, 0).is_err());
+    let mut file = create(&path).unwrap();
+    file.write_all(&bytes[1..]).unwrap();
+    assert!(file.write(b"a").is_err());
+    // The log repeats failed writes, so they must not contain a sync.
+    open_write(&path).unwrap().write_at(&bytes, 0).unwrap();
+}

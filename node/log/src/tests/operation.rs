@@ -285,3 +285,21 @@ async fn folder_is_locked_and_checks_its_format() {
     std::fs::write(&format, text).unwrap();
     assert_eq!(read_all(&open(dir.path(), small_options()).0.group(1).unwrap()).len(), 1);
 }
+
+#[tokio::test]
+async fn large_batch_is_synced_in_steps_only_beside_other_callers() {
+    let contended = Options { is_contended: || true, ..Options::default() };
+    for (options, syncs) in [(Options::default(), 1), (contended, 3)] {
+        let dir = tempfile::tempdir().unwrap();
+        let (lanes, _) = open(dir.path(), Options { lanes: 1, cache_bytes: 0, ..options });
+        let log = lanes.group(1).unwrap();
+        // This entry keeps the first segment. The next one starts after a sync of its `Durable` record.
+        append(&log, vec![entry(1, 1, 10)]).await;
+        let before = lanes.stats().syncs;
+        let large = entry(2, 1, 2 * flotilla_env::fs::SYNC_STEP_BYTES);
+        append(&log, vec![large.clone()]).await;
+        assert!((syncs..=syncs + 1).contains(&(lanes.stats().syncs - before)));
+        assert!(read_all(&log)[1] == large);
+        lanes.close().await;
+    }
+}

@@ -77,10 +77,18 @@ impl StagedFolder {
         path.parent().into_iter().try_for_each(fs::create_dir_all).at_path(&path)?;
         let file = if fs::exists(&path).at_path(&path)? { fs::open_write(&path) } else { fs::create(&path) };
         let file = file.at_path(&path)?;
-        match file.len().at_path(&path)? {
-            len if len < offset => Err(Fault::damaged(&path, len, "a piece of the file is missing")),
-            _ => file.write_at(data, offset).at_path(&path),
+        let len = file.len().at_path(&path)?;
+        if len < offset {
+            return Err(Fault::damaged(&path, len, "a piece of the file is missing"));
         }
+        for (part, offset) in data.chunks(fs::SYNC_STEP_BYTES).zip((offset..).step_by(fs::SYNC_STEP_BYTES)) {
+            file.write_at(part, offset).at_path(&path)?;
+            if part.len() == fs::SYNC_STEP_BYTES {
+                // A resumed restore must not rely on bytes that a failed sync may have lost.
+                file.sync_data().inspect_err(|_| drop(fs::remove_file(&path))).at_path(&path)?;
+            }
+        }
+        Ok(())
     }
 
     /// Ends the first phase: makes the files durable, verifies them and opens the store.
