@@ -26,6 +26,7 @@ mod page_buffer;
 #[cfg(any(test, feature = "sim"))]
 pub mod planted;
 pub mod random;
+pub mod removal;
 pub mod segment_file;
 #[cfg(any(test, feature = "sim"))]
 pub mod sim;

@@ -10,8 +10,8 @@
 //! A local file is a memory map. [`set_mapping_enabled`] makes the process read files into memory instead.
 //! Then a disk failure cannot end the process, but the memory must hold all files.
 //!
-//! **Invariant (sealed):** a file is complete before it is opened here. Afterwards it is never written or
-//! truncated, only unlinked; it stays readable until its last clone is dropped. If an operator truncates a
+//! **Invariant (sealed):** a file is complete before it is opened here. Afterwards it is never written. It
+//! stays readable until its last clone is dropped, also after a [`removal`]. If an operator truncates a
 //! mapped file, the process ends with SIGBUS. The checksums of the readers detect changed bytes.
 
 mod unmapped;
@@ -26,7 +26,7 @@ use bytes::Bytes;
 use memmap2::{Advice, Mmap, UncheckedAdvice};
 
 use self::unmapped::UnmappedReader;
-use super::fs;
+use super::{fs, removal};
 
 /// Linux shortens a request to load a range to the read-ahead size of the device, which is 128 KiB by
 /// default.
@@ -70,12 +70,13 @@ impl SegmentFile {
         let Some(file) = file.real().filter(|_| MAPPING_ENABLED.load(Ordering::Relaxed)) else {
             return fs::read(path).map(SegmentFile::from);
         };
+        removal::protect(file)?;
         let metadata = file.metadata()?;
         if metadata.len() == 0 {
             return Ok(Vec::new().into());
         }
-        // SAFETY: sealed files are never changed or truncated, only unlinked (see the module docs). The bytes
-        // therefore stay the same as long as the map exists.
+        // SAFETY: sealed files are never changed (see the module docs), and a removal does not truncate a
+        // protected file. The bytes therefore stay the same as long as the map exists.
         let map = Arc::new(unsafe { Mmap::map(file) }?);
         let mapped = MappedFile { map, reader: Arc::new(UnmappedReader::new(path, &metadata)) };
         Ok(SegmentFile { bytes: Bytes::from_owner(mapped.clone()), mapped: Some(mapped) })

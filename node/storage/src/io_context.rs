@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use flotilla_env::{Fault, fs};
+use flotilla_env::{Fault, removal};
 
 pub(crate) trait IoContext<T> {
     /// Converts the error with [`Fault::io`].
@@ -17,5 +17,5 @@ impl<T> IoContext<T> for std::io::Result<T> {
 
 /// Removes a folder with its contents, if it exists.
 pub(crate) fn remove_folder(dir: &Path) -> Result<(), Fault> {
-    fs::remove_dir_if_exists(dir).at_path(dir)
+    removal::remove_folder(dir).at_path(dir)
 }

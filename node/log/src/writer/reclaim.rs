@@ -9,14 +9,18 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_env::fs;
+use flotilla_env::{fs, removal};
 
 use super::{SMALL_FILE_BYTES, Writer};
 use crate::record::{HEADER_BYTES, RecordHeader, RecordKind};
 use crate::segment::{self, SEGMENT_HEADER_BYTES, ScannedRecord};
 use crate::{Error, GroupId};
+
+/// With less free disk space, the writer waits until the space of a deleted segment is free.
+const AMPLE_FREE_BYTES: u64 = 1 << 30;
 
 /// Live entries by group and index, with the record's header and its offset.
 type LiveEntries = BTreeMap<(GroupId, u64), (RecordHeader, usize)>;
@@ -103,9 +107,13 @@ impl Writer {
         self.flush(true).await?;
         debug_assert!(self.live_index.marks_in(number).is_empty(), "live marks must be copied");
         assert_eq!(self.staged.run_start, self.next_seq, "copies must be synced before the deletion");
-        self.lane.lock().segments.remove(&number);
+        let removed = self.lane.lock().segments.remove(&number);
+        let unused = removed.and_then(Arc::into_inner).filter(|_| self.free_bytes() > AMPLE_FREE_BYTES);
         fs::remove_file(&segment::path(&self.dir, number))?;
         fs::sync_dir(&self.dir)?;
+        if let Some(segment) = unused {
+            removal::close_in_background(segment.file);
+        }
         self.live_index.remove_segment(number);
         self.numbers.remove(&number);
         self.oldest = next;

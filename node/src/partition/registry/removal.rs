@@ -128,7 +128,7 @@ impl Registry {
         let path = folder.clone();
         let removed = task::spawn_cpu(move || {
             snapshot_receiver::remove_auxiliary_folders(&path)?;
-            fs::remove_dir_all(&removal_name(&path))
+            flotilla_env::removal::remove_folder(&removal_name(&path))
         });
         match removed.await {
             Ok(Err(error)) if error.kind() != std::io::ErrorKind::NotFound => {

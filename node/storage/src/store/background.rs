@@ -428,7 +428,10 @@ impl Store {
         );
         drop(state);
         for RetiredSegment { segment, .. } in unused {
-            if let Err(fault) = remove_folder(segment.dir()) {
+            // The space of a mapped file cannot be freed in steps.
+            let dir = segment.dir().to_owned();
+            drop(segment);
+            if let Err(fault) = remove_folder(&dir) {
                 tracing::warn!(%fault, "cannot remove a merged segment; the next start removes it");
             }
         }
