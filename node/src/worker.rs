@@ -326,6 +326,7 @@ impl WorkerState {
         self.indexing.cancel();
         self.merging.cancel();
         self.reclaim.progress.cancel();
+        self.done.send_modify(|_| {});
         self.wake_all();
     }
 
@@ -542,8 +543,14 @@ impl WorkerState {
         };
         let mut permits = Vec::with_capacity(queues.len());
         let tenant = split_qualified_name(&self.store.spec().name).0.map(|tenant| xxh3_64(tenant.as_bytes()));
+        let mut done = self.done.subscribe();
         for queue in queues {
-            permits.push(queue.acquire_for(tenant).await);
+            // The removal of a replica must not wait for the long jobs of others.
+            tokio::select! {
+                biased;
+                permit = queue.acquire_for(tenant) => permits.push(permit),
+                _ = done.wait_for(|_| self.is_stopping.load(Ordering::SeqCst)) => return Err(Fault::Cancelled),
+            }
         }
         match track {
             Track::Sealing => {}

@@ -61,7 +61,10 @@ impl Progress {
 
     /// Adds `rows` to the number of indexed rows. Returns [`Cancelled`] if the build must stop.
     pub(super) fn advance(&self, rows: u64) -> Result<(), Cancelled> {
-        self.done.fetch_add(rows, Ordering::Relaxed);
+        // Frequent checks of many threads must not write to one cache line.
+        if rows > 0 {
+            self.done.fetch_add(rows, Ordering::Relaxed);
+        }
         if self.is_cancelled() { Err(Cancelled) } else { Ok(()) }
     }
 }

@@ -214,6 +214,7 @@ impl<M: RowMetric> LayerLinker<'_, M> {
             let mut sorted = Vec::new();
             let mut reserved = Vec::new();
             let links = members.iter().map(|member| {
+                self.input.progress.advance(0)?;
                 let LinkCandidates { mutual, far_links } = &candidates[*member as usize];
                 sorted.clone_from(mutual);
                 sorted.sort_unstable();
@@ -221,9 +222,9 @@ impl<M: RowMetric> LayerLinker<'_, M> {
                 selector.start(sorted.iter().copied().take(self.params.candidates()));
                 reserved.clone_from(far_links);
                 add_reserved(*member, &mut reserved);
-                self.final_links(&mut selector, &reserved)
+                Ok(self.final_links(&mut selector, &reserved))
             });
-            Ok(links.collect())
+            links.collect()
         })
     }
 
@@ -240,17 +241,18 @@ impl<M: RowMetric> LayerLinker<'_, M> {
             let mut selector = LinkSelector::new(self.metric, self.rows);
             let selections =
                 members.iter().zip(neighbourhoods).map(|((member, _), Neighbourhood { near, mut far })| {
+                    self.input.progress.advance(0)?;
                     selector.start(near.into_iter().filter(|candidate| candidate.member() != *member));
                     selector.select(0, self.slots);
                     // By the dot product, a row need not be among its own nearest rows.
                     far.retain(|candidate| candidate.member() != *member);
                     let far_links = selector.unshadowed(&far, self.slots / SLOTS_PER_FAR_LINK);
-                    LinkCandidates {
+                    Ok(LinkCandidates {
                         mutual: selector.select(FIRST_SHADOWS_MAX, self.slots).to_vec(),
                         far_links,
-                    }
+                    })
                 });
-            let selections = selections.collect();
+            let selections = selections.collect::<Result<Vec<_>, Cancelled>>()?;
             self.input.progress.advance(if self.is_bottom { members.len() as u64 } else { 0 })?;
             Ok(selections)
         })?;

@@ -93,3 +93,16 @@ async fn tenant_seals_during_a_foreign_backlog() {
     drop((waiting, running, replica));
     node.close().await;
 }
+
+#[tokio::test]
+async fn worker_stops_while_other_builds_hold_all_permits() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = ReplicaTestNode::open(dir.path(), 1).await;
+    let replica = node.replica(1).await.unwrap();
+    let builds = node.permits.hold_builds().await;
+    replica.worker.wake_all();
+    tokio::task::yield_now().await;
+    tokio::time::timeout(TEST_TIMEOUT, replica.worker.stop()).await.unwrap();
+    drop((builds, replica));
+    node.close().await;
+}
