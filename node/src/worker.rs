@@ -42,7 +42,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use flotilla_env::{clock, task};
-use flotilla_index::{Device, Progress};
+use flotilla_index::{BuildThreads, Device, Progress};
 use flotilla_model::ids::CollectionId;
 use flotilla_model::tenant::split_qualified_name;
 use flotilla_port::schedule::{self, FairQueue};
@@ -103,6 +103,7 @@ pub struct WorkPermits {
     sealing: FairQueue,
     building: FairQueue,
     merging: FairQueue,
+    threads: Arc<BuildThreads>,
 }
 
 impl WorkPermits {
@@ -110,10 +111,11 @@ impl WorkPermits {
     /// are full at the same time. Two graph builds or merges can run at a time, but only one merge, so that a
     /// missing graph never waits for merges. No builds or merges start while memory is short.
     pub fn new(resources: Arc<ResourceLimits>) -> WorkPermits {
-        // A third seal or build is only for another tenant, so that its writes never wait for a foreign
-        // backlog.
+        // The last turn of each queue is for another tenant, so that it never waits for a foreign backlog.
         let [sealing, building] = [(); 2].map(|()| FairQueue::with_owner_capacity(3, |_| 2));
-        WorkPermits { resources, sealing, building, merging: FairQueue::new(1) }
+        let merging = FairQueue::with_owner_capacity(2, |_| 1);
+        let threads = Arc::new(BuildThreads::new(schedule::cores_of_owner));
+        WorkPermits { resources, sealing, building, merging, threads }
     }
 }
 
@@ -195,6 +197,8 @@ impl Worker {
         device: &Arc<dyn Device>,
     ) -> Worker {
         let WorkerSignals { frozen: wake, freeze_wanted, quarantine, .. } = signals.clone();
+        let [indexing, merging, reclaiming] =
+            [(); 3].map(|()| Progress::on_device(device.clone()).with_threads(permits.threads.clone()));
         let state = Arc::new(WorkerState {
             collection,
             store,
@@ -204,8 +208,8 @@ impl Worker {
             merge_wake: Notify::new(),
             expiry_wake: Notify::new(),
             permits,
-            indexing: Progress::on_device(device.clone()),
-            merging: Progress::on_device(device.clone()),
+            indexing,
+            merging,
             build_rate: BuildRate::default(),
             done: watch::Sender::new(0),
             freeze_wanted,
@@ -216,7 +220,7 @@ impl Worker {
             write_pause: WritePause::new(),
             last_search: Mutex::new(None),
             rest: Mutex::new(RestOutcome::NotNeeded),
-            reclaim: ReclaimState::new(Progress::on_device(device.clone())),
+            reclaim: ReclaimState::new(reclaiming),
             is_stopping: AtomicBool::new(false),
         });
         let tracks = [Track::Sealing, Track::Indexing, Track::Merging, Track::Reclaiming];

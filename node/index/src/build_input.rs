@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::{Cancelled, Distance, Progress, Rows};
+use crate::{BuildThreads, Cancelled, Distance, Progress, Rows};
 
 /// Maximum number of items that a thread of [`BuildInput::map_chunks`] processes together.
 const CHUNK_LEN_MAX: usize = 2048;
@@ -57,7 +57,10 @@ impl<'a> BuildInput<'a> {
         work: &(dyn Fn(usize) -> Result<(), Cancelled> + Sync),
     ) -> Result<(), Cancelled> {
         let next = AtomicUsize::new(0);
-        let run = || loop {
+        let shared = self.progress.threads.as_deref();
+        let has_work = || next.load(Ordering::Relaxed) < tasks && !self.progress.is_cancelled();
+        let run = |limit: Option<&BuildThreads>| loop {
+            let _running = limit.map(|limit| limit.enter(self.threads, has_work));
             self.progress.advance(0)?;
             match next.fetch_add(1, Ordering::Relaxed) {
                 task if task < tasks => work(task)?,
@@ -65,8 +68,11 @@ impl<'a> BuildInput<'a> {
             }
         };
         std::thread::scope(|scope| {
-            let others: Vec<_> = (1..self.threads.min(tasks)).map(|_| scope.spawn(run)).collect();
-            run()?;
+            let running = shared.map(|shared| shared.enter(self.threads, || false));
+            let others: Vec<_> =
+                (1..self.threads.min(tasks)).map(|_| scope.spawn(move || run(shared))).collect();
+            run(None)?;
+            drop(running);
             others
                 .into_iter()
                 .try_for_each(|other| other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))

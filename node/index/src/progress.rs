@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use crate::{Device, Processor};
+use crate::{BuildThreads, Device, Processor};
 
 /// Progress of a build, shared with the threads that monitor or cancel it.
 #[derive(Debug, Default)]
@@ -11,6 +11,7 @@ pub struct Progress {
     done: AtomicU64,
     cancelled: AtomicBool,
     device: Option<Arc<dyn Device>>,
+    pub(super) threads: Option<Arc<BuildThreads>>,
 }
 
 /// Error: the build was cancelled.
@@ -27,6 +28,12 @@ impl Progress {
     /// Like [`Progress::new`], for builds that compute their matrix products on `device`.
     pub fn on_device(device: Arc<dyn Device>) -> Self {
         Self { device: Some(device), ..Self::default() }
+    }
+
+    /// Lets the builds share the cores with all others that use `threads`.
+    #[must_use]
+    pub fn with_threads(self, threads: Arc<BuildThreads>) -> Self {
+        Self { threads: Some(threads), ..self }
     }
 
     pub(super) fn device(&self) -> &dyn Device {
