@@ -123,6 +123,17 @@ pub fn run_with_low_priority<T: Send>(work: impl Fn() -> T + Sync) -> T {
     result.unwrap_or_else(work)
 }
 
+/// Like [`spawn_cpu`], with [low priority](run_with_low_priority).
+pub fn spawn_background<T, F>(work: F) -> impl Future<Output = Result<T, WorkLost>> + Send
+where
+    T: Send + 'static,
+    F: FnOnce() -> T + Send + 'static,
+{
+    let work = parking_lot::Mutex::new(Some(work));
+    let result = spawn_cpu(move || run_with_low_priority(|| work.lock().take().map(|work| work())));
+    async move { result.await?.ok_or(WorkLost) }
+}
+
 /// Completes when a loop started by [`spawn_loop`] ends.
 #[derive(Debug)]
 pub struct LoopHandle(oneshot::Receiver<()>);

@@ -118,7 +118,7 @@ impl Staging {
             ));
         }
         let staging = self.clone();
-        let done = task::spawn_cpu(move || {
+        let done = task::spawn_background(move || {
             staged.used_at = clock::now();
             let result = staging.apply(id, &mut staged, step);
             if let Err(fault) = &result {

@@ -155,6 +155,6 @@ impl WorkerState {
             return Err(Fault::Cancelled);
         }
         let state = self.clone();
-        task::spawn_cpu(move || work(&state)).await.map_err(|_| Fault::Cancelled)?
+        task::spawn_background(move || work(&state)).await.map_err(|_| Fault::Cancelled)?
     }
 }

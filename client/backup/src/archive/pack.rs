@@ -52,8 +52,9 @@ pub(super) async fn pack(
     for (request, chunk) in uploads(&cut, &repository, &manifest, None) {
         let data = cut.while_held(read_chunk(&cut, request, &chunk)).await?;
         let envelope = repository.envelope.clone();
-        writer = task::spawn_cpu(move || writer.append(&chunk.name, &envelope.seal(&chunk.name, &data)?))
-            .await??;
+        writer =
+            task::spawn_background(move || writer.append(&chunk.name, &envelope.seal(&chunk.name, &data)?))
+                .await??;
     }
     Ok(PackedArchive { path, backup, checksum: task::spawn_cpu(move || writer.finish()).await?? })
 }

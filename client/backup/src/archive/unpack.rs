@@ -58,7 +58,7 @@ pub(super) async fn unpack(
         let stored = reader.read(len).await?;
         let path = scratch.path.join(name);
         let scratch = scratch.clone();
-        let write = task::spawn_cpu(move || {
+        let write = task::spawn_background(move || {
             scratch.check_room(len)?;
             path.parent().into_iter().try_for_each(fs::create_dir_all)?;
             anyhow::Ok(std::fs::write(path, stored)?)
