@@ -94,6 +94,11 @@ fn spawn_boxed(work: Box<dyn FnOnce() -> AnyResult + Send>) -> JoinHandle<AnyRes
     tokio::task::spawn_blocking(work)
 }
 
+/// Runs long work of a task that cannot await it. Another thread continues with the other tasks meanwhile.
+pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
+    if has_several_threads() { tokio::task::block_in_place(work) } else { work() }
+}
+
 const BACKGROUND_THREAD: &str = "background";
 
 /// Nice value of threads started by [`run_with_low_priority`]. Under contention, normal threads receive about

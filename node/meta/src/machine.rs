@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use flotilla_env::{Fault, fs};
+use flotilla_env::{Fault, fs, task};
 use flotilla_model::ids::LogIndex;
 use flotilla_model::placement::PlacementMap;
 use flotilla_raft::machine::{Machine, Reply};
@@ -30,6 +30,10 @@ const CATALOGUE: &str = "CATALOGUE";
 /// Average number of bytes that the machine writes to the derived store for each publish. Larger catalogues
 /// are written less often, and the next boot replays the changes since then.
 const DERIVED_BYTES_PER_CHANGE: usize = 64 << 10;
+/// The work of a change that parses no word list: mostly a copy of the placement map.
+const CHANGE_WORK: usize = 100_000;
+/// A longer command is not decoded on a thread of the runtime.
+const INLINE_COMMAND_BYTES_MAX: usize = 4 << 10;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct CatalogueState {
@@ -126,6 +130,17 @@ impl MetaMachine {
         Ok(machine)
     }
 
+    fn write_derived(&mut self) -> Result<(), Fault> {
+        let state = encode(&self.state)?;
+        self.derived_bytes = state.len();
+        self.derived_age = 0;
+        // If the derived store fails, the next boot only replays more of the log.
+        if let Err(error) = self.derived.set(&state) {
+            tracing::warn!(error, "could not write the catalogue to the derived store");
+        }
+        Ok(())
+    }
+
     /// Keeps programs without this command set from opening the folder.
     fn raise_format(&mut self, command_set: u32) -> Result<(), Fault> {
         let format = format_of(command_set);
@@ -208,17 +223,28 @@ impl Machine for MetaMachine {
         Ok(Reply::Catalogue(reply))
     }
 
+    fn try_apply(
+        &mut self,
+        index: LogIndex,
+        command: &Bytes,
+        work: &mut usize,
+    ) -> Option<Result<Reply, Fault>> {
+        *work = work.saturating_add(CHANGE_WORK);
+        // These two changes check the whole collection, which can parse all its word lists.
+        let is_long = command.len() > INLINE_COMMAND_BYTES_MAX
+            || matches!(Change::decode(command), Ok(Change::Update { .. } | Change::Grow { .. }));
+        (!is_long).then(|| self.apply(index, command))
+    }
+
     fn publish(&mut self, index: LogIndex, mark: Vec<u8>) -> Result<(), Fault> {
         self.state.applied = index;
         self.state.mark = mark;
         self.derived_age += 1;
         if self.derived_age * DERIVED_BYTES_PER_CHANGE >= self.derived_bytes {
-            let state = encode(&self.state)?;
-            self.derived_bytes = state.len();
-            self.derived_age = 0;
-            // If the derived store fails, the next boot only replays more of the log.
-            if let Err(error) = self.derived.set(&state) {
-                tracing::warn!(error, "could not write the catalogue to the derived store");
+            if self.derived_bytes > DERIVED_BYTES_PER_CHANGE {
+                task::block_in_place(|| self.write_derived())?;
+            } else {
+                self.write_derived()?;
             }
         }
         self.published.publish(&self.state);
@@ -234,8 +260,8 @@ impl Machine for MetaMachine {
     }
 
     fn checkpoint(&mut self) -> Result<(), Fault> {
-        write_file(&self.file, &self.state)?;
-        if let Err(error) = self.derived.flush() {
+        task::block_in_place(|| write_file(&self.file, &self.state))?;
+        if let Err(error) = task::block_in_place(|| self.derived.flush()) {
             tracing::warn!(error, "could not flush the derived store");
         }
         self.durable_mark = self.state.mark.clone();
@@ -259,6 +285,15 @@ mod tests {
     fn step(machine: &mut MetaMachine, index: LogIndex) {
         machine.apply(index, &add_node_command(index)).unwrap();
         machine.publish(index, vec![index as u8]).unwrap();
+    }
+
+    #[test]
+    fn changes_that_can_parse_word_lists_leave_the_runtime() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut machine = MetaMachine::open(folder.path(), None, PublishedCatalogue::default()).unwrap();
+        assert!(machine.try_apply(1, &add_node_command(1), &mut 0).is_some());
+        let update = Change::Update { name: "c".to_owned(), change: Default::default() };
+        assert!(machine.try_apply(2, &update.encode().unwrap(), &mut 0).is_none());
     }
 
     #[test]
