@@ -9,7 +9,7 @@
 
 use std::future::Future;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use axum::http::StatusCode;
@@ -248,9 +248,6 @@ fn routes(
     let health = tonic_health::pb::health_server::HealthServer::new(
         tonic_health::server::HealthService::from_health_reporter(health.clone()),
     );
-    let reflection = reflection_builder().build_v1()?;
-    // The Python package grpcio-reflection only supports v1alpha.
-    let reflection_alpha = reflection_builder().build_v1alpha()?;
     let authenticator = options.authenticator.clone();
     let has_authentication = authenticator.is_some();
     let check = move |request: axum::extract::Request| {
@@ -274,8 +271,7 @@ fn routes(
         .route_service("/flotilla.v1.Cluster/{*rest}", service!(ClusterServer))
         .route_service("/flotilla.v1.Backups/{*rest}", service!(BackupsServer))
         .route_service("/grpc.health.v1.Health/{*rest}", health)
-        .route_service("/grpc.reflection.v1.ServerReflection/{*rest}", reflection)
-        .route_service("/grpc.reflection.v1alpha.ServerReflection/{*rest}", reflection_alpha)
+        .merge(REFLECTION.clone()?)
         .fallback(unimplemented)
         .layer(gate);
     let json_calls = flotilla_http::routes(calls.clone(), &options.cors_origins);
@@ -290,6 +286,16 @@ fn routes(
         None => routes,
     })
 }
+
+/// Decoding the descriptors takes milliseconds, and each backup starts a server within the process.
+static REFLECTION: LazyLock<Result<axum::Router, String>> = LazyLock::new(|| {
+    let current = reflection_builder().build_v1().map_err(|error| error.to_string())?;
+    // The Python package grpcio-reflection only supports v1alpha.
+    let alpha = reflection_builder().build_v1alpha().map_err(|error| error.to_string())?;
+    Ok(axum::Router::new()
+        .route_service("/grpc.reflection.v1.ServerReflection/{*rest}", current)
+        .route_service("/grpc.reflection.v1alpha.ServerReflection/{*rest}", alpha))
+});
 
 fn reflection_builder() -> tonic_reflection::server::Builder<'static> {
     tonic_reflection::server::Builder::configure()
