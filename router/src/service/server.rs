@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
-use axum::routing::get;
+use axum::routing::{MethodRouter, get};
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_port::PortKind;
 use flotilla_port::budget::Owner;
@@ -28,12 +28,13 @@ use flotilla_proto::v1::backups_server::BackupsServer;
 use flotilla_proto::v1::cluster_server::ClusterServer;
 use flotilla_proto::v1::collections_server::CollectionsServer;
 use flotilla_security::tls::TlsServer;
+use flotilla_trace::MetricsPage;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, Stream, StreamExt as _};
 use smart_default::SmartDefault;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tonic::transport::Channel;
 use tonic::transport::server::Connected;
 use tonic_health::ServingStatus;
@@ -310,20 +311,10 @@ async fn unimplemented() -> axum::http::Response<tonic::body::Body> {
 
 fn pages(router: &Arc<Router>, options: &Options) -> axum::Router {
     let authenticator = options.authenticator.clone().filter(|_| !options.metrics_open);
-    let metrics = router.metrics.clone();
     let placement = router.placement.clone();
     let readiness = router.placement.readiness();
     let draining = router.draining();
     let outage = router.monitor.outage();
-    let metrics_page = get(move |request: axum::extract::Request| async move {
-        if let Err(error) = check_metrics_access(authenticator.as_deref(), &request) {
-            return (StatusCode::UNAUTHORIZED, [(CONTENT_TYPE, "text/plain")], format!("{error}\n"));
-        }
-        match metrics.page.render(request.headers()) {
-            Ok((kind, body)) => (StatusCode::OK, [(CONTENT_TYPE, kind)], body),
-            Err(e) => (StatusCode::INTERNAL_SERVER_ERROR, [(CONTENT_TYPE, "text/plain")], format!("{e}\n")),
-        }
-    });
     let ready_page = get(move || async move {
         let Outage { is_total, reason } = outage.borrow().clone();
         match (*readiness.borrow(), *draining.borrow()) {
@@ -339,9 +330,27 @@ fn pages(router: &Arc<Router>, options: &Options) -> axum::Router {
         index = add_console(index);
     }
     index
-        .route("/metrics", metrics_page)
+        .route("/metrics", metrics_route(router.metrics.page.clone(), authenticator))
         .route("/livez", get(|| async { "alive\n" }))
         .route("/readyz", ready_page)
+}
+
+/// Returns the route of `/metrics`. A page with 256 partitions takes over 10 ms, so one thread outside of the
+/// runtime renders one page at a time. It needs no turn on the cores, so that it also responds under load.
+pub fn metrics_route(page: MetricsPage, readers: Option<Arc<dyn Authenticator>>) -> MethodRouter {
+    let rendering = Arc::new(Mutex::new(page));
+    get(move |request: axum::extract::Request| async move {
+        if let Err(error) = check_metrics_access(readers.as_deref(), &request) {
+            return (StatusCode::UNAUTHORIZED, [(CONTENT_TYPE, "text/plain")], format!("{error}\n"));
+        }
+        let page = rendering.lock_owned().await;
+        let error = match tokio::task::spawn_blocking(move || page.render(request.headers())).await {
+            Ok(Ok((kind, body))) => return (StatusCode::OK, [(CONTENT_TYPE, kind)], body),
+            Ok(Err(error)) => error.to_string(),
+            Err(error) => error.to_string(),
+        };
+        (StatusCode::INTERNAL_SERVER_ERROR, [(CONTENT_TYPE, "text/plain")], format!("{error}\n"))
+    })
 }
 
 fn not_ready(reason: &str) -> (StatusCode, String) {

@@ -10,15 +10,13 @@ mod downscale;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::Request;
 use axum::http::StatusCode;
-use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
 use flotilla_node::server::{Node, guarded};
 use flotilla_port::node_call::check_call;
 use flotilla_port::{PortServer, Ports};
 use flotilla_proto::access::{Authenticator, Rights};
-use flotilla_router::server::check_metrics_access;
+use flotilla_router::server::metrics_route;
 use flotilla_trace::MetricsPage;
 use futures::FutureExt as _;
 use tokio::net::TcpListener;
@@ -114,12 +112,9 @@ impl DataPort {
     }
 
     fn pages(&self, node: Arc<Node>) -> axum::Router {
-        let page = self.page.clone();
-        let readers = self.readers.clone();
         let readiness = self.readiness.subscribe();
-        let metrics = get(move |request| async move { metrics(&page, readers.as_deref(), &request) });
         flotilla_port::pages::index(None)
-            .route("/metrics", metrics)
+            .route("/metrics", metrics_route(self.page.clone(), self.readers.clone()))
             .route("/livez", get(|| async { "alive\n" }))
             .route("/readyz", get(move || async move { readiness_response(&readiness, &node) }))
     }
@@ -136,18 +131,4 @@ fn readiness_response(readiness: &watch::Receiver<Readiness>, node: &Node) -> (S
         },
     };
     (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))
-}
-
-fn metrics(
-    page: &MetricsPage,
-    readers: Option<&dyn Authenticator>,
-    request: &Request,
-) -> impl axum::response::IntoResponse + use<> {
-    if let Err(error) = check_metrics_access(readers, request) {
-        return (StatusCode::UNAUTHORIZED, [(CONTENT_TYPE, "text/plain")], format!("{error}\n"));
-    }
-    match page.render(request.headers()) {
-        Ok((kind, text)) => (StatusCode::OK, [(CONTENT_TYPE, kind)], text),
-        Err(e) => (StatusCode::INTERNAL_SERVER_ERROR, [(CONTENT_TYPE, "text/plain")], format!("{e}\n")),
-    }
 }
