@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::budget::{ConnectionAccount, MemoryBudget, RuntimeShare};
+use crate::budget::{CONTENTION, ConnectionAccount, MemoryBudget, RuntimeShare};
 use crate::data_frames::{DataFrameCounter, FRAME_OVERHEAD_BYTES, PREFACE_BYTES};
 
 /// The connection of a client yields after it has read this number of bytes without a wait.
@@ -39,6 +39,8 @@ pub(crate) struct ConnectionState {
     close_signal: Arc<Notify>,
     /// `None` for members of the cluster, which limit their calls themselves.
     pub(crate) account: Option<Arc<ConnectionAccount>>,
+    /// Only for the connection of a router, which carries the calls of one owner at a time.
+    pub(crate) own_share: Option<Arc<RuntimeShare>>,
 }
 
 impl ConnectionState {
@@ -56,6 +58,7 @@ impl ConnectionState {
             total_unread_bytes,
             close_signal: Arc::default(),
             account: None,
+            own_share: None,
         }
     }
 
@@ -70,7 +73,10 @@ impl ConnectionState {
     }
 
     pub(crate) fn runtime_share(&self) -> Option<&Arc<RuntimeShare>> {
-        self.account.as_ref()?.runtime_share()
+        match &self.account {
+            Some(account) => account.runtime_share(),
+            None => self.own_share.as_ref().filter(|_| CONTENTION.is_pending()),
+        }
     }
 
     /// Whether the client has not sent a request with credentials yet.

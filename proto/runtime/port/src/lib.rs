@@ -84,7 +84,7 @@ use crate::accepted::Accepted;
 pub use crate::accepted::{BACKLOG, bind, incoming, listen};
 use crate::body::{InFlight, RequestBody, RequestRemainder, ResponseBody};
 pub use crate::browser_policy::BrowserPolicy;
-use crate::budget::{MemoryBudget, RequestAccount};
+use crate::budget::{MemoryBudget, RequestAccount, RuntimeShare};
 use crate::connection_state::{ConnectionState, TrackedIo};
 pub use crate::limits::{PortKind, PortLimits};
 pub use crate::owner_connections::OwnerConnections;
@@ -284,6 +284,8 @@ impl PortState {
         let mut state = ConnectionState::new(self.shared.waiting.clone());
         if !self.kind.allows_idle_streams {
             state.open_account(self.shared.budget.clone(), self.limits().connections_max, permit.from);
+        } else if self.kind.name == PortKind::ROUTERS.name {
+            state.own_share = Some(RuntimeShare::new());
         }
         let state = Arc::new(state);
         if self.kind.has_authentication && !permit.is_overflow {

@@ -75,7 +75,7 @@ pub(crate) struct RuntimeShare {
 }
 
 impl RuntimeShare {
-    pub(super) fn new() -> Arc<RuntimeShare> {
+    pub(crate) fn new() -> Arc<RuntimeShare> {
         Arc::new(RuntimeShare {
             owner: next_id(),
             exclusion: Expiry::new(),
