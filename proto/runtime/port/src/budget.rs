@@ -63,6 +63,8 @@ const SHARES_MAX: usize = 10_000;
 const FORWARDED_CHARS_MAX: usize = 256;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
+/// The number of tenants and keys that have called this process.
+pub(crate) static KNOWN_OWNERS: AtomicUsize = AtomicUsize::new(0);
 static FREE_PROCESS_BYTES: AtomicUsize = AtomicUsize::new(usize::MAX);
 
 /// Sets the measured number of bytes by which this process can still grow, for all its budgets.
@@ -219,6 +221,7 @@ impl MemoryBudget {
             HeaderValue::try_from(format!("{kind}:{escaped}")).ok(),
             self.usage.as_ref().map(|usage| usage.counters((kind == "tenant").then_some(name))),
         );
+        KNOWN_OWNERS.fetch_add(1, Ordering::Relaxed);
         shares.insert(name.to_owned(), share.clone());
         share
     }
