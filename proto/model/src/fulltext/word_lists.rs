@@ -2,6 +2,7 @@
 //! whole list.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::mem::take;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use flotilla_meter as meter;
@@ -96,6 +97,29 @@ pub struct Synonyms {
 }
 
 const ROOT: usize = 0;
+
+impl Drop for Synonyms {
+    fn drop(&mut self) {
+        free(self.terms.len(), (take(&mut self.terms), take(&mut self.forms), take(&mut self.lines)));
+    }
+}
+
+impl Drop for StopWords {
+    fn drop(&mut self) {
+        if let Some(forms) = Arc::get_mut(&mut self.forms) {
+            free(forms.len(), take(forms));
+        }
+    }
+}
+
+/// Frees a long list on another thread: 30,000 synonyms take up to 20 ms. The last user of an old placement
+/// map drops its lists, and this can be any request on a thread of the runtime.
+fn free(words: usize, list: impl Send + 'static) {
+    const INLINE_WORDS_MAX: usize = 2_000;
+    if words > INLINE_WORDS_MAX {
+        let _ = std::thread::Builder::new().spawn(move || drop(list));
+    }
+}
 
 /// A word of a query, with the other words that it matches.
 pub(crate) struct LookupWord<'a> {
