@@ -65,7 +65,7 @@ use crate::nodes::placement::{PinnedPlacement, Placement};
 use crate::nodes::pool::Pool;
 use crate::nodes::random::RandomSource;
 use crate::nodes::read_options::ReadOptions;
-use crate::nodes::task::MemoryGrowth;
+use crate::nodes::task::{MemoryGrowth, reserve_calls};
 
 /// Pauses between two rounds over the replicas, first and longest. They are short, because a partition elects
 /// a new leader within seconds.
@@ -434,6 +434,7 @@ pub async fn run_all_or_fail<T>(
         Ok([call]) => return Ok(vec![accept(allows_partial, call.await)?]),
         Err(calls) => calls,
     };
+    let _memory = reserve_calls(calls.len())?;
     let mut results: Vec<Option<Result<T, Status>>> = calls.iter().map(|_| None).collect();
     let mut running = BoundedCalls::new(calls);
     while let Some((n, result)) = running.next().await {

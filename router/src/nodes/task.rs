@@ -8,6 +8,8 @@ use tonic::Status;
 
 /// Smaller values need no reservation of their own.
 const RESERVED_BYTES_MIN: usize = 64 << 10;
+/// Approximate memory of a call to a partition, without its messages.
+const CALL_BYTES: usize = 7 << 10;
 
 /// Runs a pure function that is usually short. If it is not, repeats it on a thread for long work.
 pub(crate) async fn run_repeatable<T>(mut work: impl FnMut() -> T) -> T {
@@ -54,6 +56,11 @@ pub(crate) fn reserve_if_large(bytes: usize) -> Result<Reservation, Status> {
     Ok(memory)
 }
 
+/// Reserves the memory of calls to partitions. A batch of searches has thousands of them at once.
+pub(crate) fn reserve_calls(count: usize) -> Result<Reservation, Status> {
+    reserve_if_large(count * CALL_BYTES)
+}
+
 /// A task that is aborted when its caller drops the call.
 #[derive(Debug)]
 pub(crate) struct AbortOnDrop<T>(pub(crate) JoinHandle<T>);
@@ -80,11 +87,14 @@ pub(crate) async fn run_on_task<T: Send + 'static>(
 mod tests {
     use std::time::Duration;
 
+    use flotilla_port::budget::{MemoryBudget, RequestAccount};
+    use futures::FutureExt as _;
     use tokio::sync::oneshot;
     use tonic::Code;
 
     use super::*;
     use crate::nodes::deadline::Deadline;
+    use crate::nodes::fanout::run_all_or_fail;
 
     async fn fail() -> Result<u32, Status> {
         panic!("on purpose")
@@ -106,6 +116,17 @@ mod tests {
         let status =
             run_on_task(Deadline::after(Duration::from_millis(20)).enforce(endless)).await.unwrap_err();
         assert_eq!(status.code(), Code::DeadlineExceeded);
+    }
+
+    #[tokio::test]
+    async fn many_calls_need_memory() {
+        let budget = std::sync::Arc::new(MemoryBudget::default());
+        budget.set_process_limit(2 << 20);
+        for (count, fits) in [(16, true), (256, false)] {
+            let calls = (0..count).map(|_| std::future::ready(Ok(())).boxed()).collect();
+            let account = RequestAccount::new(budget.clone(), Duration::MAX);
+            assert_eq!(account.scope(run_all_or_fail(calls, false)).await.is_ok(), fits);
+        }
     }
 
     #[tokio::test]

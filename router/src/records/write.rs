@@ -42,6 +42,7 @@ use crate::nodes::deadline::Deadline;
 use crate::nodes::fanout::{CallError, PartitionCall, run_all};
 use crate::nodes::placement::PinnedPlacement;
 use crate::nodes::read_options::ReadOptions;
+use crate::nodes::task::reserve_calls;
 use crate::records::derived_vectors::{self, Derivation};
 use crate::records::read::keys;
 use crate::request::read_context::ReadContext;
@@ -287,6 +288,7 @@ impl WriteContext<'_> {
             memory.grow(bytes)?;
             schedule::process(bytes, || ()).await;
         }
+        let _calls = if parts.len() > 1 { Some(reserve_calls(parts.len())?) } else { None };
         let calls = parts.iter().map(|&(partition, ref items)| -> BoxFuture<'_, _> {
             let partition_call = PartitionCall::leader("write", placement, partition, deadline);
             Box::pin(router.fanout.call(partition_call, move |shard, call| {
