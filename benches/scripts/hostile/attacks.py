@@ -588,6 +588,12 @@ def flood_connections(g):
     yield from native("Records/Upsert", upsert(g.collection(data.empty), {}, 1))
 
 
+@attack(connections=500, streams=1)
+def busy_connections(g):
+    """Unlike those of the flood, these connections fit, so the server answers their calls."""
+    yield from flood_connections(g)
+
+
 @attack(connections=16, streams=250)
 def flood_streams(g):
     yield from (call for call in flood_connections(g) if call.is_grpc)
