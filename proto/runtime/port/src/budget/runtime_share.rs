@@ -23,6 +23,10 @@ const BURST_NANOS_ALONE: u64 = 2_000_000;
 /// turns, so it extends a rest by no more than this.
 const TIMER_TICK: Duration = Duration::from_millis(1);
 const REST_MAX: Duration = Duration::from_millis(10);
+/// Polls never wait while they use at most this fraction (1/n) of one core within this time. Otherwise a
+/// caller with few requests would get only one burst in each round of a slow runtime.
+const LIGHT_LOAD_DIVISOR: u64 = 4;
+const LIGHT_LOAD_WINDOW: Duration = Duration::from_millis(20);
 /// After a poll has blocked the runtime, the polls of its owner use other threads for this multiple of its
 /// time.
 const EXCLUSION_FACTOR: u32 = 200;
@@ -70,6 +74,8 @@ pub(crate) struct RuntimeShare {
     computed_nanos: AtomicU64,
     /// When the cores of the owner would have finished the work before this burst.
     busy_until: Mutex<Instant>,
+    /// The same for a light load. It is never in the future.
+    light_until: Mutex<Instant>,
     /// Each permit resumes one poll after the other, and so occupies at most one thread.
     resumptions: [Semaphore; 2],
 }
@@ -82,13 +88,16 @@ impl RuntimeShare {
             burst_nanos: AtomicU64::new(0),
             computed_nanos: AtomicU64::new(0),
             busy_until: Mutex::new(Instant::now()),
+            light_until: Mutex::new(Instant::now()),
             resumptions: std::array::from_fn(|_| Semaphore::new(cores())),
         })
     }
 
     pub(crate) fn record_poll(&self, time: Duration, has_blocked: bool) {
         let nanos = time.as_nanos() as u64;
-        self.burst_nanos.fetch_add(nanos, Ordering::Relaxed);
+        if self.burst_nanos.fetch_add(nanos, Ordering::Relaxed) + nanos >= BURST_NANOS && self.must_wait() {
+            self.finish_burst_if_light(Instant::now());
+        }
         RECORDED_NANOS.set(RECORDED_NANOS.get() + nanos);
         if has_blocked {
             self.exclusion.extend((time * EXCLUSION_FACTOR).min(EXCLUSION_MAX));
@@ -113,6 +122,23 @@ impl RuntimeShare {
         end.clamp(now - TIMER_TICK, now + REST_MAX)
     }
 
+    fn finish_burst(&self, now: Instant) {
+        let end = self.end_of_burst(cores_of_owner(cores()), now);
+        *self.busy_until.lock() = end;
+        self.computed_nanos.store(0, Ordering::Relaxed);
+        self.burst_nanos.store(0, Ordering::Relaxed);
+    }
+
+    pub(super) fn finish_burst_if_light(&self, now: Instant) {
+        let mut light_until = self.light_until.lock();
+        let time = Duration::from_nanos(self.burst_nanos.load(Ordering::Relaxed) * LIGHT_LOAD_DIVISOR);
+        let end = (now - LIGHT_LOAD_WINDOW).max(*light_until) + time;
+        *light_until = end.min(now);
+        if end <= now {
+            self.finish_burst(now);
+        }
+    }
+
     /// Whether the next poll must [wait](RuntimeShare::wait).
     pub(crate) fn must_wait(&self) -> bool {
         let nanos = self.burst_nanos.load(Ordering::Relaxed);
@@ -134,10 +160,7 @@ impl RuntimeShare {
                     tokio::task::yield_now().await;
                 }
                 // Polls on other threads can have ended meanwhile.
-                let end = share.end_of_burst(cores_of_owner(cores()), now);
-                *share.busy_until.lock() = end;
-                share.computed_nanos.store(0, Ordering::Relaxed);
-                share.burst_nanos.store(0, Ordering::Relaxed);
+                share.finish_burst(now);
             }
         })
     }

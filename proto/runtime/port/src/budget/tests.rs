@@ -63,6 +63,16 @@ fn polls_rest_if_their_owner_uses_more_than_its_cores() {
 }
 
 #[test]
+fn light_load_does_not_wait() {
+    for (poll_ms, must_wait) in [(3, false), (6, true)] {
+        let share = RuntimeShare::new();
+        share.record_poll(Duration::from_millis(poll_ms), false);
+        share.finish_burst_if_light(std::time::Instant::now() + Duration::from_secs(1));
+        assert_eq!(share.must_wait(), must_wait);
+    }
+}
+
+#[test]
 fn one_request_can_exceed_the_share_but_not_the_budget() {
     let budget = budget();
     let caller = caller("a", None);
