@@ -13,6 +13,7 @@ use flotilla_model::ids::NodeId;
 use flotilla_model::limits::MESSAGE_BYTES_MAX;
 use flotilla_model::placement::PlacementMap;
 use flotilla_port::OwnerConnections;
+use flotilla_port::schedule::PacedExecutor;
 use flotilla_proto::api_error::{ApiError, status_text};
 use flotilla_proto::shard::backups_client::BackupsClient;
 use flotilla_proto::shard::meta_client::MetaClient;
@@ -205,7 +206,9 @@ impl Pool {
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW);
         let trust = self.trust.clone();
-        let owners = OwnerConnections::new(move || connect_lazy(&endpoint, &trust));
+        let owners = OwnerConnections::new(move || {
+            connect_lazy(&endpoint.clone().executor(PacedExecutor::default()), &trust)
+        });
         Ok(NodeChannel::with_connections(owners.connect(), owners))
     }
 }

@@ -30,6 +30,7 @@ use futures::FutureExt as _;
 
 pub use self::computation::{Computation, compute, compute_for};
 pub use self::fair_queue::{FairQueue, Turn};
+pub use self::pacer::PacedExecutor;
 pub(crate) use self::pacer::Pacer;
 pub(crate) use self::scheduled::Scheduled;
 pub use self::supervisor::{CORES, current_cost, is_contended, try_inline, with_deadline};

@@ -1,14 +1,16 @@
 //! Limits the work of connections on the runtime: handshakes, reads, writes, and the heads of requests.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use tokio::task::JoinHandle;
 
 use super::stopwatch::Stopwatch;
 use super::supervisor::Place;
-use crate::budget::{PollKind, RuntimeShare};
+use crate::budget::{CONTENTION, PollKind, RuntimeShare};
 
 /// Pauses one task while its share of the runtime is used up.
 #[derive(Default)]
@@ -39,5 +41,24 @@ impl Pacer {
         let nested = RuntimeShare::recorded_by_thread() - before;
         share.record_poll(stopwatch.cpu_time().saturating_sub(nested), false);
         result
+    }
+}
+
+/// Runs the tasks of one outgoing connection within a share of its own, while the server has several callers.
+pub struct PacedExecutor(Arc<RuntimeShare>);
+
+impl Default for PacedExecutor {
+    fn default() -> PacedExecutor {
+        PacedExecutor(RuntimeShare::new())
+    }
+}
+
+impl hyper::rt::Executor<BoxFuture<'static, ()>> for PacedExecutor {
+    fn execute(&self, mut task: BoxFuture<'static, ()>) {
+        let share = self.0.clone();
+        let mut pacer = Pacer::default();
+        tokio::spawn(poll_fn(move |cx| {
+            pacer.poll(CONTENTION.is_pending().then_some(&share), cx, |cx| task.poll_unpin(cx))
+        }));
     }
 }
