@@ -14,6 +14,10 @@ const SCRATCH_BYTES_MIN: u64 = 256 << 10;
 /// Records per byte of a running read, which stores one bit for each visited record.
 const RECORDS_PER_SCRATCH_BYTE: u64 = 8;
 
+/// openraft allocates ring buffers of a fixed size for each group. Requests make them resident step by step.
+const RAFT_BUFFER_BYTES_MAX: u64 = 2 << 20;
+const RAFT_BUFFER_BYTES_PER_REQUEST: u64 = 1 << 10;
+
 /// Returns the memory that belongs to no single replica: the log and the vector cache.
 pub fn shared_memory(lanes: &Lanes) -> MemoryUsage {
     let log = lanes.stats();
@@ -32,6 +36,12 @@ impl Replica {
             .usage()
             .with(MemoryPurpose::Scratch, reads * bytes_per_read)
             .with(MemoryPurpose::Caches, self.shared.query_cache.bytes_of(self.id))
+    }
+
+    /// Estimates the memory that grows with writes: unsealed rows and the buffers of the Raft group.
+    pub(crate) fn write_memory(&self) -> u64 {
+        let writes = self.requests().min(self.group.applied());
+        self.store.unsealed_bytes() + RAFT_BUFFER_BYTES_MAX.min(writes * RAFT_BUFFER_BYTES_PER_REQUEST)
     }
 
     /// Records that a request uses the replica.

@@ -10,8 +10,8 @@ use flotilla_model::tenant::split_qualified_name;
 use flotilla_proto::api_error::ApiError;
 use parking_lot::Mutex;
 
-/// Memory limit per replica. An open one without records uses about half of it.
-const LIMIT_BYTES_PER_REPLICA: u64 = 192 << 10;
+/// Memory limit per replica. A new one uses about 150 KiB.
+const LIMIT_BYTES_PER_REPLICA: u64 = 384 << 10;
 
 /// The collections that are being created.
 #[derive(Default)]

@@ -79,7 +79,7 @@ impl PressureController {
     fn renew_allowances(&self) {
         let replicas = self.registry.serving();
         let unsealed: Vec<_> =
-            replicas.iter().map(|replica| (replica.spec(), replica.store.unsealed_bytes())).collect();
+            replicas.iter().map(|replica| (replica.spec(), replica.write_memory())).collect();
         self.resources.renew_allowances(unsealed.iter().map(|(spec, bytes)| (spec.name.as_str(), *bytes)));
         for (replica, (spec, _)) in replicas.iter().zip(&unsealed) {
             replica
