@@ -15,6 +15,7 @@
 
 pub(super) mod check;
 mod pending;
+mod turns;
 
 use std::collections::BTreeMap;
 
@@ -297,7 +298,7 @@ impl WriteContext<'_> {
                 shard.write_batched(call, write, self.records.as_ref())
             }))
         });
-        let outcomes = run_all(calls.collect()).await;
+        let outcomes = run_all(turns::limit(calls.collect(), placement)).await;
         drop(memory);
         let mut stale = Vec::new();
         for (part, outcome) in parts.into_iter().zip(outcomes) {
