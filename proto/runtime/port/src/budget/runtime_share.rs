@@ -31,6 +31,11 @@ const LIGHT_LOAD_WINDOW: Duration = Duration::from_millis(20);
 /// time.
 const EXCLUSION_FACTOR: u32 = 200;
 const EXCLUSION_MAX: Duration = Duration::from_secs(30);
+/// Each step of a short request can wait for one poll of another owner. So polls of this length also block
+/// the runtime if they use more than 1/4 of a thread, beyond a burst.
+const MEDIUM_POLL: Duration = Duration::from_millis(1);
+const MEDIUM_POLLS_DIVISOR: u32 = 4;
+const MEDIUM_POLLS_BURST: Duration = Duration::from_millis(6);
 
 /// Pending while the server has several callers.
 pub(crate) static CONTENTION: Expiry = Expiry::new();
@@ -74,6 +79,8 @@ pub(crate) struct RuntimeShare {
     computed_nanos: AtomicU64,
     /// When the cores of the owner would have finished the work before this burst.
     busy_until: Mutex<Instant>,
+    /// When the [medium polls](MEDIUM_POLL) so far would have ended at their allowed rate.
+    medium_polls_end: Mutex<Instant>,
     /// The same for a light load. It is never in the future.
     light_until: Mutex<Instant>,
     /// Each permit resumes one poll after the other, and so occupies at most one thread.
@@ -89,6 +96,7 @@ impl RuntimeShare {
             computed_nanos: AtomicU64::new(0),
             busy_until: Mutex::new(Instant::now()),
             light_until: Mutex::new(Instant::now()),
+            medium_polls_end: Mutex::new(Instant::now()),
             resumptions: std::array::from_fn(|_| Semaphore::new(cores())),
         })
     }
@@ -102,6 +110,17 @@ impl RuntimeShare {
         if has_blocked {
             self.exclusion.extend((time * EXCLUSION_FACTOR).min(EXCLUSION_MAX));
         }
+    }
+
+    /// Counts a poll, and returns whether it is one of too many [medium polls](MEDIUM_POLL).
+    pub(crate) fn exceeds_medium_polls(&self, started: Instant, time: Duration) -> bool {
+        if time < MEDIUM_POLL {
+            return false;
+        }
+        let limit = started + MEDIUM_POLLS_BURST * MEDIUM_POLLS_DIVISOR;
+        let mut end = self.medium_polls_end.lock();
+        *end = (*end).clamp(started, limit) + time * MEDIUM_POLLS_DIVISOR;
+        *end > limit
     }
 
     pub(crate) fn record_computation(&self, time: Duration) {
@@ -190,4 +209,20 @@ impl Expiry {
 fn now_ms() -> u64 {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     START.elapsed().as_millis() as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_frequent_medium_polls_block_the_runtime() {
+        for (poll_us, interval_ms, expected) in [(2_000, 3, true), (2_000, 10, false), (900, 1, false)] {
+            let share = RuntimeShare::new();
+            let start = Instant::now();
+            let mut starts = (0..100).map(|poll| start + Duration::from_millis(poll * interval_ms));
+            let time = Duration::from_micros(poll_us);
+            assert_eq!(starts.any(|started| share.exceeds_medium_polls(started, time)), expected);
+        }
+    }
 }

@@ -180,7 +180,8 @@ impl Supervisor {
             CONTENTION.extend(CONTENTION_TIME);
         }
         if self.place == Place::Runtime {
-            share.record_poll(time, time >= BLOCKING_POLL && time >= blocking_poll());
+            let is_frequent = share.exceeds_medium_polls(self.stopwatch.started, time) && is_contended();
+            share.record_poll(time, is_frequent || (time >= BLOCKING_POLL && time >= blocking_poll()));
         } else {
             share.record_computation(time);
         }
