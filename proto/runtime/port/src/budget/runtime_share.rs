@@ -19,8 +19,7 @@ use tokio::task::JoinHandle;
 const BURST_NANOS: u64 = 500_000;
 /// The same while the server has only one caller, so that only probes and heartbeats can wait.
 const BURST_NANOS_ALONE: u64 = 2_000_000;
-/// The unused time that an owner can save, because timers are late by this much. Long work waits for its own
-/// turns, so it extends a rest by no more than this.
+/// The unused time that an owner can save, because timers are late by this much.
 const TIMER_TICK: Duration = Duration::from_millis(1);
 const REST_MAX: Duration = Duration::from_millis(10);
 /// Polls never wait while they use at most this fraction (1/n) of one core within this time. Otherwise a
@@ -137,7 +136,9 @@ impl RuntimeShare {
         let [polls, computed] = [&self.burst_nanos, &self.computed_nanos]
             .map(|nanos| Duration::from_nanos(nanos.load(Ordering::Relaxed) / cores.max(1) as u64));
         let start = *self.busy_until.lock();
-        let end = (start + computed).min(start.max(now + TIMER_TICK)) + polls;
+        // Long work waits for its own turns, and must leave a light load to the polls.
+        let latest = now + polls * (LIGHT_LOAD_DIVISOR as u32 - 1);
+        let end = (start + computed).min(start.max(latest)) + polls;
         end.clamp(now - TIMER_TICK, now + REST_MAX)
     }
 
@@ -153,7 +154,7 @@ impl RuntimeShare {
         let time = Duration::from_nanos(self.burst_nanos.load(Ordering::Relaxed) * LIGHT_LOAD_DIVISOR);
         let end = (now - LIGHT_LOAD_WINDOW).max(*light_until) + time;
         *light_until = end.min(now);
-        if end <= now {
+        if end <= now && self.end_of_burst(cores_of_owner(cores()), now) <= now {
             self.finish_burst(now);
         }
     }
