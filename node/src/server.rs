@@ -144,7 +144,8 @@ impl Node {
         let node_id = membership.id;
         let resources = Arc::new(ResourceLimits::new(options.resources));
         resources.sample_memory();
-        let lanes = folder.open_log(options.log.clone()).await?;
+        let segment_bytes = options.log.segment_bytes.min(resources.memory_fraction(LOG_SEGMENT_DIVISOR));
+        let lanes = folder.open_log(flotilla_log::Options { segment_bytes, ..options.log.clone() }).await?;
         folder.bind(membership)?;
         let trust = options.cluster.as_ref().map(|cluster| cluster.trust.clone()).unwrap_or_default();
         let lost = recovery::read_lost_nodes(folder.path())?;
@@ -483,6 +484,9 @@ pub fn guarded(services: Routes, port: Rights, authenticator: Option<Arc<dyn Aut
 
 /// The vector cache may use 1/8 of the process's memory limit.
 const VECTOR_CACHE_DIVISOR: u64 = 8;
+/// A file of the log has at most this fraction (1/n) of the memory limit, because each lane loads a whole one
+/// to copy its live entries.
+const LOG_SEGMENT_DIVISOR: u64 = 32;
 
 /// Applies the copy rate limit of the catalogue.
 async fn apply_copy_rate(meta: Arc<MetaGroup>, throttle: Arc<Throttle>) {
