@@ -114,14 +114,8 @@ impl WorkPermits {
         // The last turn of each queue is for another tenant, so that it never waits for a foreign backlog.
         let [sealing, building] = [(); 2].map(|()| FairQueue::with_owner_capacity(3, |_| 2));
         let merging = FairQueue::with_owner_capacity(2, |_| 1);
-        let threads = Arc::new(BuildThreads::new(schedule::cores_of_owner, yield_to_requests));
+        let threads = Arc::new(BuildThreads::new(schedule::cores_of_owner));
         WorkPermits { resources, sealing, building, merging, threads }
-    }
-}
-
-fn yield_to_requests() {
-    if schedule::is_contended() {
-        task::rest_if(|| schedule::CORES.waiting() > 0);
     }
 }
 

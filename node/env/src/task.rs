@@ -128,21 +128,6 @@ pub fn run_with_low_priority<T: Send>(work: impl Fn() -> T + Sync) -> T {
     result.unwrap_or_else(work)
 }
 
-/// Limits a thread that calls this often to 25 % of a core while `is_busy` returns true. A low priority is
-/// not sufficient: Linux leaves such a thread its core for 20 ms while others wait for the next core.
-pub fn rest_if(is_busy: impl FnOnce() -> bool) {
-    const WORK: Duration = Duration::from_millis(1);
-    thread_local! {
-        static CHECKED_AT: Cell<Option<clock::Instant>> = const { Cell::new(None) };
-    }
-    if CHECKED_AT.get().is_none_or(|at| at.elapsed() >= WORK) {
-        if is_busy() {
-            thread::sleep(3 * WORK);
-        }
-        CHECKED_AT.set(Some(clock::now()));
-    }
-}
-
 /// Like [`spawn_cpu`], with [low priority](run_with_low_priority).
 pub fn spawn_background<T, F>(work: F) -> impl Future<Output = Result<T, WorkLost>> + Send
 where

@@ -16,14 +16,12 @@ pub struct BuildThreads {
     running: Mutex<usize>,
     ended: Condvar,
     limit: fn(usize) -> usize,
-    pub(crate) pause: fn(),
 }
 
 impl BuildThreads {
     /// `limit` receives the configured threads of one build, and returns the present limit for all builds.
-    /// Each thread calls `pause` whenever it checks for a cancellation.
-    pub fn new(limit: fn(usize) -> usize, pause: fn()) -> BuildThreads {
-        BuildThreads { running: Mutex::new(0), ended: Condvar::new(), limit, pause }
+    pub fn new(limit: fn(usize) -> usize) -> BuildThreads {
+        BuildThreads { running: Mutex::new(0), ended: Condvar::new(), limit }
     }
 
     /// Counts this thread. First waits for a free core, as long as `may_wait` returns true.
@@ -56,14 +54,17 @@ mod tests {
 
     #[test]
     fn build_without_a_free_core_progresses_on_one_thread() {
-        let threads = Arc::new(BuildThreads::new(|_| 1, thread::yield_now));
+        let threads = Arc::new(BuildThreads::new(|_| 1));
         let _other_build = threads.enter(4, || false);
         let progress = Progress::on_device(Arc::new(Processor)).with_threads(threads.clone());
         let input = BuildInput {
             threads: 4,
             ..BuildInput::new(Rows::new(&[1.0], 1).unwrap(), Distance::Dot, &progress)
         };
-        let ids = input.map(&[(); 100], |()| Ok(thread::current().id()));
+        let ids = input.map(&[(); 100], |()| {
+            thread::yield_now();
+            Ok(thread::current().id())
+        });
         assert_eq!(ids.unwrap(), [thread::current().id(); 100]);
     }
 }

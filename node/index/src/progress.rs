@@ -72,9 +72,6 @@ impl Progress {
         if rows > 0 {
             self.done.fetch_add(rows, Ordering::Relaxed);
         }
-        if let Some(threads) = &self.threads {
-            (threads.pause)();
-        }
         if self.is_cancelled() { Err(Cancelled) } else { Ok(()) }
     }
 }
