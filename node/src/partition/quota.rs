@@ -8,6 +8,8 @@
 //!
 //! For a new tenant, which had no collection when the leader computed the sums, a node accepts its equal
 //! share of the tenant's whole limit. Until the first message from a leader arrives, writes of tenants wait.
+//! That message can grant almost nothing, because the other nodes must first confirm their smaller parts. A
+//! write then also waits for the second one.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -35,8 +37,14 @@ const SETTLED_MESSAGES: u32 = 2;
 pub struct StorageQuotas {
     boot: u64,
     tenants: Mutex<HashMap<String, TenantQuota>>,
-    /// Number of nodes that share the limits; 0 before the first message from a leader.
-    nodes: watch::Sender<u64>,
+    messages: watch::Sender<LeaderMessages>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct LeaderMessages {
+    count: u64,
+    /// Number of nodes that share the limits; 0 before the first message.
+    nodes: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -52,7 +60,7 @@ impl Default for StorageQuotas {
     fn default() -> StorageQuotas {
         // A leader sends 0 until it has received this process's number.
         let boot = random::u64().max(1);
-        StorageQuotas { boot, tenants: Mutex::default(), nodes: watch::Sender::new(0) }
+        StorageQuotas { boot, tenants: Mutex::default(), messages: watch::Sender::default() }
     }
 }
 
@@ -89,10 +97,18 @@ impl StorageQuotas {
         tenancy: &Tenancy,
         bytes: u64,
     ) -> Result<QuotaReservation, ApiError> {
-        let mut nodes = self.nodes.subscribe();
+        let mut messages = self.messages.subscribe();
+        let granted = messages.wait_for(|messages| match messages.count {
+            0 => false,
+            1 => {
+                let quota = self.tenants.lock().get(&tenancy.tenant).copied().unwrap_or_default();
+                quota.accepted_max.is_none_or(|max| quota.accepted + bytes <= max)
+            }
+            _ => true,
+        });
         let deadline = (clock::now() + LIMITS_TIMEOUT).to_tokio();
-        let nodes = match tokio::time::timeout_at(deadline, nodes.wait_for(|nodes| *nodes > 0)).await {
-            Ok(Ok(nodes)) => *nodes,
+        let nodes = match tokio::time::timeout_at(deadline, granted).await {
+            Ok(Ok(messages)) => messages.nodes,
             Ok(Err(_)) | Err(_) => {
                 let tenant = &tenancy.tenant;
                 return Err(ApiError::Unavailable(format!(
@@ -147,7 +163,10 @@ impl StorageQuotas {
             quota.equal_messages = if is_unchanged { quota.equal_messages.saturating_add(1) } else { 0 };
         }
         drop(tenants);
-        self.nodes.send_replace(u64::from(request.nodes.max(1)));
+        self.messages.send_modify(|messages| {
+            messages.count += 1;
+            messages.nodes = u64::from(request.nodes.max(1));
+        });
     }
 
     /// Returns this process's number, and the bytes accepted for each tenant. Call this before measuring the
@@ -206,6 +225,17 @@ mod tests {
             (quotas.accepted_writes().1[0].in_flight, quotas.accepted_writes().1[0].accepted),
             (0, 50)
         );
+    }
+
+    #[tokio::test]
+    async fn write_waits_until_other_nodes_have_released_its_share() {
+        let quotas = Arc::new(StorageQuotas::default());
+        let tenancy = tenancy(100);
+        quotas.apply_limits(&limits_request(&quotas, 2, &[("acme", 1)]));
+        let mut write = std::pin::pin!(quotas.reserve(&tenancy, 10));
+        assert!(write.as_mut().now_or_never().is_none());
+        quotas.apply_limits(&limits_request(&quotas, 2, &[("acme", 50)]));
+        write.await.unwrap();
     }
 
     #[tokio::test]

@@ -107,7 +107,7 @@ impl MetaController {
                 self.abort_impossible_moves(state).await,
                 self.start_moves(state).await,
                 self.survey(state).await,
-                // Only due if the first one has found a restarted node, whose tenants wait for their quotas.
+                // Only due if the first one has found a node whose tenants wait for their quotas.
                 self.survey(state).await,
             ] {
                 log_failure(result);

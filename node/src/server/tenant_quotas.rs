@@ -61,7 +61,7 @@ impl TenantQuotas {
     }
 
     /// Processes a survey: reachable nodes (`reachable`), answers of nodes (`reports`) and the stored bytes
-    /// of each partition. Returns true if a restarted node waits for its first quotas.
+    /// of each partition. Returns true if a node probably waits for its quotas, such as after its start.
     pub fn apply_survey(
         &mut self,
         map: &PlacementMap,
@@ -81,14 +81,14 @@ impl TenantQuotas {
             .collect();
         let shares = self.nodes.len().max(1) as u64;
         self.nodes.retain(|node, _| reachable.contains(node));
-        let mut has_restarted = false;
+        let mut is_urgent = false;
         for (node, report) in &reports {
             let quotas = self.nodes.entry(*node).or_default();
             if quotas.boot == report.boot {
                 quotas.confirmed = Some(std::mem::take(&mut quotas.unconfirmed));
             } else {
                 *quotas = NodeQuotas { boot: report.boot, ..NodeQuotas::default() };
-                has_restarted = true;
+                is_urgent = true;
             }
             quotas.accepted =
                 report.writes.iter().map(|writes| (writes.tenant.clone(), writes.accepted)).collect();
@@ -112,11 +112,12 @@ impl TenantQuotas {
                 let missing = fair_share.saturating_sub(usable);
                 // Distribute the free bytes in proportion to what each node lacks.
                 let extra = u128::from(free) * u128::from(missing) / u128::from(missing_sum.max(1));
+                is_urgent |= extra.min(u128::from(missing)) > u128::from(usable);
                 let usable = usable.min(fair_share) + u64::try_from(extra).unwrap_or(missing).min(missing);
                 quotas.unconfirmed.insert(tenant.to_owned(), quotas.accepted(tenant).saturating_add(usable));
             }
         }
-        has_restarted
+        is_urgent
     }
 }
 
@@ -236,6 +237,18 @@ mod tests {
                 assert!(sum <= LIMIT, "{sum} in round {round} of seed {seed}");
             }
             assert!(sum > LIMIT * 9 / 10, "{sum} with seed {seed}: the quotas are too small");
+        }
+    }
+
+    #[test]
+    fn surveys_are_urgent_until_a_new_node_has_its_share() {
+        let mut quotas = TenantQuotas::default();
+        for count in 1..=3 {
+            let reachable: BTreeSet<NodeId> = (1..=count).map(NodeId).collect();
+            let reports =
+                reachable.iter().map(|id| (*id, AcceptedWrites { boot: 7, writes: vec![] })).collect();
+            assert!((0..3).any(|_| !quotas.apply_survey(&map(), &reachable, &reports, &BTreeMap::new())));
+            assert_eq!(quotas.nodes[&NodeId(count)].usable_bytes_max("acme", 0, true), LIMIT / count);
         }
     }
 
