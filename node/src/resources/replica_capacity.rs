@@ -62,8 +62,8 @@ impl ReplicaCapacity {
             return Ok(new);
         }
         Err(ApiError::LimitReached(format!(
-            "memory.max_heap_mb allows {capacity} replicas of partitions, and a tenant half of those that others leave: use fewer \
-         partitions, delete a collection, or add memory"
+            "no room for {count} more replicas: memory.max_heap_mb allows {capacity}, and a tenant half of those that \
+             others leave; use fewer partitions, delete a collection, or add memory"
         )))
     }
 }
