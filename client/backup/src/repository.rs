@@ -137,7 +137,7 @@ impl Repository {
     pub(crate) async fn write(&self, name: &str, content: Bytes) -> anyhow::Result<()> {
         let envelope = self.envelope.clone();
         let sealed_name = name.to_owned();
-        let sealed = task::spawn_cpu(move || envelope.seal(&sealed_name, &content)).await??;
+        let sealed = task::spawn_background(move || envelope.seal(&sealed_name, &content)).await??;
         self.objects.put(name, sealed.into()).await
     }
 
@@ -152,7 +152,7 @@ impl Repository {
             let envelope = self.envelope.clone();
             let sealed_name = name.to_owned();
             reads += 1;
-            match task::spawn_cpu(move || envelope.open(&sealed_name, stored.into())).await? {
+            match task::spawn_background(move || envelope.open(&sealed_name, stored.into())).await? {
                 Ok(content) => return Ok(content.into()),
                 Err(reason) if reads == READS_MAX => {
                     bail!(self.bad_object(name, &format!("damaged: {reason}")))

@@ -89,7 +89,7 @@ async fn check_digest(
     let local = LocalPartition::download(repository, stored, scratch, progress).await?;
     let view = local.view.clone();
     let mut records = view.live();
-    let mut digest = task::spawn_cpu(move || ContentDigest::of(&view)).await??;
+    let mut digest = task::spawn_background(move || ContentDigest::of(&view)).await??;
     let mut pages = read_pages(repository, stored, Kind::WrittenRows, progress);
     while let Some(page) = pages.try_next().await? {
         let page = ChangePage::decode(&page)?;

@@ -111,7 +111,7 @@ impl LocalPartition {
         let mut chunks = repository.read_chunks(stored.chunks(repository, |blob| blob.kind() == Kind::Files));
         while let Some((chunk, data)) = chunks.try_next().await? {
             let pieces = file_pieces(stored, &chunk, &data);
-            folder = task::spawn_cpu(move || {
+            folder = task::spawn_background(move || {
                 let written =
                     pieces.iter().try_for_each(|piece| folder.write(&piece.path, piece.offset, &piece.data));
                 written.map(|()| folder)
@@ -119,7 +119,7 @@ impl LocalPartition {
             .await??;
             progress.advance(chunk.bytes);
         }
-        let view = task::spawn_cpu(move || folder.view()).await??;
+        let view = task::spawn_background(move || folder.view()).await??;
         Ok(LocalPartition { view, next: (0, 0), _folder: dir })
     }
 
@@ -127,7 +127,7 @@ impl LocalPartition {
     pub async fn next_page(&mut self) -> anyhow::Result<Option<ChangePage>> {
         let view = self.view.clone();
         let (mut ordinal, mut row) = self.next;
-        let read = task::spawn_cpu(move || {
+        let read = task::spawn_background(move || {
             let mut page = ChangePage::default();
             let mut bytes = 0;
             while let Some(segment) = view.segment(ordinal).filter(|_| bytes < PAGE_BYTES) {
