@@ -13,9 +13,13 @@ Prints one line per attack, with `!` behind each value that misses its bar:
 
 The attacker's statuses follow; `open` calls had no response at the end. Exits with 1 after a missed bar, a failed call of the neighbour,
 an unexpected status or a panic, and if an RPC has no attack. Requires Linux, Python 3.11, protobuf 6.33 and hpack.
+
+With `--stops`, it instead abandons each call after 100 ms, and prints the CPU time that the server uses afterwards. This includes the
+release of memory, committed writes and their background work.
 """
 
 import argparse
+import asyncio
 import contextlib
 import fnmatch
 import math
@@ -132,6 +136,26 @@ class Benchmark:
             faults.append("neighbour: " + ", ".join(f"{failure} {count}" for failure, count in failures.items()))
         return values, notes, faults
 
+    async def abandon(self, attack, call, number):
+        """Returns the server's CPU milliseconds after the client has left, or `None` if the call ends earlier."""
+        client = Attacker(self.server, attack, [], self.options).client()
+        response = await client.send(call, attack.timeout_s, 0.1, f"n{number:011}")
+        client.close()
+        # The event loop closes the socket in its next round.
+        await asyncio.sleep(0)
+        start_s = self.server.cpu_s()
+        if response.status == "left":
+            self.wait_until_idle()
+            return 1000 * (self.server.cpu_s() - start_s)
+
+    def print_stops(self, name, attack):
+        calls = self.generate(attack)
+        self.wait_until_idle()
+        stops = [(asyncio.run(self.abandon(attack, call, number)), call.route) for number, call in enumerate(calls)]
+        if stops := sorted(stop for stop in stops if stop[0] is not None):
+            print(f"{name:24}{len(stops):3} calls, median {stops[len(stops) // 2][0]:6.1f} ms, most {stops[-1][0]:6.1f} ms: {stops[-1][1]}", flush=True)
+        self.close_server()
+
     def run(self, name, attack):
         values, notes, faults = {}, [], []
         try:
@@ -170,6 +194,7 @@ def parse_options():
     parser.add_argument("--cluster", action="store_true", help="three nodes and a router")
     parser.add_argument("--route", default="*", help="send only the calls that match, such as '/v1/*' or '*/Count'")
     parser.add_argument("--check", action="store_true", help="send each call once, and ignore times and elections")
+    parser.add_argument("--stops", action="store_true", help="measure how quickly abandoned calls stop")
     parser.add_argument("--small", action="store_true", help="small requests and collections")
     parser.add_argument("attacks", nargs="*", metavar="ATTACK", help="a name, or a pattern such as 'known_*'")
     options = parser.parse_args()
@@ -185,17 +210,22 @@ def main():
     resource.setrlimit(resource.RLIMIT_NOFILE, [resource.getrlimit(resource.RLIMIT_NOFILE)[1]] * 2)
     provider = ModelProvider(delay_s=0 if options.check else 0.2)
     benchmark = Benchmark(options, provider)
-    print(f"{'attack':24}" + "".join(f"{column:>7} " for column in COLUMNS), flush=True)
+    attacks = {name: attack for name, attack in ATTACKS.items() if any(fnmatch.fnmatch(name, pattern) for pattern in options.attacks or ["*"])}
     with child(provider.serve_forever), contextlib.ExitStack() as stack:
         stack.callback(benchmark.close_server)
+        if options.stops:
+            for name, attack in attacks.items():
+                if attack.conduct == "normal" and not attack.is_sequence:
+                    benchmark.print_stops(name, attack)
+            return
+        print(f"{'attack':24}" + "".join(f"{column:>7} " for column in COLUMNS), flush=True)
         if not options.check:
             # With a single run, one pause of the machine would loosen all bars.
             runs = [benchmark.run("alone", ALONE) for _ in range(3)]
             alone = {kind: statistics.median(run.get(kind, 0) for run in runs) for kind in ["search", "write", "rerank"]}
             benchmark.bars |= {kind: 3 * p99 + 10 for kind, p99 in alone.items()} | {"livez": 100, "elect": 0}
-        for name, attack in ATTACKS.items():
-            if any(fnmatch.fnmatch(name, pattern) for pattern in options.attacks or ["*"]):
-                benchmark.run(name, attack)
+        for name, attack in attacks.items():
+            benchmark.run(name, attack)
     if not options.attacks and options.route == "*":
         benchmark.failed += [f"no attack on {route}" for route in sorted(benchmark.routes - benchmark.attacked_routes)]
     if benchmark.failed:

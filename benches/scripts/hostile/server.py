@@ -201,8 +201,8 @@ class Server:
         return max(map(int, re.findall(r"RssAnon:\s*(\d+)", statuses)), default=0) / 1024
 
     def cpu_s(self):
-        fields = [Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split() for process in self.processes]
-        return sum(int(values[11]) + int(values[12]) for values in fields) / os.sysconf("SC_CLK_TCK")
+        # The result of `clock_getcpuclockid` on Linux. Unlike `/proc`, this clock has nanoseconds.
+        return sum(time.clock_gettime(~process.pid << 3 | 2) for process in self.processes)
 
     def terms(self):
         """Returns the highest Raft term of each group of a cluster."""
