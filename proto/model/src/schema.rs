@@ -8,6 +8,7 @@ mod change;
 mod datetime;
 mod embedding;
 mod field;
+mod payload_check;
 mod readable_only;
 mod target_recall;
 mod text_settings;
@@ -26,16 +27,15 @@ pub use target_recall::TargetRecall;
 pub use text_settings::{StopWordChoice, TextField, TextSettings, WordList};
 pub use vector::{Datatype, VectorForm, VectorSpec, squared_length};
 
-use crate::checks::check_shape;
 pub use crate::checks::{
     check_delimiter, check_key, check_key_prefix, check_max, check_name, check_path, check_range, check_ttl,
     check_values,
 };
 use crate::limits::*;
-use crate::record::{Key, Payload, Record, Value, Vector};
+use crate::record::{Key, Record, Vector};
 use crate::ring::slot_of_shard_key;
 use crate::tenant::check_collection;
-use crate::{Violation, geo, similar_names};
+use crate::{Violation, similar_names};
 
 /// A distance function. Indexes use distances (smaller is nearer), the API uses scores (larger is better).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
@@ -458,77 +458,10 @@ impl CollectionSpec {
         }
         Ok(())
     }
-
-    /// Rejects a payload that exceeds a limit or does not match the declared fields.
-    pub fn check_payload(&self, location: &str, payload: &Payload) -> Result<(), Violation> {
-        check_shape(payload, 1)
-            .and_then(|bytes| check_max("", "bytes", PAYLOAD_BYTES_MAX, bytes))
-            .map_err(|violation| violation.with_prefix(format!("{location}.payload")))?;
-        for (path, kind) in self.checked_fields() {
-            let mismatch = if path.contains('.') {
-                type_mismatch(kind, payload, &path.split('.').map(str::to_owned).collect::<Vec<_>>())
-            } else {
-                type_mismatch(kind, payload, std::slice::from_ref(path))
-            };
-            if let Some(mismatch) = mismatch {
-                return Err(Violation::new(format!("{location}.payload.{path}"), mismatch));
-            }
-        }
-        if self.strict { self.check_declared(location, payload) } else { Ok(()) }
-    }
-
-    fn check_declared(&self, location: &str, payload: &Payload) -> Result<(), Violation> {
-        for name in payload.keys() {
-            // A declared path leads to fields with the name of its first steps.
-            if !self.fields.keys().any(|path| path == name || is_nested_in(path, name)) {
-                let similar =
-                    crate::similar_names::most_similar(name, self.fields.keys().map(String::as_str));
-                let advice =
-                    similar.map(|similar| format!("; did you mean `{similar}`?")).unwrap_or_default();
-                return Err(Violation::new(
-                    format!("{location}.payload.{name}"),
-                    format!(
-                        "collection `{}` is strict and declares no field of this name{advice}",
-                        self.name
-                    ),
-                ));
-            }
-        }
-        Ok(())
-    }
 }
 
 fn is_nested_in(other: &str, path: &str) -> bool {
     other.len() > path.len() && other.starts_with(path) && other.as_bytes()[path.len()] == b'.'
-}
-
-/// Number of characters that errors show of an invalid datetime.
-const DATETIME_CHARS_MAX: usize = 40;
-
-/// Returns why a value at the path does not match the declared type, or `None` if all values match.
-fn type_mismatch(kind: &FieldType, payload: &Payload, steps: &[String]) -> Option<String> {
-    let mut mismatch = None;
-    if *kind == FieldType::Geo {
-        geo::visit_points(payload, steps, &mut |point| {
-            mismatch = point.err().map(|error| format!("declared as geo: {error}"));
-            mismatch.is_some()
-        });
-    } else {
-        crate::record::visit_values(payload, steps, &mut |value| {
-            mismatch = (!kind.accepts(value)).then(|| {
-                let found = match value {
-                    Value::Text(text) if *kind == FieldType::Datetime => {
-                        let start: String = text.chars().take(DATETIME_CHARS_MAX).collect();
-                        format!("`{start}` is not a valid date")
-                    }
-                    _ => format!("the value is of type {}", value.type_name()),
-                };
-                format!("declared as {}, {found}{}", kind.name(), kind.hint())
-            });
-            mismatch.is_some()
-        });
-    }
-    mismatch
 }
 
 #[cfg(test)]

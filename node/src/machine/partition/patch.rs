@@ -10,6 +10,7 @@
 //! If they exceed a limit, the command is rejected and changes nothing. The leader then proposes the patch in
 //! steps ([`PatchStep`]).
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use flotilla_meter as meter;
@@ -42,6 +43,8 @@ pub(super) struct PatchError(pub String);
 pub(super) struct PatchSchema {
     spec: CollectionSpec,
     derived: DerivedVectors,
+    /// Only the first invalid row of a command gets the expensive search for a similar field name.
+    suggests_name: Cell<bool>,
 }
 
 impl PatchSchema {
@@ -50,6 +53,7 @@ impl PatchSchema {
         PatchSchema {
             spec: CollectionSpec { fields, lenient_fields, strict, ..(*store.spec()).clone() },
             derived,
+            suggests_name: Cell::new(true),
         }
     }
 
@@ -103,7 +107,7 @@ fn apply_edit(
     mut row: StoredRow,
     change: Option<&PayloadChange>,
     edit: &PayloadEdit,
-    PatchSchema { spec, derived }: &PatchSchema,
+    PatchSchema { spec, derived, suggests_name }: &PatchSchema,
 ) -> Result<Result<EditedRow, PatchError>, Fault> {
     meter::charge(row.size() + row.payload.len() * PAYLOAD_BYTE_WORK);
     let mut payload = row.decode().map_err(|_| undecodable(&row))?;
@@ -114,7 +118,8 @@ fn apply_edit(
     if let Err(error) = edit.apply(&mut payload) {
         return Ok(Err(truncate_reason(error)));
     }
-    if let Err(violation) = spec.check_payload("record", &payload) {
+    if let Err(violation) = spec.check_payload_with("record", &payload, suggests_name.get()) {
+        suggests_name.set(false);
         return Ok(Err(truncate_reason(violation)));
     }
     row.replace_payload(&payload).map_err(|_| undecodable(&row))?;

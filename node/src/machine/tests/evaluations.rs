@@ -262,3 +262,22 @@ fn entry_contains_a_large_row_only_if_its_patches_are_expensive() {
         assert_eq!(patched.decode().unwrap().len(), count + 1);
     }
 }
+
+#[test]
+fn many_declared_fields_do_not_multiply_the_work_of_a_patch() {
+    use flotilla_model::record::Value;
+    use flotilla_model::schema::FieldType;
+
+    let dir = tempfile::tempdir().unwrap();
+    let mut replica = open(dir.path());
+    let list = Value::List(vec![Value::Map(BTreeMap::new()); 1_000]);
+    let rows = (0..50)
+        .map(|key: u64| stored(&Record::new(key).field("l", list.clone()).field(&"x".repeat(40), true)));
+    replica.commit_plain(Operation::Upsert(rows.collect::<Vec<_>>().into()));
+    let fields = (0..256).map(|n| (format!("l.{n:040}"), FieldType::Integer)).collect();
+    let patches = (0..50).map(|key: u64| patch_row(Patch::new(key).set("y", true))).collect();
+    let body = patch_keys(patches, PayloadRules { fields, strict: true, ..Default::default() });
+    let entry = replica.evaluator(None, body).command.encode_newest().unwrap();
+    let reply = meter::within(40 * meter::MILLISECOND, || replica.machine.apply(2, &entry).unwrap());
+    assert!(matches!(&reply, Some(Reply::PerRecord { rejected, .. }) if rejected.len() == 50), "{reply:?}");
+}

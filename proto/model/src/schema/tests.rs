@@ -1,5 +1,5 @@
 use super::*;
-use crate::record::Value;
+use crate::record::{Payload, Value};
 
 fn spec() -> CollectionSpec {
     let vector = |distance| VectorSpec::new(3, distance, IndexKind::Hnsw(Hnsw::default()));
