@@ -93,7 +93,7 @@ use crate::worker::{self, Worker};
 /// Maximum time that opening a replica waits for log replay. Later calls wait on their own.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same if the replay can take any time. Changes of other collections wait meanwhile.
-const UNBOUNDED_READY_TIMEOUT: Duration = Duration::from_millis(500);
+const DEFERRED_READY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A get of at most this number of keys runs on the calling task: a switch to a CPU thread and back takes
 /// longer than the read. Measured on 2026-11-22 with 64 clients, two cores and 200,000 records in memory:
@@ -208,7 +208,7 @@ impl Replica {
         // Other groups do not wait here: to elect a leader, they may need nodes that wait for this one. A new
         // group may not know its members yet.
         let members = group.members();
-        let timeout = if group.has_unbounded_replay() { UNBOUNDED_READY_TIMEOUT } else { READY_TIMEOUT };
+        let timeout = if group.has_deferred_replay() { DEFERRED_READY_TIMEOUT } else { READY_TIMEOUT };
         if (members.is_only_voter(group.node()) || members.voters().is_empty() && is_created_alone)
             && group.has_reached_floor()
             && let Err(error) = group.wait_ready(timeout).await

@@ -215,7 +215,7 @@ pub struct Group {
     /// Whether this leader has hibernated, so that its lease may have expired.
     may_lack_lease: AtomicBool,
     entries_kept: u64,
-    has_unbounded_replay: bool,
+    has_deferred_replay: bool,
     stopped: Arc<Notify>,
     applying: Arc<Semaphore>,
 }
@@ -277,8 +277,8 @@ impl Group {
             // A restored state has no log.
             join_floor.restore(None);
         }
-        let has_unbounded_replay =
-            store.limit_replay(machine.applied(), &|command| machine.is_unbounded(command));
+        let has_deferred_replay =
+            store.limit_replay(machine.applied(), &|command| machine.is_deferrable(command));
         let stopped = machine.stopped.clone();
         let applying = machine.applying.clone();
         let network = Network {
@@ -320,7 +320,7 @@ impl Group {
             timer: Mutex::default(),
             may_lack_lease: AtomicBool::new(false),
             entries_kept: context.options.entries_kept,
-            has_unbounded_replay,
+            has_deferred_replay,
             stopped,
             applying,
         };
@@ -377,10 +377,10 @@ impl Group {
         self.proposal_gate.pause_others().await
     }
 
-    /// Whether the log contained an [unbounded](Machine::is_unbounded) command to apply when the group was
+    /// Whether the log contained a [deferrable](Machine::is_deferrable) command to apply when the group was
     /// opened.
-    pub fn has_unbounded_replay(&self) -> bool {
-        self.has_unbounded_replay
+    pub fn has_deferred_replay(&self) -> bool {
+        self.has_deferred_replay
     }
 
     /// Waits up to `timeout` until this group has a leader and has applied all entries from before its start.

@@ -51,13 +51,13 @@ impl LogStore {
         LogStore { durable: Some(durable), ..self }
     }
 
-    /// Ends the replay at the start of the group before the first unbounded command after `applied`. The
+    /// Ends the replay at the start of the group before the first deferrable command after `applied`. The
     /// running group applies the rest, as if the committed mark had not been written. Returns whether there
     /// is one.
     pub(crate) fn limit_replay(
         &mut self,
         mut applied: Option<LogId>,
-        is_unbounded: &dyn Fn(&[u8]) -> bool,
+        is_deferrable: &dyn Fn(&[u8]) -> bool,
     ) -> bool {
         // The replay itself reports errors.
         while let Ok((from, to)) = self.range(applied.map_or(0, |id| id.index + 1)..)
@@ -65,7 +65,7 @@ impl LogStore {
             && !entries.is_empty()
         {
             for entry in entries {
-                if matches!(&entry.payload, EntryPayload::Normal(proposal) if is_unbounded(&proposal.0)) {
+                if matches!(&entry.payload, EntryPayload::Normal(proposal) if is_deferrable(&proposal.0)) {
                     self.replay_end = applied;
                     return true;
                 }

@@ -116,9 +116,14 @@ pub trait Machine: Send + Sync + 'static {
         Some(self.apply(index, command))
     }
 
-    /// Whether the command can take any time. Neither the start nor the stop of its group waits for it.
+    /// Whether the command can take any time. The other groups of its owner do not wait for it.
     fn is_unbounded(&self, _command: &[u8]) -> bool {
         false
+    }
+
+    /// Whether the command takes so long that neither the start nor the stop of its group waits for it.
+    fn is_deferrable(&self, command: &[u8]) -> bool {
+        self.is_unbounded(command)
     }
 
     /// Returns a number for the party whose share the long commands use.

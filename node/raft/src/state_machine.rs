@@ -129,9 +129,9 @@ impl StateMachine {
         Ok(DurableState { mark, links: Some(links) })
     }
 
-    /// See [`Machine::is_unbounded`].
-    pub(crate) fn is_unbounded(&self, command: &[u8]) -> bool {
-        self.machine.lock().is_unbounded(command)
+    /// See [`Machine::is_deferrable`].
+    pub(crate) fn is_deferrable(&self, command: &[u8]) -> bool {
+        self.machine.lock().is_deferrable(command)
     }
 
     async fn apply_long(&self, index: LogIndex, command: Bytes) -> Result<Reply, Fault> {
@@ -139,7 +139,8 @@ impl StateMachine {
             // The simulator has no other threads.
             return self.machine.lock().apply(index, &command);
         }
-        let is_unbounded = self.is_unbounded(&command);
+        let is_deferrable = self.is_deferrable(&command);
+        let is_unbounded = self.machine.lock().is_unbounded(&command);
         let owner = self.machine.lock().owner();
         let _turn = if is_unbounded { None } else { Some(LONG_APPLIES.acquire_for(owner).await) };
         // Followers cannot refuse writes, and a leader can have accepted many small patches of large records.
@@ -149,15 +150,20 @@ impl StateMachine {
             }
             clock::sleep(MEMORY_PAUSE).await;
         }
-        let _applying = self.applying.acquire().await.map_err(|_| Fault::Cancelled)?;
+        let applying = self.applying.clone().acquire_owned().await.map_err(|_| Fault::Cancelled)?;
         let machine = self.machine.clone();
         let stopped = self.stopped.clone();
+        let apply = move || {
+            // After a stop, the command can still write files until its next checkpoint.
+            let _applying = applying;
+            machine.lock().apply(index, &command)
+        };
         // A new task belongs to no request.
         let applied = task::spawn(async move {
             tokio::select! {
-                result = schedule::compute_for(owner, move || machine.lock().apply(index, &command)) => result.ok(),
+                result = schedule::compute_for(owner, apply) => result.ok(),
                 // The incomplete state is never published, and the next start applies the command again.
-                () = stopped.notified(), if is_unbounded => None,
+                () = stopped.notified(), if is_deferrable => None,
             }
         });
         applied.await.ok().flatten().unwrap_or(Err(Fault::Cancelled))

@@ -47,8 +47,8 @@ impl Machine for SumMachine {
 
     fn apply(&mut self, index: LogIndex, command: &Bytes) -> Result<Reply, Fault> {
         let amount = command.first().copied().ok_or(Fault::Cancelled)?;
-        if self.is_unbounded(command) {
-            drop(UNBOUNDED_APPLY.blocking_lock());
+        while self.is_unbounded(command) && UNBOUNDED_APPLY.try_lock().is_err() {
+            flotilla_meter::checkpoint();
         }
         if command[..] == *LONG_COMMAND {
             LONG_APPLY.wait();
@@ -295,7 +295,7 @@ async fn unbounded_command_delays_neither_start_nor_stop() {
         let machine = SumMachine::default();
         let published = machine.published.clone();
         let group = open(&log, machine).await;
-        assert!(group.has_unbounded_replay());
+        assert!(group.has_deferred_replay());
         if !is_blocked {
             drop(blocked);
             group.read_fence_when_ready().await;

@@ -23,6 +23,8 @@ pub(super) const PAYLOAD_BYTE_WORK: usize = 8;
 /// See the module. The default contains no results.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Evaluation {
+    /// Whether the state machine rewrites so much that the start and the stop of a replica should not wait.
+    pub is_long: bool,
     /// Maximum total weight of the rows that the state machine evaluates itself.
     pub weight_max: usize,
     /// For a write of listed records, by encoded key.

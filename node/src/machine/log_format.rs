@@ -241,6 +241,11 @@ pub(super) fn is_unbounded(entry: &[u8]) -> bool {
     matches!(head, Ok((VERSION..NEWEST_VERSION, _, _, (3 | 6 | 7 | 11..=14, _) | (9, 2))))
 }
 
+/// Whether an entry [is unbounded](is_unbounded), or its evaluation marks it as long.
+pub(super) fn is_deferrable(entry: &[u8]) -> bool {
+    entry.starts_with(&[NEWEST_VERSION, 1, 1]) || is_unbounded(entry)
+}
+
 /// Estimates the work to decode an entry and to store its rows. Reads only its first bytes.
 pub(super) fn linear_work(entry: &[u8]) -> usize {
     // Rows are only copied, but the filters and edits of evaluated commands consist of many small values.

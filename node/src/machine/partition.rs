@@ -295,6 +295,10 @@ impl Machine for PartitionMachine {
         log_format::is_unbounded(command)
     }
 
+    fn is_deferrable(&self, command: &[u8]) -> bool {
+        log_format::is_deferrable(command)
+    }
+
     fn publish(&mut self, index: LogIndex, mark: Vec<u8>) -> Result<(), Fault> {
         assert_eq!(
             self.presence.generation, self.replaces.generation,

@@ -127,6 +127,10 @@ impl Evaluator {
             evaluation.at = matching.view.at;
             self.matching = Some(matching);
         }
+        let is_long = self.rewritten_bytes() * PAYLOAD_BYTE_WORK > MACHINE_WORK_MAX;
+        if let Some(evaluation) = &mut self.command.evaluation {
+            evaluation.is_long = is_long;
+        }
         Ok(())
     }
 

@@ -239,6 +239,10 @@ fn growing_patch_is_measured_before_its_rows_exist() {
         let mut evaluator = replica.evaluator(None, body);
         evaluator.run().unwrap();
         assert_eq!(evaluator.rewritten_bytes() / 1_000_000, megabytes);
+        assert_eq!(
+            replica.machine.is_deferrable(&evaluator.command.encode_newest().unwrap()),
+            megabytes == 2
+        );
         if megabytes == 0 {
             let reply = meter::within(20 * meter::MILLISECOND, || replica.commit(&evaluator.command));
             assert!(matches!(reply, Some(Reply::Rejected(Rejection::LimitExceeded { .. }))), "{reply:?}");
