@@ -25,6 +25,7 @@ mod request_id;
 #[cfg(test)]
 mod tests;
 
+pub use dedup::rejection_bytes_max;
 pub use digests::{DIGEST_VIEW_AGE_MAX, Digests};
 pub use flotilla_raft::machine::{Machine, RejectedRecord, Rejection, Reply};
 pub use partition::{Evaluator, PartitionMachine, WorkerSignals};

@@ -132,6 +132,7 @@ pub struct ResourceLimits {
     used: AtomicU64,
     limit: AtomicU64,
     step: AtomicU8,
+    replicas: AtomicU64,
     /// The memory at which the system ends the process, in bytes.
     system_limit: u64,
     allowances: Mutex<WriteAllowances>,
@@ -160,6 +161,7 @@ impl ResourceLimits {
             used: AtomicU64::new(0),
             limit: AtomicU64::new(0),
             step: AtomicU8::new(0),
+            replicas: AtomicU64::new(0),
             system_limit: memory::limit().unwrap_or(u64::MAX),
             allowances: Mutex::default(),
             disk: Mutex::default(),
@@ -270,6 +272,15 @@ impl ResourceLimits {
             (_, 0) => u64::MAX,
             (_, limit) => limit / parts.max(1),
         }
+    }
+
+    pub(crate) fn set_replica_count(&self, count: usize) {
+        self.replicas.store(count as u64, Ordering::Relaxed);
+    }
+
+    /// Returns the memory limit divided by the number of replicas on this node, in bytes.
+    pub(crate) fn memory_per_replica(&self) -> u64 {
+        self.memory_fraction(self.replicas.load(Ordering::Relaxed))
     }
 
     /// Returns the memory that optional work may use, in bytes: at most the memory limit divided by `parts`,

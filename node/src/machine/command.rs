@@ -37,6 +37,8 @@ pub struct Command {
     /// The vectors that the leader knew, if the collection has added or dropped any. Replicas declare them
     /// before the operation.
     pub vectors: Vec<VectorSlot>,
+    /// Lowers the bytes of rejected records that the partition keeps for retries. Older layouts omit it.
+    pub rejection_bytes_max: Option<usize>,
 }
 
 /// The operation of a command.
@@ -267,6 +269,13 @@ impl WriteCondition {
 impl Command {
     /// Creates a command that declares no vectors.
     pub fn new(collection: CollectionId, request: Option<RequestId>, body: Operation) -> Command {
-        Command { evaluation: None, collection, request, body, vectors: Vec::new() }
+        Command {
+            evaluation: None,
+            collection,
+            request,
+            body,
+            vectors: Vec::new(),
+            rejection_bytes_max: None,
+        }
     }
 }

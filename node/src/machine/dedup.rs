@@ -52,7 +52,7 @@ use flotilla_raft::machine::{Rejection, Reply};
 use flotilla_storage::WriteCount;
 use serde::{Deserialize, Serialize};
 
-pub use self::rejections::RejectedRecords;
+pub use self::rejections::{RejectedRecords, rejection_bytes_max};
 use self::rejections::{RejectionLists, RequestRejections};
 use super::request_id::RequestId;
 
@@ -263,6 +263,11 @@ impl Dedup {
         rejected: RejectedRecords,
     ) {
         self.window_mut(window).record_rejections(request, index, Some(rejected));
+    }
+
+    /// Evicts the oldest lists of rejected records beyond this total size.
+    pub fn limit_rejections(&mut self, window: WindowId, bytes_max: usize) {
+        self.window_mut(window).lists.shrink_to(bytes_max);
     }
 
     /// Returns the replies to transfer with `area`, in parts. Each window provides at least one part, even if

@@ -92,6 +92,7 @@ pub struct PartitionMachine {
 struct LogEntry {
     index: LogIndex,
     request: Option<RequestId>,
+    rejection_bytes_max: Option<usize>,
 }
 
 fn check_inline_work(Usage { work, .. }: Usage) {
@@ -184,7 +185,8 @@ impl PartitionMachine {
         if !command.vectors.is_empty() {
             self.store.declare_vectors(&command.vectors);
         }
-        let entry = LogEntry { index, request: command.request };
+        let entry =
+            LogEntry { index, request: command.request, rejection_bytes_max: command.rejection_bytes_max };
         match command.body {
             Operation::Upsert(upsert) => self.upsert(entry, upsert, command.evaluation),
             Operation::Patch(target, rules) => self.patch(entry, target, rules, command.evaluation),

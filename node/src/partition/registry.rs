@@ -247,6 +247,7 @@ impl Registry {
             .map(|(p, c)| (p.id, c))
             .collect();
         let _guard = self.change_lock.lock().await;
+        self.shared.resources.set_replica_count(assigned.len());
         self.shared.home.peers.update_addresses(map);
         if is_fresh {
             // Removes only partitions that no longer exist. For those on other nodes, `remove_departed` asks

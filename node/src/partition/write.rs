@@ -20,7 +20,7 @@ use super::quota::QuotaReservation;
 use super::{Ownership, RecordBatch, Replica, admit};
 use crate::machine::command::{Command, Operation, PatchTarget, UpsertConditions};
 use crate::machine::log_format::{VersionGate, encoded_size};
-use crate::machine::{RejectedRecord, Rejection, Reply, RequestId};
+use crate::machine::{RejectedRecord, Rejection, Reply, RequestId, rejection_bytes_max};
 
 /// Maximum time that a delete waits until the log has disk space again.
 const LOG_SPACE_WAIT_MAX: Duration = Duration::from_secs(3);
@@ -165,7 +165,9 @@ impl Replica {
         let is_internal = !matches!(body, Operation::Upsert(_) | Operation::Patch(..) | Operation::Delete(_));
         let request = request.or_else(|| is_internal.then(|| RequestId::new(flotilla_env::random::u64(), 1)));
         let vectors = spec.vector_slots.clone();
-        let command = Command { vectors, ..Command::new(self.collection, request, body) };
+        let rejection_bytes_max = rejection_bytes_max(self.shared.resources.memory_per_replica());
+        let command =
+            Command { vectors, rejection_bytes_max, ..Command::new(self.collection, request, body) };
         let entry = if !self.version_gate().allows_newest() {
             command.encode()
         } else if command.body.needs_evaluation() {

@@ -297,6 +297,7 @@ impl WorkerState {
             request: Some(RequestId::new(random::u64(), 1)),
             body: Operation::Digest { deep: false },
             vectors: self.store.spec().vector_slots.clone(),
+            rejection_bytes_max: None,
         };
         let Ok(command) = command.encode() else { return };
         // The next pass retries.

@@ -17,6 +17,13 @@ use crate::machine::request_id::RequestId;
 const BYTES_MAX: usize = 2 << 20;
 /// Approximate size of a list entry in bytes, without its texts.
 const ENTRY_BYTES: usize = 64;
+/// The lists use at most this fraction (1/n) of the memory. The manifests contain further copies of them.
+const MEMORY_DIVISOR: u64 = 32;
+
+/// Returns the limit of a window for this number of bytes per replica, if it is below [`BYTES_MAX`].
+pub fn rejection_bytes_max(replica_memory: u64) -> Option<usize> {
+    usize::try_from(replica_memory / MEMORY_DIVISOR).ok().filter(|bytes| *bytes < BYTES_MAX)
+}
 
 fn bytes_of(rejected: &RejectedRecord) -> usize {
     rejected.key.len() + rejected.reason.len() + ENTRY_BYTES
@@ -84,7 +91,11 @@ impl RejectionLists {
             self.by_index.insert((index, (client, serial)));
         }
         self.lists.insert((client, serial), (index, rejected));
-        while self.bytes > BYTES_MAX
+        self.shrink_to(BYTES_MAX);
+    }
+
+    pub fn shrink_to(&mut self, bytes_max: usize) {
+        while self.bytes > bytes_max
             && let Some((_, oldest)) = self.by_index.pop_first()
         {
             let list = self.lists.get_mut(&oldest).and_then(|(_, list)| list.take());

@@ -82,8 +82,9 @@ fn newest_version_has_one_layout_for_each_operation() {
     ];
     for (operation, parts) in cases {
         let mut expected = entry(7, parts);
-        // No evaluation.
+        // No evaluation, and no limit for rejected records.
         expected.insert(1, 0);
+        expected.push(0);
         assert_eq!(command(operation).encode_newest().unwrap(), expected);
     }
 }

@@ -198,6 +198,9 @@ impl PartitionMachine {
         dedup.record(window, request, entry.index, written);
         if !rejected.is_empty() {
             dedup.refuse(window, request, entry.index, rejected);
+            if let Some(bytes_max) = entry.rejection_bytes_max {
+                dedup.limit_rejections(window, bytes_max);
+            }
         }
     }
 

@@ -285,3 +285,21 @@ fn many_declared_fields_do_not_multiply_the_work_of_a_patch() {
     let reply = meter::within(40 * meter::MILLISECOND, || replica.machine.apply(2, &entry).unwrap());
     assert!(matches!(&reply, Some(Reply::PerRecord { rejected, .. }) if rejected.len() == 50), "{reply:?}");
 }
+
+#[test]
+fn leader_limits_the_rejected_records_for_retries() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut replica = open(dir.path());
+    let [first, second] = [1, 2].map(|serial| {
+        let missing = (0..100).map(|key: u64| patch_row(Patch::new(key).set("n", true))).collect();
+        let body = patch_keys(missing, PayloadRules::default());
+        Command {
+            rejection_bytes_max: Some(14_000),
+            ..Command::new(COLLECTION, Some(RequestId::new(1, serial)), body)
+        }
+    });
+    replica.commit(&first);
+    let reply = replica.commit(&second);
+    assert_eq!(replica.commit(&second), reply);
+    assert_eq!(replica.commit(&first), Reply::Rejected(Rejection::ResultForgotten { serial: 1 }));
+}
