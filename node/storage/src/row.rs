@@ -10,6 +10,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_model::Violation;
@@ -17,6 +18,7 @@ use flotilla_model::ids::LogIndex;
 use flotilla_model::projection::Projection;
 use flotilla_model::record::{Key, Payload, Record, Vector};
 use flotilla_model::schema::{CollectionSpec, VectorSlot};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::payload_reader::{self, FieldCallback, InvalidPayload};
@@ -236,6 +238,29 @@ pub fn decode_payload(bytes: &[u8]) -> Result<Payload, postcard::Error> {
     if rest.is_empty() && !is_truncated { Ok(payload) } else { Err(postcard::Error::SerdeDeCustom) }
 }
 
+/// Waits until no other thread decodes a payload with very many maps, if this is one. Keep the result as long
+/// as the decoded payload: it can be 200 times as large, and applies and seals have no memory budget.
+pub fn decoding_turn(stored: &[u8]) -> Option<MutexGuard<'static, ()>> {
+    /// Threads of the runtime only decode smaller payloads, and so never wait.
+    const BYTES_MIN: usize = 256 << 10;
+    const MAPS_MIN: usize = 32_000;
+    /// Each encoded map starts with this byte.
+    const MAP_VARIANT: u8 = 6;
+    static TURN: Mutex<()> = Mutex::new(());
+
+    if stored.len() < BYTES_MIN || stored.iter().filter(|byte| **byte == MAP_VARIANT).nth(MAPS_MIN).is_none()
+    {
+        return None;
+    }
+    loop {
+        if let Some(turn) = TURN.try_lock_for(Duration::from_millis(2)) {
+            return Some(turn);
+        }
+        // The other thread can be waiting for the core of this one.
+        flotilla_meter::checkpoint();
+    }
+}
+
 /// Writes a byte string at once.
 struct ByteString<'a>(&'a [u8]);
 
@@ -269,6 +294,16 @@ mod tests {
 
     use super::*;
     use crate::test_data;
+
+    #[test]
+    fn only_payloads_with_very_many_maps_take_turns() {
+        use flotilla_model::record::Value;
+
+        for (element, takes_turn) in [(Value::Map(Payload::new()), true), (Value::Bool(true), false)] {
+            let payload = Payload::from([("l".to_owned(), Value::List(vec![element; 140_000]))]);
+            assert_eq!(decoding_turn(&encode_payload(&payload).unwrap()).is_some(), takes_turn);
+        }
+    }
 
     #[test]
     fn record_round_trip() {

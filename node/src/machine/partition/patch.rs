@@ -21,7 +21,7 @@ use flotilla_model::payload_change::{PatchOptions, PayloadChange};
 use flotilla_model::record::Key;
 use flotilla_model::schema::CollectionSpec;
 use flotilla_raft::machine::{RejectedRecord, Rejection, Reply};
-use flotilla_storage::row::StoredVector;
+use flotilla_storage::row::{StoredVector, decoding_turn};
 use flotilla_storage::{Fault, Store, StoredRow, View, WriteCount};
 
 use super::admit::{AdmittedItems, RejectedItems};
@@ -110,6 +110,7 @@ fn apply_edit(
     PatchSchema { spec, derived, suggests_name }: &PatchSchema,
 ) -> Result<Result<EditedRow, PatchError>, Fault> {
     meter::charge(row.size() + row.payload.len() * PAYLOAD_BYTE_WORK);
+    let _turn = decoding_turn(&row.payload);
     let mut payload = row.decode().map_err(|_| undecodable(&row))?;
     let old_texts = derived.texts(&payload);
     if let Some(Err(violation)) = change.map(|change| change.apply(&mut payload)) {

@@ -43,6 +43,7 @@ impl RecordCondition {
     /// Whether the row matches. Returns an error if it cannot be decoded.
     pub(super) fn holds(&self, row: &StoredRow) -> Result<bool, Fault> {
         meter::charge(row.payload.len() * PAYLOAD_BYTE_WORK);
+        let _turn = flotilla_storage::row::decoding_turn(&row.payload);
         let (key, payload) =
             Key::from_bytes(&row.key).zip(row.decode().ok()).ok_or_else(|| undecodable(row))?;
         Ok(self.filter.matches_record(&key, &payload, &|column: &str| {

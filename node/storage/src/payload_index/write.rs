@@ -21,7 +21,7 @@ use tantivy::schema::Field;
 use tantivy::store::{Compressor, ZstdCompressor};
 use tantivy::{Index, SingleSegmentIndexWriter, TantivyDocument};
 
-use super::super::row::decode_payload;
+use super::super::row::{decode_payload, decoding_turn};
 use super::super::{Compression, Fault};
 use super::block_checksums::BlockChecksums;
 use super::directory::TantivyFolder;
@@ -107,6 +107,7 @@ pub(super) fn write_parts(
     for (row, bytes) in payloads.enumerate() {
         let bytes = bytes?;
         rows.add(&bytes)?;
+        let _turn = decoding_turn(&bytes);
         let payload = decode_payload(&bytes)
             .map_err(|error| damaged(dir, format!("the payload of row {row} does not decode: {error}")))?;
         words.iter_mut().for_each(|writer| writer.add(&payload));
