@@ -256,8 +256,11 @@ impl MemoryBudget {
         // Adding before the check needs no lock. Concurrent requests then see each other's bytes.
         let (used, share_bytes) = self.add(share, bytes);
         let other_bytes = share_bytes.saturating_sub(request_bytes);
+        // Otherwise a growing request would fail just below its own limit, even for its own connection, and
+        // get the advice to retry.
+        let is_alone = !is_small && used.saturating_sub(request_bytes) <= limit / SMALL_RESERVE_DIVISOR / 2;
         let reason = match &share.name {
-            _ if used > usable => {
+            _ if used > usable && !is_alone => {
                 format!(
                     "requests and responses need {used} bytes of memory, but memory.max_heap_mb allows {usable}"
                 )

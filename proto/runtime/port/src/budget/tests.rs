@@ -160,3 +160,12 @@ fn large_requests_share_the_free_memory_of_the_process() {
     assert!(matches!(request(&budget, Owner::Everyone, MIB), Err(ApiError::Exhausted { .. })));
     assert!(request(&budget, Owner::Everyone, 1_000).is_ok());
 }
+
+#[test]
+fn growing_request_beside_small_ones_gets_no_advice_to_retry() {
+    let budget = budget();
+    let _small = request(&budget, Owner::Everyone, 200_000).unwrap();
+    let growing = request(&budget, Owner::Everyone, 0).unwrap();
+    let error = growing.enter(|| (0..10_000).find_map(|_| RequestAccount::reserve_for_request(50_000).err()));
+    assert!(matches!(error, Some(ApiError::LimitReached(_))), "{error:?}");
+}
