@@ -219,8 +219,9 @@ impl Command {
 }
 
 fn encode_entry(entry: &impl Serialize, derived: Option<&DerivedVectors>) -> Result<Bytes, postcard::Error> {
-    // A buffer that grows would copy the records of a large command again.
-    let mut bytes = postcard::to_extend(entry, Vec::with_capacity(encoded_size(entry)))?;
+    // A buffer that grows would copy the records of a large command again, and `to_extend` copies each
+    // byte separately.
+    let mut bytes = postcard::to_io(entry, Vec::with_capacity(encoded_size(entry)))?;
     // At the end, where version 0.1.0 ignores them.
     if let Some(derived) = derived.filter(|derived| **derived != DerivedVectors::default()) {
         bytes = postcard::to_extend(derived, bytes)?;
