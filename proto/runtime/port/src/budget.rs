@@ -64,8 +64,13 @@ const FORWARDED_CHARS_MAX: usize = 256;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// The number of tenants and keys that have called this process.
-pub(crate) static KNOWN_OWNERS: AtomicUsize = AtomicUsize::new(0);
+static KNOWN_OWNERS: AtomicUsize = AtomicUsize::new(0);
 static FREE_PROCESS_BYTES: AtomicUsize = AtomicUsize::new(usize::MAX);
+
+/// Whether the process has several callers. One that is idle now can return at any time.
+pub(crate) fn is_shared() -> bool {
+    KNOWN_OWNERS.load(Ordering::Relaxed) > 1 || CONTENTION.is_pending()
+}
 
 /// Sets the measured number of bytes by which this process can still grow, for all its budgets.
 pub fn set_free_process_memory(bytes: u64) {

@@ -284,7 +284,10 @@ impl RequestAccount {
 
     /// Whether the next poll probably takes too long for a thread of the runtime.
     pub(crate) fn needs_own_thread(&self) -> bool {
-        self.runtime_share().is_some_and(|share| share.exclusion.is_pending() || self.is_large())
+        // The only request of a server occupies one thread, and releases it at a checkpoint if necessary.
+        let can_delay_others = !self.is_alone() || super::is_shared();
+        self.runtime_share()
+            .is_some_and(|share| (can_delay_others && share.exclusion.is_pending()) || self.is_large())
     }
 
     /// Changes the memory of one running poll or computation.

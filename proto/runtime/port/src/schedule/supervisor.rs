@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::fair_queue::{FairQueue, Turn};
 use super::stopwatch::Stopwatch;
-use crate::budget::{CONTENTION, Cost, KNOWN_OWNERS, RequestAccount, cores, cores_of_owner};
+use crate::budget::{CONTENTION, Cost, RequestAccount, cores, cores_of_owner, is_shared};
 
 /// The length of a turn on a core.
 const TURN: Duration = Duration::from_millis(2);
@@ -194,9 +194,7 @@ pub fn is_contended() -> bool {
 }
 
 fn blocking_poll() -> Duration {
-    // A caller that is idle now can return at any time.
-    let is_shared = KNOWN_OWNERS.load(Ordering::Relaxed) > 1 || CONTENTION.is_pending();
-    if is_shared { BLOCKING_POLL } else { BLOCKING_POLL_ALONE }
+    if is_shared() { BLOCKING_POLL } else { BLOCKING_POLL_ALONE }
 }
 
 /// Ends the current supervision and restores the enclosing one, also after a panic.
