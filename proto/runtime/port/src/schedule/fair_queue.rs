@@ -187,6 +187,11 @@ pub(super) struct QueueEntry {
 }
 
 impl QueueEntry {
+    /// Returns the number of waiting turns with the same owner, including this one.
+    pub(super) fn waiting_of_owner(&self) -> usize {
+        self.queue.0.lock().flows.get(&self.ticket.owner).map_or(0, |flow| flow.by_age.len())
+    }
+
     /// Starts the turn beyond the capacity if the running ones do not end.
     pub(super) fn start_if_stalled(&self) {
         let mut state = self.queue.0.lock();
@@ -217,6 +222,20 @@ pub struct Turn {
     queue: FairQueue,
     owner: u64,
     started: Instant,
+}
+
+impl Turn {
+    /// Starts the next turn at once if this is the only one in the queue.
+    pub(super) fn renew_if_alone(&mut self) -> bool {
+        let mut state = self.queue.0.lock();
+        if state.running > 1 || state.flows.values().any(|flow| !flow.by_age.is_empty()) {
+            return false;
+        }
+        self.started = Instant::now();
+        state.last_start = self.started;
+        state.flows.values_mut().for_each(|flow| flow.last_start = self.started);
+        true
+    }
 }
 
 impl Drop for Turn {

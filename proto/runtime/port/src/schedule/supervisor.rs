@@ -18,6 +18,8 @@ use crate::budget::{CONTENTION, Cost, RequestAccount, cores, cores_of_owner, is_
 const TURN: Duration = Duration::from_millis(2);
 /// Interval at which a paused thread checks whether it must stop.
 const PAUSE_CHECK: Duration = Duration::from_millis(5);
+/// The interval grows with the number of paused threads of the owner, up to this factor.
+const PAUSE_FACTOR_MAX: usize = 20;
 /// The work that one poll may do on a thread of the runtime. A move to another thread and back takes 50 us.
 const INLINE_WORK: usize = 2 * MILLISECOND;
 /// A poll with more CPU time blocks the runtime.
@@ -151,17 +153,25 @@ impl Supervisor {
     }
 
     fn wait_for_turn(&mut self) -> Result<(), ApiError> {
+        let ticket = self.account.ticket();
+        if self.turn.as_mut().is_some_and(Turn::renew_if_alone) {
+            self.stopwatch = Stopwatch::start();
+            return Ok(());
+        }
         let (sender, receiver) = mpsc::sync_channel(1);
-        let entry = CORES.enqueue(self.account.ticket(), Box::new(move |turn| drop(sender.send(turn))));
+        let entry = CORES.enqueue(ticket, Box::new(move |turn| drop(sender.send(turn))));
         self.turn = None;
+        let mut pause = PAUSE_CHECK;
         loop {
-            self.turn = receiver.recv_timeout(PAUSE_CHECK).ok();
+            self.turn = receiver.recv_timeout(pause).ok();
             self.stopwatch = Stopwatch::start();
             if self.turn.is_some() {
                 return Ok(());
             }
             self.check_caller()?;
             entry.start_if_stalled();
+            // Together, the waiting threads wake about as often as one would.
+            pause = PAUSE_CHECK * entry.waiting_of_owner().clamp(1, PAUSE_FACTOR_MAX) as u32;
         }
     }
 
