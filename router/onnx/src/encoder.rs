@@ -14,6 +14,13 @@ use crate::tokenizer::{Sequence, Tokenizer};
 
 /// Larger batches are no faster, and delay other calls.
 const BATCH_TOKENS_MAX: usize = 256;
+/// A batch with more tokens runs in steps, so that it can stop. Each step must be planned again.
+const SINGLE_STEP_TOKENS_MAX: usize = 48;
+/// The ends of the names that PyTorch gives to the results of the sublayers of BERT, in older and newer
+/// operator sets. No later sublayer reads an earlier result.
+const SUBLAYER_NAMES: [&str; 2] =
+    ["output/LayerNorm/Add_1_output_0", "output/LayerNorm/LayerNormalization_output_0"];
+const GRAPH_NODES_MAX: u32 = 100_000;
 const IDENTITY_BYTES: usize = 16;
 const PROBE_TEXT: &str = "Seven small boats left the harbour before sunrise.";
 
@@ -22,6 +29,8 @@ pub(crate) struct Encoder {
     pub settings: Settings,
     graph: rten::Model,
     output: NodeId,
+    /// The values at which a run can stop, in order. Empty for an unknown architecture.
+    sublayers: Vec<NodeId>,
     identity: String,
     dims: usize,
     /// Whether the results in a batch equal those of single texts.
@@ -48,8 +57,9 @@ impl Encoder {
         let identity = hash.as_ref()[..IDENTITY_BYTES].iter().map(|byte| format!("{byte:02x}")).collect();
 
         let output = find_output(&graph, settings.task)?;
+        let sublayers = find_sublayers(&graph);
         let mut encoder =
-            Encoder { tokenizer, settings, graph, output, identity, dims: 0, is_batchable: false };
+            Encoder { tokenizer, settings, graph, output, sublayers, identity, dims: 0, is_batchable: false };
         encoder.probe()?;
         files.pin()?;
         Ok(encoder)
@@ -78,13 +88,16 @@ impl Encoder {
     }
 
     /// Returns a vector for each of the sequences, which have equal lengths. The vectors of a cross-encoder
-    /// have one component: the score.
-    pub fn run(&self, batch: &[Sequence], pool: &Arc<ThreadPool>) -> Result<Vec<Vec<f32>>, Error> {
-        let inputs = self.graph.input_ids().iter().map(|id| Ok((*id, self.input(*id, batch)?.into())));
-        let inputs = inputs.collect::<Result<_, Error>>()?;
-        let options = RunOptions::default().with_thread_pool(Some(pool.clone()));
-        let [output] =
-            self.graph.run_n(inputs, [self.output], Some(options)).or_faulty("the graph failed")?;
+    /// have one component: the score. Fails between two sublayers if `is_cancelled` returns true.
+    pub fn run(
+        &self,
+        batch: &[Sequence],
+        pool: &Arc<ThreadPool>,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<Vec<Vec<f32>>, Error> {
+        let tokens: usize = batch.iter().map(|sequence| sequence.ids.len()).sum();
+        let steps = if tokens > SINGLE_STEP_TOKENS_MAX { &self.sublayers[..] } else { &[] };
+        let output = self.run_steps(batch, steps, pool, is_cancelled)?;
 
         let Task::Embed { pooling, is_normalized } = self.settings.task else {
             let ([_, labels], scores) = output.into_shape_vec::<f32, 2>().or_faulty("unsupported output")?;
@@ -97,6 +110,39 @@ impl Encoder {
             output.into_shape_vec::<f32, 3>().or_faulty("unsupported output")?;
         let vectors = values.chunks_exact(tokens * dims).map(|text| pooling.apply(text, dims));
         Ok(if is_normalized { vectors.map(normalize).collect() } else { vectors.collect() })
+    }
+
+    fn run_steps(
+        &self,
+        batch: &[Sequence],
+        steps: &[NodeId],
+        pool: &Arc<ThreadPool>,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<Value, Error> {
+        // A step can need the shape of any earlier result.
+        let mut values = Vec::new();
+        for id in self.graph.input_ids() {
+            values.push((*id, self.input(*id, batch)?));
+        }
+        for step in steps {
+            values.push((*step, self.compute(*step, &values, pool)?));
+            if is_cancelled() {
+                return Err(Error::Overloaded("the caller has left".to_owned()));
+            }
+        }
+        self.compute(self.output, &values, pool)
+    }
+
+    fn compute(
+        &self,
+        id: NodeId,
+        values: &[(NodeId, Value)],
+        pool: &Arc<ThreadPool>,
+    ) -> Result<Value, Error> {
+        let inputs = values.iter().map(|(id, value)| (*id, value.into())).collect();
+        let options = RunOptions::default().with_thread_pool(Some(pool.clone()));
+        let [value] = self.graph.run_n(inputs, [id], Some(options)).or_faulty("the graph failed")?;
+        Ok(value)
     }
 
     fn input(&self, id: NodeId, batch: &[Sequence]) -> Result<Value, Error> {
@@ -119,9 +165,15 @@ impl Encoder {
         let pool = Arc::new(ThreadPool::with_num_threads(1));
         let mut batch = vec![self.tokenizer.encode(None, PROBE_TEXT)?; 2];
         batch[1].ids.reverse();
-        let single = [self.run(&batch[..1], &pool)?, self.run(&batch[1..], &pool)?].concat();
+        let [whole, stepped] =
+            [&[], &self.sublayers[..]].map(|steps| self.run_steps(&batch[..1], steps, &pool, &|| false));
+        if whole != stepped {
+            self.sublayers.clear();
+        }
+        let single =
+            [self.run(&batch[..1], &pool, &|| false)?, self.run(&batch[1..], &pool, &|| false)?].concat();
         self.dims = single.first().map_or(0, Vec::len);
-        self.is_batchable = self.run(&batch, &pool) == Ok(single);
+        self.is_batchable = self.run(&batch, &pool, &|| false) == Ok(single);
         Ok(())
     }
 }
@@ -137,6 +189,14 @@ fn load_graph(files: &ModelFiles, name: &str, hash: &mut Context) -> Result<rten
         options.external_data(data_name.rsplit('/').next().unwrap_or_default(), data);
     }
     options.prepack_weights(true).load(graph).or_faulty(&format!("cannot load `{name}`"))
+}
+
+fn find_sublayers(graph: &rten::Model) -> Vec<NodeId> {
+    let sublayers = (0..GRAPH_NODES_MAX).map(NodeId::from_u32).filter(|id| {
+        let name = graph.node_info(*id).and_then(|node| node.name()).unwrap_or_default();
+        SUBLAYER_NAMES.iter().any(|end| name.ends_with(end))
+    });
+    sublayers.collect()
 }
 
 fn find_output(graph: &rten::Model, task: Task) -> Result<NodeId, Error> {

@@ -206,9 +206,12 @@ impl Call<'_> {
     async fn encode(&self, batch: Vec<(usize, Sequence)>) -> Result<Vec<(usize, Output<Vec<f32>>)>, Error> {
         TokenCount::add(batch.iter().map(|(_, sequence)| sequence.ids.len() as u64).sum());
         let encoder = self.encoder.clone();
+        let caller = Arc::new(());
+        let weak_caller = Arc::downgrade(&caller);
         let job = self.lane.run(self.is_background, move |pool| {
             let (positions, sequences): (Vec<usize>, Vec<Sequence>) = batch.into_iter().unzip();
-            let results = encoder.run(&sequences, pool)?.into_iter().zip(sequences);
+            let values = encoder.run(&sequences, pool, &|| weak_caller.strong_count() == 0)?;
+            let results = values.into_iter().zip(sequences);
             let outputs =
                 results.map(|(value, Sequence { is_truncated, .. })| Output { value, is_truncated });
             Ok(positions.into_iter().zip(outputs).collect())

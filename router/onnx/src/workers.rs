@@ -3,7 +3,7 @@
 //! Queries, reranking and records each have a lane of threads. A thread cannot raise its priority again, so
 //! shared threads would let a query wait behind work that the operating system rarely schedules.
 //!
-//! Each job needs a turn in the fair queue of its lane. A graph has no checkpoints and can run for a second.
+//! Each job needs a turn in the fair queue of its lane. A graph cannot pause, and can run for a second.
 //! So a lane has one thread more than a caller may use, on which the job of another caller starts at once.
 
 use std::sync::{Arc, mpsc};
