@@ -14,6 +14,9 @@ Prints one line per attack, with `!` behind each value that misses its bar:
 The attacker's statuses follow; `open` calls had no response at the end. Exits with 1 after a missed bar, a failed call of the neighbour,
 an unexpected status or a panic, and if an RPC has no attack. Requires Linux, Python 3.11, protobuf 6.33 and hpack.
 
+With `--apart`, the neighbour has a server of its own on the same machine. A bar that it still misses shows a shortage of cores or of
+the disk, which no queue of the server causes.
+
 With `--stops`, it instead abandons each call after 100 ms, and prints the CPU time that the server uses afterwards. This includes the
 release of memory, committed writes and their background work.
 """
@@ -46,6 +49,7 @@ class Benchmark:
         self.options = options
         self.provider = provider
         self.server = None
+        self.server_apart = None
         self.peak_mb = 0
         self.bars = {"MiB": 1.2 * HEAP_MB}
         self.routes = public_routes()
@@ -116,7 +120,7 @@ class Benchmark:
                 if attack.has_restart:
                     notes.append(f"restart {self.restart():.1f} s")
                 start_cpu_s = server.cpu_s()
-                neighbour = stack.enter_context(child(Neighbour(server, attack.uses_model, is_check).run, stop))
+                neighbour = stack.enter_context(child(Neighbour(self.server_apart or server, attack.uses_model, is_check).run, stop))
                 self.watch(math.inf if is_check else self.options.seconds, outcome)
                 stop.value = True
                 statuses, faults = self.result(outcome)
@@ -192,6 +196,7 @@ def parse_options():
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--keys", action="store_true", help="the callers have keys without tenants")
     parser.add_argument("--cluster", action="store_true", help="three nodes and a router")
+    parser.add_argument("--apart", action="store_true", help="the neighbour shares only the machine")
     parser.add_argument("--route", default="*", help="send only the calls that match, such as '/v1/*' or '*/Count'")
     parser.add_argument("--check", action="store_true", help="send each call once, and ignore times and elections")
     parser.add_argument("--stops", action="store_true", help="measure how quickly abandoned calls stop")
@@ -213,6 +218,10 @@ def main():
     attacks = {name: attack for name, attack in ATTACKS.items() if any(fnmatch.fnmatch(name, pattern) for pattern in options.attacks or ["*"])}
     with child(provider.serve_forever), contextlib.ExitStack() as stack:
         stack.callback(benchmark.close_server)
+        if options.apart:
+            benchmark.generate(ALONE)
+            benchmark.server_apart, benchmark.server = benchmark.server, None
+            stack.callback(benchmark.server_apart.close)
         if options.stops:
             for name, attack in attacks.items():
                 if attack.conduct == "normal" and not attack.is_sequence:
