@@ -7,9 +7,6 @@ use prost::encoding::{self, DecodeContext, WireType};
 
 use crate::v1::MultivectorMember;
 
-/// Number of components that are converted to bytes together.
-const BLOCK: usize = 64;
-
 /// A dense vector, a sparse vector or a multivector, as the collection declares it. Components are finite.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct VectorMessage {
@@ -60,12 +57,10 @@ fn encode_floats(tag: u32, values: &[f32], buf: &mut impl BufMut) {
     }
     encoding::encode_key(tag, WireType::LengthDelimited, buf);
     encoding::encode_varint(size_of_val(values) as u64, buf);
-    for values in values.chunks(BLOCK) {
-        let mut bytes = [[0; 4]; BLOCK];
-        for (bytes, value) in bytes.iter_mut().zip(values) {
-            *bytes = value.to_le_bytes();
-        }
-        buf.put_slice(&bytes.as_flattened()[..size_of_val(values)]);
+    if cfg!(target_endian = "little") {
+        buf.put_slice(bytemuck::cast_slice(values));
+    } else {
+        values.iter().for_each(|value| buf.put_f32_le(*value));
     }
 }
 
@@ -77,15 +72,13 @@ fn merge_floats(
     buf: &mut impl Buf,
     context: DecodeContext,
 ) -> Result<(), DecodeError> {
-    let packed = if kind == WireType::LengthDelimited { packed_floats(buf.chunk()) } else { None };
+    let is_copy = kind == WireType::LengthDelimited && values.is_empty() && cfg!(target_endian = "little");
+    let packed = if is_copy { packed_floats(buf.chunk()) } else { None };
     let Some((header_len, packed)) = packed else {
         return encoding::float::merge_repeated(kind, values, buf, context);
     };
-    let start = values.len();
-    values.resize(start + packed.len(), 0.0);
-    for (value, bytes) in values[start..].iter_mut().zip(packed) {
-        *value = f32::from_le_bytes(*bytes);
-    }
+    *values = vec![0.0; packed.len()];
+    bytemuck::cast_slice_mut(values).copy_from_slice(packed);
     let len = header_len + size_of_val(packed);
     buf.advance(len);
     Ok(())

@@ -405,9 +405,10 @@ impl Registry {
         match entry {
             Some(ReplicaEntry::Closed(_) | ReplicaEntry::InTransition(_)) => {}
             Some(entry) => return entry.serving(id).map(Some),
-            None => self.wait_for_epoch(epoch, timeout).await?,
+            None => Box::pin(self.wait_for_epoch(epoch, timeout)).await?,
         }
-        match tokio::time::timeout(timeout, self.open_on_use(id)).await {
+        // Boxed, because each call copies the size of its largest future.
+        match tokio::time::timeout(timeout, Box::pin(self.open_on_use(id))).await {
             Ok(entry) => entry.map(|entry| entry.serving(id)).transpose(),
             Err(_) => Err(opening_error(id)),
         }

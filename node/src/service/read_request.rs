@@ -2,6 +2,7 @@
 //! records.
 
 use std::collections::BTreeSet;
+use std::mem::take;
 use std::sync::Arc;
 
 use flotilla_model::Violation;
@@ -62,8 +63,9 @@ impl SearchOutput {
     }
 }
 
+/// Empties `request`. It is borrowed, because each enclosing future would contain two copies of it.
 pub(super) async fn search_with_cache_key(
-    mut request: shard::SearchRequest,
+    request: &mut shard::SearchRequest,
     replica: &Replica,
     memory: &mut Reservation,
 ) -> Result<(Arc<PartitionSearch>, CacheKey), ApiError> {
@@ -77,7 +79,7 @@ pub(super) async fn search_with_cache_key(
         Statistics::Given
     };
     schedule::prepare(5 * encoded_bytes).await;
-    let search = Arc::new(PartitionSearch { filter, statistics, ..search_from_wire(request, &spec)? });
+    let search = Arc::new(PartitionSearch { filter, statistics, ..search_from_wire(take(request), &spec)? });
     Ok((search.clone(), CacheKey::new(replica.id(), search, encoded_bytes, spec)))
 }
 

@@ -239,7 +239,7 @@ impl shard_server::Shard for ShardService {
         let response = with_timeout(timeout, async {
             let (replica, ownership) = self.target(target, timeout).await?;
             let mut memory = Reservation::empty();
-            let (search, key) = search_with_cache_key(request, &replica, &mut memory).await?;
+            let (search, key) = search_with_cache_key(&mut request, &replica, &mut memory).await?;
             let read_terms = ReadTerms { at: view, fresh, ownership: &ownership };
             let found = replica.search(search, Some(key), read_terms).await?;
             output.response(&replica, &found).await
@@ -264,8 +264,8 @@ impl shard_server::Shard for ShardService {
             let (replica, ownership) = self.target(target, timeout).await?;
             let mut memory = Reservation::empty();
             let mut converted = Vec::with_capacity(searches.len());
-            for request in searches {
-                converted.push(search_with_cache_key(request, &replica, &mut memory).await?);
+            for mut request in searches {
+                converted.push(search_with_cache_key(&mut request, &replica, &mut memory).await?);
             }
             let read_terms = ReadTerms { at: view, fresh, ownership: &ownership };
             let results = replica.search_batch(converted, read_terms).await?;

@@ -283,7 +283,9 @@ mod as_floats {
         let (words, []) = bytes.as_chunks::<4>() else {
             return Err(Error::invalid_length(bytes.len(), &"the bytes of 32-bit floats"));
         };
-        Ok(words.iter().map(|word| f32::from_le_bytes(*word)).collect())
+        let mut values = vec![0.0; words.len()];
+        bytemuck::cast_slice_mut(&mut values).copy_from_slice(words);
+        Ok(values)
     }
 }
 

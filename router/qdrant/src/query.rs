@@ -145,7 +145,7 @@ async fn run(
     let QueryPlan { call, scores, selection } = plan;
     let mut hits = match call {
         PlannedCall::None => Vec::new(),
-        PlannedCall::Search(request) => reader.backend.search(*request).await?.hits,
+        PlannedCall::Search(request) => reader.backend.search(request).await?.hits,
         PlannedCall::Query(stage, offset) => {
             Box::pin(run_query(reader, *stage, v1::query_request::Page::Offset(offset), &selection))
                 .await?
@@ -250,7 +250,7 @@ async fn run_group(
     let mut searches = Vec::with_capacity(plans.len());
     for plan in &mut plans {
         if let PlannedCall::Search(request) = &mut plan.call {
-            searches.push(std::mem::take(&mut **request));
+            searches.push(std::mem::take(request));
         }
     }
     let responses = reader.backend.search_batch(searches).await?.responses;

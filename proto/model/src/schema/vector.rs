@@ -313,6 +313,7 @@ fn check_range(name: &str, part: &str, (min, max): (u32, u32), got: u32) -> Resu
 
 /// Returns the sum of the squares, which cannot overflow. It has four partial sums, so that an addition does
 /// not wait for the previous one.
+#[inline]
 pub fn squared_length(values: &[f32]) -> f64 {
     let (groups, rest) = values.as_chunks::<4>();
     let mut sums = [0.0; 4];

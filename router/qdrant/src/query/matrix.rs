@@ -157,7 +157,7 @@ async fn nearest_points(mut call: RestCall) -> Result<NearestPoints, Failure> {
 
 /// Converts an exact search to a query, which can compare Euclidean multivectors as Qdrant does.
 fn with_summed_squares(search: SearchMessage) -> QueryMessage {
-    let v1::SearchRequest { collection, vector_name, vector, limit, .. } = search.options;
+    let v1::SearchRequest { collection, vector_name, vector, limit, .. } = *search.options;
     let effort = Some(v1::Effort { kind: Some(v1::effort::Kind::Exact(true)) });
     let source = Stage::source(
         v1::source::Kind::Nearest(v1::Nearest { vector_name, vector, effort, text: String::new() }),

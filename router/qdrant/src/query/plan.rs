@@ -33,7 +33,7 @@ pub(super) enum PlannedCall<'a> {
     /// The result is empty.
     None,
     /// A search by vector. It can share a call with the other searches of a batch.
-    Search(Box<SearchMessage>),
+    Search(SearchMessage),
     /// Points by id or by the value of a field. They are read page by page, so their number has no limit.
     List(Box<RecordRequest<Scan>>, ListOptions),
     /// A page that ends behind the highest limit. It exists only if the query has fewer matches than that.
@@ -93,7 +93,7 @@ impl QueryRequest {
                     ..Default::default()
                 };
                 let StageDraft { filter, statistics_filter, .. } = stage.draft;
-                PlannedCall::Search(Box::new(SearchMessage { options, filter, statistics_filter }))
+                PlannedCall::Search(SearchMessage { options: Box::new(options), filter, statistics_filter })
             }
             _ => PlannedCall::Query(Box::new(stage), offset as u32),
         };

@@ -134,9 +134,7 @@ fn plan(call: PlannedCall<'_>) -> QueryPlan<'_> {
 #[test]
 fn searches_are_split_by_count_and_hits() {
     let search = |limit| {
-        plan(PlannedCall::Search(Box::new(
-            v1::SearchRequest { limit: Some(limit), ..Default::default() }.into(),
-        )))
+        plan(PlannedCall::Search(v1::SearchRequest { limit: Some(limit), ..Default::default() }.into()))
     };
     let sizes = |limits: &[u32]| -> Vec<usize> {
         split_queries(limits.iter().map(|limit| search(*limit)).collect()).iter().map(Vec::len).collect()

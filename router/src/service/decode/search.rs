@@ -28,8 +28,8 @@ use crate::request::unknown_fields::RequestFields;
 /// them.
 #[derive(Clone, Debug, Default)]
 pub struct SearchMessage {
-    /// All other parts of the search.
-    pub options: v1::SearchRequest,
+    /// All other parts of the search. Boxed, because the futures of a call contain several copies.
+    pub options: Box<v1::SearchRequest>,
     /// Instead of the field of `options`.
     pub filter: Option<Arc<Filter>>,
     /// Instead of the field of `options`.
@@ -49,7 +49,7 @@ impl_scoped_request!(in self: SearchMessage.options.collection, QueryMessage.opt
 
 impl From<v1::SearchRequest> for SearchMessage {
     fn from(options: v1::SearchRequest) -> SearchMessage {
-        SearchMessage { options, filter: None, statistics_filter: None }
+        SearchMessage { options: Box::new(options), filter: None, statistics_filter: None }
     }
 }
 
@@ -124,7 +124,7 @@ fn aggregates_hits(scope: i32) -> Result<bool, Violation> {
 
 impl Decode<SearchAction> for SearchMessage {
     fn decode(self, filters: &mut FilterDecoder) -> Result<RecordRequest<SearchAction>, ApiError> {
-        let mut options = self.options;
+        let mut options = *self.options;
         let read = ReadOptions::new(options.read.as_ref())?;
         let filter = filters.decode(options.filter.take())?.or(self.filter);
         let statistics = filters.decode_at(options.statistics_filter.take(), &|violation| {
