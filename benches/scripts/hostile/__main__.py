@@ -154,6 +154,8 @@ class Benchmark:
 
     def print_stops(self, name, attack):
         calls = self.generate(attack)
+        # After a pause of the writes, the server seals and merges the records that prepare the attack.
+        self.watch(IDLE_WAIT_S)
         self.wait_until_idle()
         stops = [(asyncio.run(self.abandon(attack, call, number)), call.route) for number, call in enumerate(calls)]
         if stops := sorted(stop for stop in stops if stop[0] is not None):
