@@ -115,19 +115,24 @@ async fn clusters_survive_a_crash_and_a_damaged_file() {
     let [file] = merged.await.unwrap();
     server.terminate().unwrap();
 
-    let intact = std::fs::read(&file).unwrap();
-    let mut damaged = intact.clone();
-    damaged[intact.len() / 4..intact.len() / 2].fill(0);
-    std::fs::write(&file, damaged).unwrap();
-    let server = start();
-    let client = server.client().await.unwrap();
-    // The first periodic check is minutes away, so the searches must find the damage.
-    assert_recall(&client).await;
-    let rebuilt = eventually("the index is built again", TIMEOUT, async || {
-        std::fs::read(&file).ok().filter(|bytes| *bytes == intact)
-    });
-    rebuilt.await.unwrap();
-    wait_for_one_index(&client).await;
-    assert_eq!(assert_recall(&client).await, "clusters");
-    server.terminate().unwrap();
+    // The merge can have updated an index, so only the second new build must equal the earlier file.
+    for is_new_build in [false, true] {
+        let intact = std::fs::read(&file).unwrap();
+        let mut damaged = intact.clone();
+        damaged[intact.len() / 4..intact.len() / 2].fill(0);
+        std::fs::write(&file, &damaged).unwrap();
+        let server = start();
+        let client = server.client().await.unwrap();
+        // The first periodic check is minutes away, so the searches must find the damage.
+        assert_recall(&client).await;
+        let rebuilt = eventually("the index is built again", TIMEOUT, async || {
+            std::fs::read(&file)
+                .ok()
+                .filter(|bytes| if is_new_build { *bytes == intact } else { *bytes != damaged })
+        });
+        rebuilt.await.unwrap();
+        wait_for_one_index(&client).await;
+        assert_eq!(assert_recall(&client).await, "clusters");
+        server.terminate().unwrap();
+    }
 }

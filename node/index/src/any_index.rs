@@ -73,21 +73,6 @@ impl AnyIndex {
         }
     }
 
-    /// Like [`VectorIndex::search`], but may omit rows beyond `distance_max`. Clusters then read fewer
-    /// vectors.
-    pub fn search_within(
-        &self,
-        search: &IndexSearch<'_>,
-        distance_max: Option<f32>,
-        stats: &mut Stats,
-    ) -> Vec<Neighbor> {
-        let found = match self {
-            AnyIndex::Clusters(clusters) => clusters.search_lists(search, distance_max, stats),
-            AnyIndex::Graph(_) | AnyIndex::Lsh(_) => self.search_distinct(search, stats),
-        };
-        self.duplicates().expand(found, search.k, |row| search.query.accepts(row))
-    }
-
     /// Returns the parts of [`VectorIndex::to_bytes`]. Those of clusters are not copied.
     pub fn sections(&self) -> Vec<Cow<'_, [u8]>> {
         match self {
@@ -99,6 +84,11 @@ impl AnyIndex {
     /// Whether the index contains quantized codes in row order.
     pub fn has_codes(&self) -> bool {
         self.codes().is_some()
+    }
+
+    /// Returns about the size of [`AnyIndex::pack`] for each row, in bytes; 0 without codes.
+    pub fn packed_row_bytes(&self) -> usize {
+        self.codes().map_or(0, |codes| codes.dims().div_ceil(8) + 16)
     }
 
     /// Copies the codes of these rows into one block, for repeated scans of the same rows. Returns `None`
@@ -184,7 +174,7 @@ impl AnyIndex {
 
     fn search_alone(&self, search: &IndexSearch<'_>) -> (Vec<Neighbor>, Stats) {
         let mut stats = Stats::default();
-        (self.search_within(search, None, &mut stats), stats)
+        (self.search(&search.query, search.k, search.effort, &mut stats), stats)
     }
 }
 
@@ -305,6 +295,20 @@ mod tests {
                 assert!(found.iter().any(|neighbor| neighbor.row == row), "{row} with {quantization:?}");
             }
         }
+    }
+
+    #[test]
+    fn graph_search_scans_if_the_near_rows_fail_the_filter() {
+        let sample = test_vectors::clustered(3, 4_000, 64, 4_000);
+        let progress = Progress::new();
+        let input = BuildInput::new(sample.rows(), Distance::Euclidean, &progress);
+        let index = AnyIndex::build(input, &IndexBuildParams::default()).unwrap();
+        let query = VectorQuery::new(input.rows, input.distance, input.rows.row(7));
+        let all = query.exact(4_000);
+        let far = Bitset::with_rows(4_000, all[3_800..].iter().map(|hit| hit.row));
+        let mut stats = Stats::default();
+        let found = index.search(&query.with_filter(RowFilter::Bits(&far)), 10, 20, &mut stats);
+        assert!(found.len() == 10 && found[0].row == all[3_800].row && stats.visited < 300, "{stats:?}");
     }
 
     #[test]

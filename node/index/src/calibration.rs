@@ -66,7 +66,7 @@ struct RecallCurve([u16; EFFORTS.len()]);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Calibration {
     few: RecallCurve,
-    /// Not measured in the files of version 0.1.0.
+    /// Not measured for clusters, and in the files of version 0.1.0.
     many: RecallCurve,
 }
 
@@ -180,10 +180,12 @@ impl Measurement<'_> {
         let step = len.checked_div(count).unwrap_or(0);
         let spread = (0..step).flat_map(|offset| (0..count).map(move |i| (i * len / count + offset) as u32));
         let duplicates = self.index.duplicates();
+        // A search of clusters adapts to its limit by itself.
+        let has_many = !matches!(self.index, AnyIndex::Clusters(_));
         let mut seen = HashSet::new();
         let distinct = spread.filter(|row| seen.insert(duplicates.first(*row))).take(count);
         let queries = distinct.enumerate().map(|(number, row)| {
-            let k = if number % MANY_SAMPLE_STEP == 0 { K_MANY } else { K };
+            let k = if has_many && number % MANY_SAMPLE_STEP == 0 { K_MANY } else { K };
             SampleQuery { row, excluded: duplicates.rows(row).collect(), k }
         });
         queries.collect()
@@ -208,7 +210,7 @@ impl Measurement<'_> {
                 .iter()
                 .map(|query| IndexSearch { query: self.query(query), k: query.k, effort: usize::MAX.into() })
                 .collect();
-            let found = clusters.scan_all(&searches, None, &mut Stats::default());
+            let found = clusters.scan_all(&searches, &mut Stats::default());
             let expanded = found
                 .into_iter()
                 .zip(group)

@@ -11,12 +11,15 @@
 //! a selective filter reads only these.
 //!
 //! The build ([`build`]) computes distances with matrix products, and reads all rows in order. Its result
-//! does not depend on the number of threads. Equal rows are stored once: see [`Duplicates`].
+//! does not depend on the number of threads. Equal rows are stored once: see [`Duplicates`]. A merge reuses
+//! the lists of its largest source ([`update`]).
 
 mod build;
 mod checksums;
 mod format;
 mod kmeans;
+mod list_scan;
+mod list_writer;
 mod routing;
 mod search;
 mod space;
@@ -24,6 +27,7 @@ mod tables;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod update;
 
 use std::borrow::Cow;
 use std::fmt;
@@ -33,8 +37,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use self::checksums::{HEADER, PageChecksums};
-use self::format::{BodyLayout, ClustersHeader, FORMAT, LINKS, List};
+use self::format::{BodyLayout, ClustersHeader, FORMAT, LINKS, List, REVISION};
+pub use self::search::{ClusterPart, PartResult};
 use self::space::Space;
+pub use self::update::BaseIndex;
 use crate::codes::link_sketches::LinkSketches;
 use crate::distance::code_kernels::SketchBlock;
 use crate::distance::prefetch::prefetch;
@@ -136,6 +142,23 @@ impl Clusters {
     /// Whether error bounds determine the rows to re-rank. They do not for the Manhattan distance.
     pub fn has_error_bounds(&self) -> bool {
         self.space.estimates_distance()
+    }
+
+    /// Whether an older version has built the index, so that a new one would be faster.
+    pub fn is_outdated(&self) -> bool {
+        self.header.revision < REVISION
+    }
+
+    /// Whether an update has removed rows. The centroids can still reveal their vectors.
+    pub fn has_removed_rows(&self) -> bool {
+        self.header.has_removed_rows
+    }
+
+    /// Reads the whole file again, and returns whether it is intact.
+    fn verify_all(&self) -> bool {
+        self.checksums.iter().for_each(|checksums| checksums.forget());
+        self.request(HEADER..self.header.row_codes().end);
+        self.verify_reads()
     }
 
     pub(super) fn row_codes(&self) -> Option<&Codes> {
@@ -295,7 +318,7 @@ impl VectorIndex for Clusters {
     }
 
     fn search_distinct(&self, search: &IndexSearch<'_>, stats: &mut Stats) -> Vec<Neighbor> {
-        self.search_lists(search, None, stats)
+        self.search_lists(search, stats)
     }
 
     fn duplicates(&self) -> Duplicates<'_> {

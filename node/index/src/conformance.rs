@@ -46,7 +46,7 @@ fn ids(neighbors: &[Neighbor]) -> HashSet<u32> {
 /// Checks that the result is sorted, contains each row at most once, contains only accepted rows, and has the
 /// correct distances.
 fn assert_sound(found: &[Neighbor], query: &VectorQuery<'_>) {
-    let VectorQuery { rows, distance, vector, filter } = *query;
+    let VectorQuery { rows, distance, vector, filter, .. } = *query;
     assert!(found.is_sorted(), "not sorted");
     assert_eq!(ids(found).len(), found.len(), "duplicate row");
     for neighbor in found {

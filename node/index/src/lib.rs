@@ -108,6 +108,13 @@ pub struct Stats {
     pub distances: u64,
 }
 
+impl std::ops::AddAssign for Stats {
+    fn add_assign(&mut self, other: Stats) {
+        self.visited += other.visited;
+        self.distances += other.distances;
+    }
+}
+
 /// How much work a search may do; more work finds more of the true nearest rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Effort {

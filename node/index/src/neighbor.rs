@@ -138,6 +138,11 @@ impl TopK {
         if self.is_full() { self.heap.peek().map(|&key| Neighbor::from_key(key)) } else { None }
     }
 
+    /// Iterates over the neighbours in any order.
+    pub fn iter(&self) -> impl Iterator<Item = Neighbor> + '_ {
+        self.heap.iter().copied().map(Neighbor::from_key)
+    }
+
     /// Returns the neighbours, nearest first.
     pub fn into_sorted(self) -> Vec<Neighbor> {
         self.heap.into_sorted_vec().into_iter().map(Neighbor::from_key).collect()

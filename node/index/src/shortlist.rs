@@ -94,10 +94,19 @@ impl Shortlist {
     /// because each round may wait for a disk. With a `rerank_count`, it reads only that many rows, those
     /// with the best estimates.
     pub fn finish(
-        mut self,
+        self,
         query: &VectorQuery<'_>,
         rerank_count: Option<usize>,
         stats: &mut Stats,
+    ) -> Vec<Neighbor> {
+        self.finish_with(rerank_count, &mut |rows, top| query.rescore_into(rows, 0, top, stats))
+    }
+
+    /// Like [`Shortlist::finish`], with a function that adds rows and their true distances to a heap.
+    pub(crate) fn finish_with(
+        mut self,
+        rerank_count: Option<usize>,
+        rescore: &mut dyn FnMut(&mut [u32], &mut TopK),
     ) -> Vec<Neighbor> {
         self.compact();
         let k = self.upper_bounds.k();
@@ -107,13 +116,15 @@ impl Shortlist {
                 (to_ordered(candidate.estimate), candidate.row)
             });
         }
-        let (first, rest) = self.candidates.split_at_mut(first_len);
+        let (first, rest) = self.candidates.split_at(first_len);
         let mut top = TopK::new(k);
         let mut rows: Vec<u32> = first.iter().map(|candidate| candidate.row).collect();
-        query.rescore_into(&rows, &mut top, stats);
+        rescore(&mut rows, &mut top);
         if rerank_count.is_some() {
             return top.into_sorted();
         }
+        let mut rest = rest.to_vec();
+        rest.retain(|candidate| candidate.lower_bound <= top.bound().min(f32::INFINITY));
         let order = |candidate: &ShortlistEntry| (to_ordered(candidate.lower_bound), candidate.row);
         rest.sort_unstable_by(|a, b| metered::compare(&order(a), &order(b)));
         let mut rest = rest.iter();
@@ -126,7 +137,7 @@ impl Shortlist {
             if rows.is_empty() {
                 return top.into_sorted();
             }
-            query.rescore_into(&rows, &mut top, stats);
+            rescore(&mut rows, &mut top);
             round_len = ROUND_ROWS_MAX.min(2 * round_len);
         }
     }

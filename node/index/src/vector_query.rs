@@ -13,13 +13,15 @@ pub struct VectorQuery<'a> {
     pub vector: &'a [f32],
     /// The rows that the search may return.
     pub filter: RowFilter<'a>,
+    /// A search by codes may omit rows beyond this distance, and then reads fewer vectors.
+    pub distance_max: f32,
 }
 
 impl<'a> VectorQuery<'a> {
     /// Creates a query that accepts every row.
     #[inline]
     pub fn new(rows: Rows<'a>, distance: Distance, vector: &'a [f32]) -> VectorQuery<'a> {
-        VectorQuery { rows, distance, vector, filter: RowFilter::All }
+        VectorQuery { rows, distance, vector, filter: RowFilter::All, distance_max: f32::INFINITY }
     }
 
     /// Replaces the filter of the query.

@@ -32,13 +32,16 @@ pub fn search_batch(
     let mut rounds: Vec<Option<RunningRound<'_>>> = rounds.collect();
     for (number, segment) in segments.iter().enumerate() {
         let scan = DeviceScan { number, segment: *segment, device };
-        let unanswered = scan.run(rounds.iter_mut().flatten().collect())?;
-        search_segment(number, *segment, unanswered)?;
+        scan.run(rounds.iter_mut().flatten().collect())?;
     }
-    let results = rounds.into_iter().zip(searches).map(|(round, search)| {
-        let Some(round) = round else { return super::search(segments, spec, search) };
-        let (hits, plan) = round.finish(segments)?;
-        Ok(SearchResult { hits, plan, ..SearchResult::default() })
+    rounds.iter_mut().flatten().try_for_each(|running| running.search_clusters(segments))?;
+    for (number, segment) in segments.iter().enumerate() {
+        let unanswered = rounds.iter_mut().flatten().filter(|running| !running.is_searched(number));
+        search_segment(number, *segment, unanswered.collect())?;
+    }
+    let results = rounds.into_iter().zip(searches).map(|(round, search)| match round {
+        Some(round) => round.finish(segments),
+        None => super::search(segments, spec, search),
     });
     results.collect()
 }
@@ -58,12 +61,12 @@ fn search_segment(
     let requests: Vec<NearestQuery<'_>> = requests.into_iter().flatten().collect();
     let mut results = segment.nearest_batch(&requests)?.into_iter();
     for (running, method) in rounds.into_iter().zip(methods) {
-        let hits_min = running.round.limit.min(segment.live() as usize);
+        let hits_min = running.round.limit_in(segment).min(segment.live() as usize);
         match (method, method.and_then(|_| results.next())) {
             (Some(Method::Graph { ef }), Some((found, stats))) if found.len() >= hits_min => {
-                running.plan.steps.push(SegmentPlan::Graph { ef });
-                running.plan.distances += stats.distances;
-                running.plan.visited += stats.visited;
+                running.reports[number].steps.push(SegmentPlan::Graph { ef });
+                running.reports[number].distances += stats.distances;
+                running.reports[number].visited += stats.visited;
                 running.merge.add(number, found);
             }
             // This includes graph searches with too few hits, which must be repeated exactly.

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_index::{Device, DeviceWork};
+use flotilla_index::{Device, DeviceWork, Stats};
 use flotilla_model::schema::CollectionSpec;
-use flotilla_storage::{Fault, FilterMatches, Method, NearestQuery, SegmentView};
+use flotilla_storage::{Fault, Method, NearestQuery, SegmentView};
 
-use super::execute::{TIES_CHECKED, has_more_ties, plan_input};
+use super::execute::{TIES_CHECKED, filtered_input, has_more_ties, plan_input};
 use super::plan::{PlanInput, SegmentPlan, choose};
 use super::{PartitionSearch, RecallGoal, RunningRound, SearchRound};
 
@@ -60,42 +60,28 @@ pub(super) struct DeviceScan<'a> {
 }
 
 impl DeviceScan<'_> {
-    /// Adds the hits of the segment to the rounds that the device answers, and returns the other rounds.
-    pub(super) fn run<'r, 's>(
-        &self,
-        mut rounds: Vec<&'r mut RunningRound<'s>>,
-    ) -> Result<Vec<&'r mut RunningRound<'s>>, Fault> {
-        let Some(name) = self.device.accelerator() else { return Ok(rounds) };
+    /// Adds the hits of the segment to the rounds that the device answers.
+    pub(super) fn run(&self, rounds: Vec<&mut RunningRound<'_>>) -> Result<(), Fault> {
+        let Some(name) = self.device.accelerator() else { return Ok(()) };
         let mut by_vector: BTreeMap<&str, Vec<_>> = BTreeMap::new();
-        for running in rounds.extract_if(.., |running| running.round.search.is_by_vector()) {
+        for running in rounds.into_iter().filter(|running| running.round.search.is_by_vector()) {
             by_vector.entry(running.round.search.column_name()).or_default().push(running);
         }
-        for group in by_vector.into_values() {
-            rounds.extend(self.scan_vector(name, group)?);
-        }
-        Ok(rounds)
+        by_vector.into_values().try_for_each(|group| self.scan_vector(name, group))
     }
 
     /// Like [`DeviceScan::run`], for one or more rounds that search the same vector.
-    fn scan_vector<'r, 's>(
-        &self,
-        device_name: &str,
-        rounds: Vec<&'r mut RunningRound<'s>>,
-    ) -> Result<Vec<&'r mut RunningRound<'s>>, Fault> {
+    fn scan_vector(&self, device_name: &str, rounds: Vec<&mut RunningRound<'_>>) -> Result<(), Fault> {
         let DeviceScan { number, segment, device } = *self;
         let mut matches = Vec::new();
         let mut inputs = Vec::new();
         for running in &rounds {
-            let rows = running.round.filter.map(|filter| filter.matching(number, segment)).transpose()?;
-            inputs.push(PlanInput {
-                accepted: rows.as_ref().map_or(u64::from(segment.live()), |rows| rows.count() as u64),
-                is_packed: rows.as_ref().is_some_and(FilterMatches::is_repeated),
-                ..plan_input(segment, &running.round)
-            });
+            let (input, rows) = filtered_input(number, segment, &running.round)?;
+            inputs.push(input);
             matches.push(rows);
         }
         if !is_faster(device, segment, rounds[0].round.search, &inputs) {
-            return Ok(rounds);
+            return Ok(());
         }
         let requests = rounds.iter().zip(&matches).map(|(running, rows)| {
             let RunningRound { round, query, .. } = &**running;
@@ -104,27 +90,21 @@ impl DeviceScan<'_> {
             NearestQuery { rows: rows.as_ref(), ..request }
         });
         let mut results = segment.scan_on(device, &requests.collect::<Vec<_>>()).into_iter();
-        let mut unanswered = Vec::new();
         for (running, input) in rounds.into_iter().zip(inputs) {
-            let Some(found) = results.next().flatten().filter(|found| !has_more_ties(found, input.limit))
+            let Some(found) =
+                results.next().flatten().filter(|found| !has_more_ties(found, running.round.limit))
             else {
-                unanswered.push(running);
                 continue;
             };
             running.merge.add(number, found);
-            let plan = &mut running.plan;
-            plan.steps.push(SegmentPlan::Gpu);
-            plan.device.get_or_insert_with(|| device_name.to_owned());
-            plan.distances += input.accepted;
-            plan.visited += input.accepted;
-            plan.has_clusters |= input.cluster_rows.is_some();
-            if input.is_filtered {
-                *plan.matches.get_or_insert(0) += input.accepted;
-            }
-            if !input.is_indexed {
-                plan.unindexed += input.accepted;
-            }
+            let report = &mut running.reports[number];
+            report.add_step(
+                SegmentPlan::Gpu,
+                &input,
+                Stats { visited: input.accepted, distances: input.accepted },
+            );
+            report.device = Some(device_name.to_owned());
         }
-        Ok(unanswered)
+        Ok(())
     }
 }

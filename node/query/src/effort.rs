@@ -16,13 +16,24 @@
 //! ```
 //!
 //! An exponent of 0.5 lowered the recall to 0.962 with 4 graphs, and to 0.958 with 16.
+//!
+//! **Clusters** adapt to the limit and to the other segments by themselves, so their effort depends on
+//! neither.
 
+use flotilla_index::{Clusters, calibration};
+use flotilla_model::schema::Hnsw;
 use flotilla_storage::SegmentView;
 
 use super::SearchRound;
 
 /// Exponent of a graph's share of all rows, for the number of candidates.
 const SHARE_EXPONENT: f64 = 0.4;
+/// The same for a measured number of candidates, if a graph contains fewer hits than the measurement.
+const MEASURED_SHARE_EXPONENT: f64 = 0.2;
+/// A part of the records has more than its [likely hits](likely_hits) in about 1 of 1,000 searches.
+const HITS_DEVIATIONS: f64 = 3.0;
+/// The factor of each step of [`PartitionSearch::extra_effort`](crate::PartitionSearch::extra_effort).
+const EXTRA_EFFORT_FACTOR: f64 = 1.4;
 /// Minimum number of candidates per hit in a graph with deleted or filtered rows. The calibration needs few
 /// if the neighbours of each row form a cluster, but the hits are spread over several clusters if that of the
 /// query is rejected.
@@ -43,8 +54,20 @@ pub enum RecallGoal {
     Reference,
 }
 
+/// Returns how many hits to request from a random `share` of the records, 0 to 1, so that usually the last
+/// one is not among the `limit` best of all records.
+pub(super) fn likely_hits(limit: usize, share: f64) -> usize {
+    let mean = limit as f64 * share;
+    ((mean + HITS_DEVIATIONS * (mean * (1.0 - share)).sqrt() + 2.0).ceil() as usize).min(limit)
+}
+
 /// Returns the number of candidates to keep, and whether an exact scan is necessary.
 pub(super) fn effort(segment: &dyn SegmentView, round: &SearchRound<'_>) -> (usize, bool) {
+    let (ef, exact) = usual_effort(segment, round);
+    ((ef as f64 * EXTRA_EFFORT_FACTOR.powi(round.search.extra_effort.into())) as usize, exact)
+}
+
+fn usual_effort(segment: &dyn SegmentView, round: &SearchRound<'_>) -> (usize, bool) {
     let search = round.search;
     let vector = search.column_name();
     let all_rows = (segment.rows() as usize).max(ALL_ROWS_EF_MIN);
@@ -57,13 +80,13 @@ pub(super) fn effort(segment: &dyn SegmentView, round: &SearchRound<'_>) -> (usi
             // A higher target than the collection's must not keep fewer candidates than a search without
             // options.
             Some(ef) if round.recall_min.is_some_and(|usual| target >= usual) => {
-                (ef.max(share_of(search.ef, segment, round)), round.exact)
+                (ef.max(requested_ef(segment, round)), round.exact)
             }
             Some(ef) => (ef, round.exact),
             None => (all_rows, round.exact || !has_exhaustive_search(segment, round)),
         };
     }
-    let ef = share_of(search.ef, segment, round);
+    let ef = requested_ef(segment, round);
     let Some(target) = round.recall_min.filter(|_| segment.calibration(vector).is_some()) else {
         return (ef, round.exact);
     };
@@ -80,18 +103,28 @@ fn has_exhaustive_search(segment: &dyn SegmentView, round: &SearchRound<'_>) -> 
 /// Returns the number of candidates for this recall, or `None` if no measured number reaches it.
 fn calibrated_ef(segment: &dyn SegmentView, round: &SearchRound<'_>, target: f32) -> Option<usize> {
     let vector = round.search.column_name();
-    let ef = segment.calibration(vector)?.effort(target, round.limit)?;
+    let measured = segment.calibration(vector)?;
+    if segment.clusters(vector).is_some() {
+        return Some(measured.effort(target, calibration::K)?.max(Clusters::effort_for_recall(target)));
+    }
+    let share = if round.is_multi { 1.0 } else { round.share_of(segment) * round.collection_share };
+    let hits = round.collection_limit.max(calibration::K) as f64 * share;
+    let factor = (hits / calibration::K as f64).min(1.0).powf(MEASURED_SHARE_EXPONENT);
+    let ef = (measured.effort(target, hits.ceil() as usize)? as f64 * factor).ceil() as usize;
     let rejects_rows = round.filter.is_some() || segment.live() < segment.rows();
-    let needs_margin = rejects_rows && segment.clusters(vector).is_none();
-    Some(if needs_margin { ef.max(round.limit.saturating_mul(REJECTING_CANDIDATES_PER_HIT)) } else { ef })
+    let per_hit = if rejects_rows { REJECTING_CANDIDATES_PER_HIT } else { 0 };
+    Some(ef.max(round.limit_in(segment).saturating_mul(per_hit)))
 }
 
-/// Returns the number of candidates that an index needs if an index of all rows needs `ef`. See the module.
-fn share_of(ef: usize, segment: &dyn SegmentView, round: &SearchRound<'_>) -> usize {
-    let live = u64::from(segment.live()).max(1);
-    if live >= round.rows && round.partitions == 1 {
-        return ef;
+/// Returns the number of candidates that an index needs if an index of all rows needs the `ef` of the search.
+fn requested_ef(segment: &dyn SegmentView, round: &SearchRound<'_>) -> usize {
+    let ef = round.search.ef;
+    let vector = round.search.column_name();
+    if segment.clusters(vector).is_none() {
+        let share = round.share_of(segment) * round.collection_share;
+        return (ef as f64 * share.powf(SHARE_EXPONENT)).ceil() as usize;
     }
-    let share = live as f64 / (live.max(round.rows) as f64 * f64::from(round.partitions));
-    (ef as f64 * share.powf(SHARE_EXPONENT)).ceil() as usize
+    // The default is a margin for graphs, which do not adapt to hard queries.
+    let has_target = round.recall_min.is_some() && segment.calibration(vector).is_some();
+    if has_target && ef <= Hnsw::default().ef_search as usize { 0 } else { ef }
 }

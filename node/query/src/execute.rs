@@ -7,15 +7,14 @@
 
 use std::collections::HashSet;
 
-use flotilla_index::{Neighbor, Stats};
+use flotilla_index::{Neighbor, Stats, calibration};
 use flotilla_model::limits::EF_MAX;
 use flotilla_storage::{Fault, FilterMatches, Method, NearestQuery, SegmentView};
 
 use super::best_rows::{BestRows, Numbering};
 use super::effort::effort;
-use super::merge::Merge;
 use super::plan::{PROBE_ROWS, PlanInput, SegmentPlan, choose, is_worth_a_probe};
-use super::{PlanReport, RoundFilter, SearchRound};
+use super::{PlanReport, RoundFilter, RunningRound, SearchRound};
 
 /// An exact search requests this many rows in addition to the limit, to detect ties with the last hit.
 pub const TIES_CHECKED: usize = 16;
@@ -36,9 +35,9 @@ const COMPARED_HITS_MIN: usize = 10;
 /// Cost of reading one value of an index to evaluate a filter, in the unit of the plan.
 const FILTER_VALUE: u64 = 4;
 
-/// Returns the nearest rows of one segment: at least the limit, if enough rows are accepted. `position` is
-/// that of the segment in the view. `query` must already be scaled to length 1 if the distance requires it.
-/// Rows beyond `distance_max` may be missing.
+/// Returns the nearest rows of one segment: at least [its limit](SearchRound::limit_in), if enough rows are
+/// accepted. `position` is that of the segment in the view. `query` must already be scaled to length 1 if the
+/// distance requires it. Rows beyond `distance_max` may be missing.
 pub(super) fn segment(
     position: usize,
     segment: &dyn SegmentView,
@@ -47,21 +46,22 @@ pub(super) fn segment(
     distance_max: Option<f32>,
     plan: &mut PlanReport,
 ) -> Result<Vec<Neighbor>, Fault> {
-    let rows = round.filter.map(|filter| filter.matching(position, segment)).transpose()?;
-    let accepted = rows.as_ref().map_or(segment.live() as usize, |rows| rows.count());
-    if rows.is_some() {
-        *plan.matches.get_or_insert(0) += accepted as u64;
-    }
-    let is_packed = rows.as_ref().is_some_and(FilterMatches::is_repeated);
-    let mut input = PlanInput { accepted: accepted as u64, is_packed, ..plan_input(segment, round) };
-    let limit = round.limit;
+    let (mut input, rows) = filtered_input(position, segment, round)?;
+    let accepted = input.accepted as usize;
+    // Clusters are never searched again, so they need the whole limit.
+    let limit =
+        if matches!(choose(&input), SegmentPlan::Clusters { .. }) { round.limit } else { input.limit };
+    // The rounding errors of a query and of an equal row add up, and can exceed the error bound of codes. A
+    // tight threshold would then lose the best hit.
+    let distance_max = distance_max.filter(|_| !input.has_codes || distance_max != round.search.max_distance);
     let mut search = SegmentSearch {
         segment,
         vector: round.search.column_name(),
         query,
         limit,
+        exact_limit: round.limit,
         rows: rows.as_ref(),
-        rerank_count: rerank_count(round).filter(|_| input.has_codes),
+        rerank_count: rerank_count(round, limit).filter(|_| input.has_codes),
         distance_max,
         sums_squares: round.search.sums_squares,
         stats: Stats::default(),
@@ -72,20 +72,30 @@ pub(super) fn segment(
     let mut step = choose(&input);
     let found = match (step.ef(), round.multivector_target()) {
         _ if accepted == 0 => vec![],
-        (Some(ef), Some(target)) => search.widen(&mut step, &PlanInput { ef, ..input }, target)?,
+        (Some(ef), Some(target)) => {
+            search.widen(&mut step, &PlanInput { ef: ef.max(limit), ..input }, target)?
+        }
         _ => search.run(&mut step, accepted)?,
     };
-    if let Some(clusters) = segment.clusters(search.vector) {
-        plan.has_clusters = true;
-        plan.has_damaged_index |= clusters.damage().is_some();
-    }
-    plan.steps.push(step);
-    plan.distances += search.stats.distances;
-    plan.visited += search.stats.visited;
-    if !input.is_indexed {
-        plan.unindexed += accepted as u64;
-    }
+    plan.has_damaged_index |= segment.clusters(search.vector).is_some_and(|index| index.damage().is_some());
+    plan.add_step(step, &input, search.stats);
     Ok(found)
+}
+
+/// Evaluates the filter in the segment at this position. Returns the input of the plan, and the accepted
+/// rows.
+pub(super) fn filtered_input(
+    position: usize,
+    segment: &dyn SegmentView,
+    round: &SearchRound<'_>,
+) -> Result<(PlanInput, Option<FilterMatches>), Fault> {
+    let mut input = plan_input(segment, round);
+    let rows = round.filter.map(|filter| filter.matching(position, segment)).transpose()?;
+    if let Some(rows) = &rows {
+        input.accepted = rows.count() as u64;
+        input.is_packed = segment.packs_codes(round.search.column_name(), rows);
+    }
+    Ok((input, rows))
 }
 
 /// Returns the request that [`segment`] would send first, if it is a graph search without a filter.
@@ -99,16 +109,18 @@ pub(super) fn graph_request<'a>(
         round.filter.is_none() && !round.is_multi && round.search.is_by_vector() && input.accepted > 0;
     let SegmentPlan::Graph { ef } = is_plain.then(|| choose(&input))? else { return None };
     let vector = round.search.column_name();
-    let rerank_count = rerank_count(round).filter(|_| input.has_codes);
-    Some(NearestQuery { rerank_count, ..NearestQuery::new(vector, query, round.limit, Method::Graph { ef }) })
+    let rerank_count = rerank_count(round, input.limit).filter(|_| input.has_codes);
+    Some(NearestQuery { rerank_count, ..NearestQuery::new(vector, query, input.limit, Method::Graph { ef }) })
 }
 
 /// Returns the input of the plan for a segment in which the filter accepts every live row.
 pub(super) fn plan_input(segment: &dyn SegmentView, round: &SearchRound<'_>) -> PlanInput {
     let vector = round.search.column_name();
-    let is_indexed = segment.is_indexed(vector);
+    let is_indexed = segment.is_indexed(vector) && !round.avoids_index;
     let has_codes = segment.has_codes(vector);
-    let rerank_count = rerank_count(round).filter(|_| has_codes);
+    let clusters = segment.clusters(vector);
+    let limit = round.limit_in(segment);
+    let rerank_count = rerank_count(round, limit).filter(|_| has_codes && clusters.is_none());
     let (ef, exact) = effort(segment, round);
     let ef = ef.max(rerank_count.unwrap_or(0));
     PlanInput {
@@ -118,11 +130,12 @@ pub(super) fn plan_input(segment: &dyn SegmentView, round: &SearchRound<'_>) -> 
         is_indexed,
         has_codes,
         is_packed: false,
-        limit: round.limit,
+        limit,
         ef,
-        cluster_rows: segment
-            .clusters(vector)
-            .map(|clusters| clusters.rows_for_effort(ef.max(round.limit)) as u64),
+        cluster_rows: clusters.map(|clusters| {
+            let hits = round.limit.max(calibration::K) as f64 * round.share_of(segment);
+            (clusters.rows_for_effort(ef) as f64 * (hits / calibration::K as f64).sqrt()) as u64
+        }),
         exact,
         probe_accepted: None,
     }
@@ -156,27 +169,43 @@ pub(super) fn estimated_cost(segment: &dyn SegmentView, round: &SearchRound<'_>)
 
 /// Searches the segments again that contain more hits than their size suggests, with all candidates.
 pub(super) fn search_dense_segments(
+    running: &mut RunningRound<'_>,
     segments: &[&dyn SegmentView],
-    round: &SearchRound<'_>,
-    query: &[f32],
-    merge: &mut Merge,
-    plan: &mut PlanReport,
 ) -> Result<(), Fault> {
-    for (number, view) in segments.iter().enumerate() {
-        let is_graph = plan.steps.get(number).is_some_and(|step| step.ef().is_some());
-        if !is_graph || !is_dense(*view, round, merge.hits_in(number).min(round.limit)) {
-            continue;
-        }
-        let mut repeated = PlanReport::default();
-        let all_candidates = SearchRound { rows: 0, ..*round };
-        let neighbors = segment(number, *view, &all_candidates, query, merge.bound(), &mut repeated)?;
-        merge.add_again(number, neighbors);
-        plan.distances += repeated.distances;
-        plan.visited += repeated.visited;
-        if let (Some(step), Some(repeated)) = (plan.steps.get_mut(number), repeated.steps.pop()) {
-            *step = repeated;
+    let round = running.round;
+    for (number, segment) in
+        segments.iter().enumerate().filter(|(_, segment)| round.share_of(**segment) < 1.0)
+    {
+        let hits = running.merge.hits_in(number).min(round.limit);
+        let limit = round.limit_in(*segment);
+        let may_have_more = hits == limit && limit < round.limit;
+        let is_repeated = match running.reports[number].steps[..] {
+            [SegmentPlan::Codes] => may_have_more,
+            [SegmentPlan::Graph { .. } | SegmentPlan::FilteredGraph { .. }] => {
+                may_have_more || hits > 1 && is_dense(*segment, &round, hits)
+            }
+            _ => false,
+        };
+        if is_repeated {
+            search_again(running, number, *segment, &SearchRound { rows: 0, ..round })?;
         }
     }
+    Ok(())
+}
+
+/// Searches a segment again with other parameters. The report then contains only this step.
+pub(super) fn search_again(
+    running: &mut RunningRound<'_>,
+    number: usize,
+    view: &dyn SegmentView,
+    round: &SearchRound<'_>,
+) -> Result<(), Fault> {
+    let mut repeated = PlanReport::default();
+    let neighbors = segment(number, view, round, &running.query, running.merge.bound(), &mut repeated)?;
+    running.merge.add_again(number, neighbors);
+    let report = &mut running.reports[number];
+    report.steps.clear();
+    report.add(&PlanReport { unindexed: 0, ..repeated });
     Ok(())
 }
 
@@ -184,17 +213,18 @@ pub(super) fn search_dense_segments(
 /// requested.
 fn is_dense(segment: &dyn SegmentView, round: &SearchRound<'_>, hits: usize) -> bool {
     let all_rows = SearchRound { rows: 0, ..*round };
-    let [kept, requested] = [round, &all_rows].map(|round| effort(segment, round).0.max(round.limit));
+    let [kept, requested] =
+        [round, &all_rows].map(|round| effort(segment, round).0.max(round.limit_in(segment)));
     let [kept_per_hit, requested_per_hit] =
         [kept as f64 / hits as f64, requested as f64 / round.limit as f64];
     kept_per_hit * DENSITY_MIN < requested_per_hit
 }
 
-/// Returns the requested number of candidates to re-rank with the full vectors, if any.
-fn rerank_count(round: &SearchRound<'_>) -> Option<usize> {
+/// Returns the requested number of candidates to re-rank with the full vectors for `limit` hits, if any.
+pub(super) fn rerank_count(round: &SearchRound<'_>, limit: usize) -> Option<usize> {
     let factor = f64::from(round.search.oversampling?);
     // The cast saturates, and converts NaN to 0.
-    Some(((round.limit as f64 * factor).ceil() as usize).min(EF_MAX as usize).max(round.limit))
+    Some(((limit as f64 * factor).ceil() as usize).min(EF_MAX as usize).max(limit))
 }
 
 /// Returns the number of hits of `wider` that are in `narrower` too, or as near as its last one.
@@ -209,6 +239,8 @@ struct SegmentSearch<'a> {
     vector: &'a str,
     query: &'a [f32],
     limit: usize,
+    /// An exact scan returns all hits at once, because fewer would cost the same.
+    exact_limit: usize,
     rows: Option<&'a FilterMatches>,
     rerank_count: Option<usize>,
     distance_max: Option<f32>,
@@ -223,12 +255,10 @@ impl SegmentSearch<'_> {
             SegmentPlan::Exact | SegmentPlan::Gpu | SegmentPlan::Postings | SegmentPlan::Texts => {
                 return self.scan();
             }
-            // Clusters read lists until they have enough rows, so a scan would find no others.
-            SegmentPlan::Clusters { ef } => {
-                return self.nearest(Method::Clusters { ef, distance_max: self.distance_max }, self.limit);
-            }
+            // These read all rows if necessary, so a scan would find no others.
+            SegmentPlan::Clusters { ef } => return self.nearest(Method::Clusters { ef }, self.limit),
+            SegmentPlan::Codes => return self.nearest(Method::Codes, self.limit),
             SegmentPlan::Graph { ef } | SegmentPlan::FilteredGraph { ef } => Method::Graph { ef },
-            SegmentPlan::Codes => Method::Codes,
         };
         let found = self.nearest(method, self.limit)?;
         if found.len() >= self.limit.min(accepted) {
@@ -273,7 +303,11 @@ impl SegmentSearch<'_> {
 
     fn nearest(&mut self, method: Method, limit: usize) -> Result<Vec<Neighbor>, Fault> {
         let SegmentSearch { vector, query, rows, rerank_count, sums_squares, .. } = *self;
-        let nearest = NearestQuery { vector, query, limit, method, rerank_count, rows, sums_squares };
+        // Too few rows from a graph must mean that it has missed some.
+        let distance_max =
+            self.distance_max.filter(|_| !matches!(method, Method::Graph { .. })).unwrap_or(f32::INFINITY);
+        let nearest =
+            NearestQuery { vector, query, limit, method, rerank_count, rows, distance_max, sums_squares };
         self.segment.nearest(&nearest, &mut self.stats)
     }
 
@@ -289,7 +323,7 @@ impl SegmentSearch<'_> {
     /// needs the order of keys. With more than [`TIES_MAX`] records at the same distance, the row numbers
     /// decide.
     fn scan(&mut self) -> Result<Vec<Neighbor>, Fault> {
-        let limit = self.limit;
+        let limit = self.exact_limit;
         if let Some(sparse) = self.segment.sparse_index(self.vector) {
             let mut best = BestRows::new(self.segment, self.rows, limit, self.distance_max);
             self.stats.visited +=

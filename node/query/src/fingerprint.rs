@@ -27,6 +27,9 @@ impl PartialEq for PartitionSearch {
             statistics,
             column,
             sample_seed,
+            is_share,
+            other_partitions,
+            extra_effort,
         } = self;
         // The words of a query vector can contain any bits, also those of NaN.
         bytes(query) == bytes(&other.query)
@@ -40,6 +43,8 @@ impl PartialEq for PartitionSearch {
             && *filter == other.filter
             && *excluded == other.excluded
             && *grouping == other.grouping
+            && (*is_share, *other_partitions, *extra_effort)
+                == (other.is_share, other.other_partitions, other.extra_effort)
             && *text == other.text
             && *statistics == other.statistics
             && (column, sample_seed) == (&other.column, &other.sample_seed)
@@ -52,7 +57,7 @@ impl PartitionSearch {
         let mut hasher = FxHasher::default();
         hasher.write(bytes(&self.query));
         (&self.vector, self.limit, self.ef, self.exact, &self.excluded).hash(&mut hasher);
-        (self.recall_goal, self.sample_seed, self.sums_squares).hash(&mut hasher);
+        (self.recall_goal, self.sample_seed, self.sums_squares, self.is_share).hash(&mut hasher);
         let numbers = [self.target_recall, self.oversampling, self.max_distance];
         numbers.map(|number| number.map(f32::to_bits)).hash(&mut hasher);
         self.filter.as_ref().map(|filter| filter.fingerprint()).hash(&mut hasher);

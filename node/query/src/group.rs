@@ -87,15 +87,15 @@ pub(super) fn search_groups_within(
         let stage_filter = stage_filter.as_ref().map(|filter| RoundFilter::new(filter, segments.len()));
         let filter = stage_filter.as_ref().or(search_filter.as_ref());
         let round = SearchRound { limit, ..SearchRound::new(search, filter) };
-        let (rows, report) = run_round(segments, spec, round)?;
+        let SearchResult { hits: rows, plan: report, .. } = run_round(segments, spec, round)?;
         let is_exhausted = rows.len() < limit;
-        plan.add(report);
+        plan.add(&report);
         collector.add_round(&stage, rows, segments)?;
         stage = collector.next(stage, is_exhausted, plan.rounds);
         limit = limit.saturating_mul(GROWTH).min(ROWS_PER_ROUND.1);
     }
     let is_cut = !matches!(stage, Stage::Done);
-    Ok(SearchResult { hits: vec![], groups: collector.finish(), is_cut, plan })
+    Ok(SearchResult { groups: collector.finish(), is_cut, plan, ..SearchResult::default() })
 }
 
 /// The groups found so far.

@@ -18,8 +18,8 @@ use flotilla_model::record::{Key, Payload, Vector};
 use flotilla_storage::RowsByKey;
 use flotilla_storage::payload_reader::FieldCallback;
 use flotilla_storage::{
-    Fault, FieldColumn, FilterMatches, NearestQuery, PrefetchPart, SegmentView, SparseIndex, SparseStats,
-    StoredRow, SumKey, TextField, WordIndexPart,
+    AcceptedVectors, Fault, FieldColumn, FilterMatches, NearestQuery, PrefetchPart, SegmentView, SparseIndex,
+    SparseStats, StoredRow, SumKey, TextField, WordIndexPart,
 };
 use parking_lot::Mutex;
 
@@ -211,6 +211,18 @@ impl SegmentView for MaskedSegment<'_> {
 
     fn clusters(&self, vector: &str) -> Option<&Clusters> {
         self.segment.clusters(vector)
+    }
+
+    fn accepted_vectors<'a>(
+        &'a self,
+        vector: &str,
+        rows: Option<&'a FilterMatches>,
+    ) -> Option<AcceptedVectors<'a>> {
+        self.segment.accepted_vectors(vector, rows.or(Some(&self.shown)))
+    }
+
+    fn packs_codes(&self, vector: &str, rows: &FilterMatches) -> bool {
+        self.segment.packs_codes(vector, rows)
     }
 
     fn has_codes(&self, vector: &str) -> bool {

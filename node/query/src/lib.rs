@@ -7,6 +7,7 @@
 //! plan (per segment: exact, codes, graph, filtered graph, clusters) -> execute -> merge (distance, then key)
 //! ```
 //!
+//! A search by vector can read the segments of several partitions, which then share one bound and one effort.
 //! A **text search** ([`text`]) always uses the same plan; its distance is the negated score. A **grouped
 //! search** ([`group`]) runs several searches, each with a filter that depends on the previous results. An
 //! **aggregation** ([`aggregate`]) reads the fields of all matching rows, segment by segment.
@@ -25,6 +26,7 @@
 pub mod aggregate;
 mod batch;
 mod best_rows;
+mod clusters;
 mod device_scan;
 mod effort;
 mod execute;
@@ -34,6 +36,7 @@ mod key_mask;
 mod merge;
 mod order;
 mod plan;
+mod result;
 mod round_filter;
 mod sample;
 mod scan;
@@ -66,6 +69,7 @@ pub use self::key_mask::{KeyMask, MaskedSegment};
 pub use self::merge::PartialHit;
 pub use self::order::scan_ordered;
 pub use self::plan::SegmentPlan;
+pub use self::result::{PlanReport, SearchResult};
 use self::round_filter::RoundFilter;
 pub use self::scan::{KeyRange, PageRow, ROWS_AHEAD, scan};
 pub use self::statistics::{
@@ -112,6 +116,13 @@ pub struct PartitionSearch {
     pub statistics: Statistics,
     /// Return a random sample with this seed instead of searching.
     pub sample_seed: Option<u64>,
+    /// Return only as many hits as these partitions probably have among the `limit` best of the collection.
+    /// The caller must check [`SearchResult::last_hit`]. Not for groups.
+    pub is_share: bool,
+    /// Number of partitions to which the segments belong, minus one.
+    pub other_partitions: u32,
+    /// Number of steps by which the effort is raised, because earlier searches have missed their target.
+    pub extra_effort: u8,
 }
 
 impl PartitionSearch {
@@ -123,6 +134,13 @@ impl PartitionSearch {
     /// Whether the search reads each segment once. Groups and local statistics need several passes.
     fn is_one_pass(&self) -> bool {
         self.grouping.is_none() && self.statistics == Statistics::Given
+    }
+
+    /// Returns the expected share of the collection's hits in the searched partitions, 0 to 1. It is 1 if
+    /// similar records may have similar keys and therefore the same partition.
+    pub fn collection_share(&self, spec: &CollectionSpec) -> f64 {
+        let partitions = if spec.strategy == schema::Strategy::ConsistentHash { spec.partitions } else { 1 };
+        (f64::from(self.other_partitions + 1) / f64::from(partitions)).min(1.0)
     }
 
     /// Whether the search compares vectors.
@@ -143,8 +161,12 @@ struct SearchRound<'a> {
     exact: bool,
     /// Number of live rows in all segments; 0 if only one segment is searched.
     rows: u64,
-    /// Number of partitions that share the nearest records; see [`partitions_sharing_hits`].
-    partitions: u32,
+    /// See [`PartitionSearch::collection_share`].
+    collection_share: f64,
+    /// The limit before it was lowered to that share.
+    collection_limit: usize,
+    /// Whether the index has proved to be slower than a scan.
+    avoids_index: bool,
     /// The collection's target recall for the vector, if the search must reach it.
     recall_min: Option<f32>,
     /// Whether a record has several vectors.
@@ -160,10 +182,22 @@ impl<'a> SearchRound<'a> {
             limit,
             exact,
             rows: 0,
-            partitions: 1,
+            collection_share: 1.0,
+            collection_limit: limit,
+            avoids_index: false,
             recall_min: None,
             is_multi: false,
         }
+    }
+
+    /// Returns the share of a segment in the searched rows.
+    fn share_of(&self, segment: &dyn SegmentView) -> f64 {
+        (f64::from(segment.live().max(1)) / self.rows as f64).min(1.0)
+    }
+
+    /// Returns the number of hits to request from a graph or from codes at first.
+    fn limit_in(&self, segment: &dyn SegmentView) -> usize {
+        if self.is_multi { self.limit } else { effort::likely_hits(self.limit, self.share_of(segment)) }
     }
 
     /// Returns the recall that a search of multivectors must reach.
@@ -176,100 +210,24 @@ impl<'a> SearchRound<'a> {
         let search = self.search;
         let form = spec.vectors.get(&search.vector).map(|vector| vector.form);
         let rows = segments.iter().map(|segment| u64::from(segment.live())).sum::<u64>();
-        let records = rows.saturating_mul(u64::from(spec.partitions));
+        let records =
+            rows.saturating_mul(u64::from(spec.partitions)) / u64::from(search.other_partitions + 1);
+        let collection_share = search.collection_share(spec);
+        let limit =
+            if search.is_share { effort::likely_hits(self.limit, collection_share) } else { self.limit };
         let has_target = search.recall_goal == RecallGoal::Collection && search.oversampling.is_none();
         SearchRound {
             // Excluded records must not reduce the number of hits.
-            limit: self.limit.saturating_add(search.excluded.len()),
+            limit: limit.saturating_add(search.excluded.len()),
+            collection_limit: self.limit.saturating_add(search.excluded.len()),
             // The index for sparse vectors is always exact.
             exact: self.exact || form == Some(VectorForm::Sparse),
             rows,
-            partitions: partitions_sharing_hits(spec),
+            collection_share,
             recall_min: has_target.then(|| spec.target_recall(&search.vector, records)),
             is_multi: matches!(form, Some(VectorForm::Multi(_))),
             ..self
         }
-    }
-}
-
-/// The result of a search, and its execution plan.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct SearchResult {
-    /// The hits, nearest first, ties in order of key. Empty for a grouped search.
-    pub hits: Vec<PartialHit>,
-    /// The groups of a grouped search, sorted by their best hits, ties in order of group.
-    pub groups: Vec<Group>,
-    /// Whether a grouped search reached its limit of rounds, so that groups or hits may be missing.
-    pub is_cut: bool,
-    /// The execution plan and its statistics.
-    pub plan: PlanReport,
-}
-
-/// The execution plan of a search and its statistics.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PlanReport {
-    /// The method used for each segment, in the order of the view, for each round. If a graph search returned
-    /// too few rows and was repeated exactly, the list contains [`SegmentPlan::Exact`].
-    pub steps: Vec<SegmentPlan>,
-    /// The name of the device of the steps [`SegmentPlan::Gpu`].
-    pub device: Option<String>,
-    /// Number of passes over the view; more than one for a grouped search. The other counters are totals of
-    /// all passes.
-    pub rounds: u64,
-    /// Number of segments in the view.
-    pub segments: u64,
-    /// Distances computed.
-    pub distances: u64,
-    /// Rows that were scanned because their segment has no index.
-    pub unindexed: u64,
-    /// Records that pass the filter, as counted in the first round. `None` without a filter.
-    pub matches: Option<u64>,
-    /// Visited candidates: vertices of a graph, or rows of a scan.
-    pub visited: u64,
-    /// Whether a searched segment has clusters, so that its records may not be in memory.
-    pub has_clusters: bool,
-    /// Whether an index is damaged, so that its segment was scanned.
-    pub has_damaged_index: bool,
-    /// Duration of the search in microseconds. The caller measures it.
-    pub micros: u64,
-    /// Time before the search in microseconds, until the view was recent enough and a compute slot was free.
-    pub waited_micros: u64,
-}
-
-impl PlanReport {
-    fn first_round(segments: &[&dyn SegmentView]) -> PlanReport {
-        PlanReport { rounds: 1, segments: segments.len() as u64, ..PlanReport::default() }
-    }
-
-    /// Returns the names of the steps, separated by commas.
-    pub fn step_names(&self) -> String {
-        let names: Vec<&str> = self.steps.iter().map(|step| step.name()).collect();
-        names.join(",")
-    }
-
-    /// Returns the maximum `ef` of the index searches, or 0 without one.
-    pub fn ef(&self) -> usize {
-        self.steps.iter().filter_map(|step| step.ef()).max().unwrap_or(0)
-    }
-
-    fn add(&mut self, round: PlanReport) {
-        if self.rounds == 0 {
-            *self = round;
-            return;
-        }
-        self.steps.extend(round.steps);
-        self.rounds += round.rounds;
-        self.distances += round.distances;
-        self.unindexed += round.unindexed;
-        self.visited += round.visited;
-        self.has_clusters |= round.has_clusters;
-        self.has_damaged_index |= round.has_damaged_index;
-    }
-
-    /// Sets the waiting time and the duration of the search.
-    pub fn set_times(&mut self, waited: Duration, time: Duration) {
-        self.waited_micros = u64::try_from(waited.as_micros()).unwrap_or(u64::MAX);
-        self.micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
     }
 }
 
@@ -291,8 +249,7 @@ pub fn search(
         return group::search_groups_within(group::ROUNDS_MAX, segments, spec, search, grouping);
     }
     let filter = search.filter.as_ref().map(|filter| RoundFilter::new(filter, segments.len()));
-    let (hits, plan) = run_round(segments, spec, SearchRound::new(search, filter.as_ref()))?;
-    Ok(SearchResult { hits, plan, ..SearchResult::default() })
+    run_round(segments, spec, SearchRound::new(search, filter.as_ref()))
 }
 
 /// Estimates the duration of a search. Returns `None` if the plan has no cost model for it: for groups,
@@ -314,6 +271,19 @@ pub fn estimated_time(
     let round = SearchRound::new(search, filter.as_ref()).bind(segments, spec);
     let costs = segments.iter().map(|segment| execute::estimated_cost(*segment, &round));
     Some(plan::duration(costs.fold(0, u64::saturating_add), vectors::words(vector)))
+}
+
+/// Returns the number of rows that a search by vector scans because no index serves its filter or its effort.
+pub fn scanned_rows(segments: &[&dyn SegmentView], spec: &CollectionSpec, search: &PartitionSearch) -> u64 {
+    let round = SearchRound::new(search, None).bind(segments, spec);
+    let scanned = segments.iter().filter(|segment| {
+        let new_filter = search.filter.as_ref().filter(|filter| !segment.has_cached_matches(filter));
+        let input = execute::plan_input(**segment, &round);
+        new_filter.is_some_and(|filter| !segment.evaluates_cheaply(filter))
+            || plan::choose(&input) == SegmentPlan::Exact
+            || segment.clusters(search.column_name()).is_some_and(|index| index.is_exhaustive(input.ef))
+    });
+    scanned.map(|segment| u64::from(segment.live())).sum()
 }
 
 /// Estimates the duration of a search by text or by a sparse vector, if pruning skips nothing.
@@ -340,23 +310,21 @@ fn estimated_postings_time(segments: &[&dyn SegmentView], search: &PartitionSear
     Some(Duration::from_nanos(postings.saturating_mul(POSTING_NANOS)))
 }
 
-/// Returns the number of partitions that share the nearest records of any query equally. It is 1 if similar
-/// records may have similar keys and therefore the same partition.
-pub fn partitions_sharing_hits(spec: &CollectionSpec) -> u32 {
-    if spec.strategy == schema::Strategy::ConsistentHash { spec.partitions.max(1) } else { 1 }
-}
-
 /// Runs one pass.
 fn run_round(
     segments: &[&dyn SegmentView],
     spec: &CollectionSpec,
     round: SearchRound<'_>,
-) -> Result<(Vec<PartialHit>, PlanReport), Fault> {
+) -> Result<SearchResult, Fault> {
     let Some(mut running) = RunningRound::start(segments, spec, round) else {
-        return Ok((vec![], PlanReport::first_round(segments)));
+        let plan = PlanReport::of_round(&vec![PlanReport::default(); segments.len()]);
+        return Ok(SearchResult { plan, ..SearchResult::default() });
     };
+    running.search_clusters(segments)?;
     for (number, segment) in segments.iter().enumerate() {
-        running.search_segment(number, *segment)?;
+        if !running.is_searched(number) {
+            running.search_segment(number, *segment)?;
+        }
     }
     running.finish(segments)
 }
@@ -367,7 +335,8 @@ struct RunningRound<'a> {
     /// The query vector, scaled to length 1 if the distance requires it.
     query: Vec<f32>,
     merge: merge::Merge,
-    plan: PlanReport,
+    /// By segment.
+    reports: Vec<PlanReport>,
 }
 
 impl<'a> RunningRound<'a> {
@@ -385,12 +354,17 @@ impl<'a> RunningRound<'a> {
         };
         let round = round.bind(segments, spec);
         let merge = merge::Merge::new(round.limit, search.max_distance);
-        Some(RunningRound { round, query, merge, plan: PlanReport::first_round(segments) })
+        Some(RunningRound { round, query, merge, reports: vec![PlanReport::default(); segments.len()] })
+    }
+
+    fn is_searched(&self, number: usize) -> bool {
+        !self.reports[number].steps.is_empty()
     }
 
     /// Adds the hits of the segment at position `number`.
     fn search_segment(&mut self, number: usize, segment: &dyn SegmentView) -> Result<(), Fault> {
-        let RunningRound { round, query, merge, plan } = self;
+        let RunningRound { round, query, merge, reports } = self;
+        let plan = &mut reports[number];
         meter::charge(1_000 + 4 * query.len());
         let neighbors = match (&round.search.text, round.search.sample_seed) {
             (Some(text), _) => text::segment(number, segment, round, text, merge.bound(), plan)?,
@@ -401,12 +375,21 @@ impl<'a> RunningRound<'a> {
         Ok(())
     }
 
-    fn finish(self, segments: &[&dyn SegmentView]) -> Result<(Vec<PartialHit>, PlanReport), Fault> {
-        let RunningRound { round, query, mut merge, mut plan } = self;
-        if round.search.is_by_vector() {
-            execute::search_dense_segments(segments, &round, &query, &mut merge, &mut plan)?;
+    fn finish(mut self, segments: &[&dyn SegmentView]) -> Result<SearchResult, Fault> {
+        let search = self.round.search;
+        if search.is_by_vector() {
+            execute::search_dense_segments(&mut self, segments)?;
         }
-        Ok((merge.finish(segments, &round.search.excluded)?, plan))
+        let hits = self.merge.finish(segments, &search.excluded)?;
+        let is_cut = (search.is_share || search.other_partitions > 0)
+            && hits.len() + search.excluded.len() == self.round.limit;
+        Ok(SearchResult {
+            last_hit: hits.last().filter(|_| is_cut).cloned(),
+            hits,
+            plan: PlanReport::of_round(&self.reports),
+            segment_plans: if search.other_partitions > 0 { self.reports } else { Vec::new() },
+            ..SearchResult::default()
+        })
     }
 }
 

@@ -10,8 +10,9 @@
 //! * *Graph* collects `ef` accepted rows. It visits about `ef * rows / accepted` vertices, at most `rows`.
 //!   With codes, a vertex is one contiguous read. Without codes, it takes about [`DISTANCES_PER_CANDIDATE`]
 //!   vectors, each at twice the cost of a scanned one because of memory latency.
-//! * *Clusters* reads the sketches of whole lists until it has seen a number of accepted rows that follows
-//!   from `ef`.
+//! * *Clusters* reads the sketches of whole lists until further ones rarely contain a hit. Their number grows
+//!   with about the root of `rows / accepted`. If they cost more than a scan, the search changes to that
+//!   scan.
 //!
 //! **Correlation.** Rows that pass the filter may be more or less frequent near the query than in the whole
 //! segment. If both methods are expensive, the search first looks up the nearest rows without the filter
@@ -30,8 +31,8 @@ use std::time::Duration;
 const SCATTERED_SKETCH: u64 = 16;
 /// Cost of a sketch in contiguous memory.
 const PACKED_SKETCH: u64 = 5;
-/// Cost of a sketch in a list of clusters, with the test of the filter.
-const LISTED_SKETCH: u64 = 4;
+/// Cost of a sketch in a list of clusters, with the test of the filter and its share of the centroids.
+const LISTED_SKETCH: u64 = 10;
 /// Fixed cost of a scan of codes: preparing the query and re-ranking the candidates.
 const CODES_BASE: u64 = 6_000;
 /// Cost of a graph vertex with codes.
@@ -137,7 +138,8 @@ pub(super) struct PlanInput {
     pub(super) limit: usize,
     /// Requested number of candidates.
     pub(super) ef: usize,
-    /// Set if the index consists of clusters: the number of accepted rows that a search scans.
+    /// Set if the index consists of clusters: the number of rows that a search without a filter usually
+    /// scans.
     pub(super) cluster_rows: Option<u64>,
     /// Whether the request demands an exact scan.
     pub(super) exact: bool,
@@ -167,7 +169,8 @@ impl PlanInput {
     fn index_cost(&self) -> u64 {
         let (rows, accepted) = self.acceptance_rate();
         if let Some(cluster_rows) = self.cluster_rows {
-            let scanned = (cluster_rows.saturating_mul(rows) / accepted).min(self.rows);
+            let scanned =
+                ((cluster_rows as f64 * (rows as f64 / accepted as f64).sqrt()) as u64).min(self.rows);
             return scanned * LISTED_SKETCH + CODES_BASE;
         }
         let vertices = (self.width() as u64).saturating_mul(rows) / accepted;
@@ -187,7 +190,7 @@ impl PlanInput {
         let sketch_cost = if self.is_packed { PACKED_SKETCH } else { SCATTERED_SKETCH };
         let codes = self.accepted.saturating_mul(sketch_cost).saturating_add(CODES_BASE);
         // If most accepted rows are hits anyway, reading their codes first only adds work.
-        let is_limit_small = (self.limit as u64).saturating_mul(8) < self.accepted;
+        let is_limit_small = (self.limit as u64).saturating_mul(2) < self.accepted;
         if self.has_codes && is_limit_small && codes < exact {
             (codes, SegmentPlan::Codes)
         } else {
@@ -209,6 +212,11 @@ impl PlanInput {
         self.cost() / SCANNED_VECTOR
     }
 
+    /// Returns the number of sketches in lists that cost as much as a scan.
+    pub(super) fn listed_sketches_max(&self) -> usize {
+        (self.scan_cost().0 / LISTED_SKETCH) as usize
+    }
+
     fn can_use_graph(&self) -> bool {
         self.is_indexed && self.cluster_rows.is_none() && !self.exact
     }
@@ -228,7 +236,7 @@ pub(super) fn choose(input: &PlanInput) -> SegmentPlan {
     } else if !input.is_indexed || cost <= input.index_cost() {
         step
     } else if input.cluster_rows.is_some() {
-        SegmentPlan::Clusters { ef: input.width() }
+        SegmentPlan::Clusters { ef: input.ef }
     } else if input.is_filtered {
         SegmentPlan::FilteredGraph { ef: input.width() }
     } else {
@@ -333,7 +341,7 @@ mod tests {
             |accepted| PlanInput { cluster_rows: Some(12_800), ..coded(1_000_000, accepted, false) };
         assert_eq!(choose(&clusters(1_000_000)), SegmentPlan::Clusters { ef: 100 });
         assert_eq!(choose(&clusters(100_000)), SegmentPlan::Clusters { ef: 100 });
-        assert_eq!(choose(&clusters(50_000)), SegmentPlan::Codes);
+        assert_eq!(choose(&clusters(30_000)), SegmentPlan::Codes);
         assert_eq!(choose(&clusters(50)), SegmentPlan::Exact);
         assert!(!is_worth_a_probe(&clusters(100_000)));
     }

@@ -410,6 +410,7 @@ fn ties_at_limit_are_broken_by_key() {
         method: Method::Exact,
         rerank_count: None,
         rows: None,
+        distance_max: f32::INFINITY,
         sums_squares: false,
     };
     assert_eq!(

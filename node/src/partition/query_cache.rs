@@ -65,7 +65,7 @@ pub struct CacheKey {
     search: Arc<PartitionSearch>,
     hash: u64,
     /// Approximate size of the search in bytes.
-    bytes: u64,
+    pub(super) bytes: u64,
     spec: Arc<CollectionSpec>,
 }
 
@@ -110,11 +110,15 @@ pub(super) struct CachedState {
     /// Filter for the keys hidden from the reader. Holding it keeps its address unique, which the comparison
     /// relies on.
     pub ownership_filter: Option<Arc<KeyMask>>,
+    /// The states of the other partitions of the same search.
+    pub others: Vec<CachedState>,
 }
 
 impl CachedState {
     fn is(&self, other: &CachedState) -> bool {
         self.serial == other.serial
+            && self.others.len() == other.others.len()
+            && self.others.iter().zip(&other.others).all(|(one, other)| one.is(other))
             && self.ownership_filter.as_ref().map(Arc::as_ptr)
                 == other.ownership_filter.as_ref().map(Arc::as_ptr)
     }
@@ -293,7 +297,10 @@ fn bytes_of(result: &SearchResult) -> u64 {
     let groups = result.groups.iter();
     let groups: u64 =
         groups.map(|group| GROUP_OVERHEAD_BYTES + group.hits.iter().map(hit_bytes).sum::<u64>()).sum();
-    hits + groups + result.plan.steps.len() as u64 * 16 + RESULT_OVERHEAD_BYTES
+    hits + groups
+        + size_of_val(&result.segment_plans[..]) as u64
+        + result.plan.steps.len() as u64 * 16
+        + RESULT_OVERHEAD_BYTES
 }
 
 pub(super) fn hit_bytes(hit: &PartialHit) -> u64 {

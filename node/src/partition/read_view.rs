@@ -55,6 +55,30 @@ impl ReadView {
     }
 }
 
+/// The views of the partitions that one search reads; at least one.
+#[derive(Clone)]
+pub(super) struct SearchedViews(pub(super) Arc<[ReadView]>);
+
+impl SearchedViews {
+    /// Iterates over the segments of all views, including their hidden rows.
+    pub(super) fn segments(&self) -> impl Iterator<Item = &dyn SegmentView> {
+        self.0.iter().flat_map(|read| read.view.segments())
+    }
+
+    /// Like [`ReadView::with_segments`]. With several views, each fault becomes a cancellation, because it
+    /// names no replica to quarantine. The router then searches each partition alone.
+    pub(super) fn with_segments<T>(
+        &self,
+        work: impl FnOnce(&[&dyn SegmentView]) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
+        if let [read] = &self.0[..] {
+            return read.with_segments(work);
+        }
+        assert!(self.0.iter().all(|read| read.ownership_filter.is_none()), "a joint search hides no rows");
+        work(&self.segments().collect::<Vec<_>>()).map_err(|_| Fault::Cancelled)
+    }
+}
+
 impl Replica {
     /// Returns the view for a read, without the rows that the caller must not see.
     pub(super) async fn read_view(&self, read_terms: ReadTerms<'_>) -> Result<ReadView, ApiError> {

@@ -4,6 +4,9 @@
 //! does not wait for the comparison. A node runs one comparison at a time and skips samples in the meantime.
 //! [`RecallMonitor`] stores the newest samples of each vector, whatever their limits were. Only searches that
 //! must reach the target recall of the vector count.
+//!
+//! **Correction.** The monitor also sums up by how much the samples miss the target (CUSUM: Page, Biometrika
+//! 1954). Each whole unit of this deficit raises the effort by one step, and better samples lower it again.
 
 mod window;
 
@@ -19,6 +22,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 pub use self::window::RecallEstimate;
 use self::window::SampleWindow;
+
+/// Allows 5 steps, which together multiply the effort by about 5.
+const DEFICIT_MAX: f64 = 5.9;
+/// With a higher target, good samples would need days to lower the effort again.
+const CORRECTED_TARGET_MAX: f64 = 0.98;
 
 /// Settings of the recall measurement, and the permit that limits the comparisons of a node.
 #[derive(Clone, Debug)]
@@ -47,6 +55,7 @@ struct VectorRecall {
     settings: RecallSettings,
     last: Instant,
     window: SampleWindow,
+    deficit: f64,
 }
 
 /// The settings that determine the recall of a vector. Samples are only valid for the settings of their
@@ -104,6 +113,13 @@ impl RecallMonitor {
         estimates.collect()
     }
 
+    /// Returns the value for [`PartitionSearch::extra_effort`].
+    pub(super) fn extra_effort(&self, search: &PartitionSearch) -> u8 {
+        let vectors = self.vectors.lock();
+        let vector = vectors.get(&search.vector).filter(|vector| vector.settings.apply_to(search));
+        vector.map_or(0, |vector| vector.deficit as u8)
+    }
+
     /// Returns a sample if the search relies on the target, the interval of its vector has passed, and no
     /// other comparison is running.
     pub(super) fn sample(
@@ -122,8 +138,8 @@ impl RecallMonitor {
             .filter(|settings| settings.apply_to(search))?;
         let permit = self.sampling.permits.clone().try_acquire_owned().ok()?;
         let former = vectors.remove(&search.vector).filter(|vector| vector.settings == settings);
-        let window = former.map(|vector| vector.window).unwrap_or_default();
-        vectors.insert(search.vector.clone(), VectorRecall { settings, last: clock::now(), window });
+        let (window, deficit) = former.map(|vector| (vector.window, vector.deficit)).unwrap_or_default();
+        vectors.insert(search.vector.clone(), VectorRecall { settings, last: clock::now(), window, deficit });
         // The hash of a filter can reach a checkpoint of the meter.
         drop(vectors);
         Some(RecallSample {
@@ -142,10 +158,10 @@ impl RecallSample {
     }
 
     /// Compares the results and adds the recall to the samples. Hits at the distance of the last exact hit
-    /// count as correct. If several `partitions` share the hits of the collection, only this partition's
-    /// share is compared: searches do not return the others.
-    pub(super) fn compare(&self, result: &SearchResult, exact: &SearchResult, partitions: u32) {
-        let share = exact.hits.len().div_ceil(partitions.max(1) as usize);
+    /// count as correct. Only the first `hits` are compared, because the others are rarely among the best of
+    /// the collection.
+    pub(super) fn compare(&self, result: &SearchResult, exact: &SearchResult, hits: usize) {
+        let share = exact.hits.len().min(hits);
         let Some(furthest) = exact.hits[..share].last() else { return };
         let distances = result.hits.iter().map(|hit| hit.distance);
         let correct =
@@ -153,7 +169,12 @@ impl RecallSample {
         if let Some(recall) = self.recall.upgrade()
             && let Some(vector) = recall.vectors.lock().get_mut(&self.vector)
         {
-            vector.window.add(self.fingerprint, (correct as f64 / share as f64).min(1.0));
+            let recall = (correct as f64 / share as f64).min(1.0);
+            if !vector.window.contains(self.fingerprint) {
+                let target = f64::from(vector.settings.target).min(CORRECTED_TARGET_MAX);
+                vector.deficit = (vector.deficit + target - recall).clamp(0.0, DEFICIT_MAX);
+            }
+            vector.window.add(self.fingerprint, recall);
         }
     }
 }
@@ -235,10 +256,28 @@ mod tests {
         assert_eq!(mean(&recall, "a"), None);
         sample.compare(&result_of(&[1.0, 2.0, 9.0]), &exact, 2);
         assert_eq!(mean(&recall, "a"), Some(1.0), "only the share of the partition is compared");
-        sample.compare(&result_of(&[1.0, 2.0, 9.0]), &exact, 1);
+        sample.compare(&result_of(&[1.0, 2.0, 9.0]), &exact, 4);
         assert_eq!((mean(&recall, "a"), mean(&recall, "b")), (Some(0.5), None));
-        sample.compare(&result_of(&[4.0; 4]), &exact, 1);
+        sample.compare(&result_of(&[4.0; 4]), &exact, 4);
         assert_eq!(mean(&recall, "a"), Some(1.0), "ties are correct");
+    }
+
+    #[test]
+    fn effort_follows_the_measured_recall() {
+        let recall = monitor();
+        let mut sample = sample(&recall, "a").unwrap();
+        let exact = result_of(&[1.0, 2.0]);
+        let mut effort_after = |samples, distances: &[f32]| {
+            for _ in 0..samples {
+                sample.fingerprint += 1;
+                // The repetition of a search does not count.
+                (0..2).for_each(|_| sample.compare(&result_of(distances), &exact, 2));
+            }
+            recall.extra_effort(&search("a"))
+        };
+        assert_eq!([1, 2, 100].map(|samples| effort_after(samples, &[1.0, 9.0])), [0, 1, 5]);
+        assert_eq!(recall.extra_effort(&PartitionSearch { recall_goal: RecallGoal::Ef, ..search("a") }), 0);
+        assert_eq!([100, 200].map(|samples| effort_after(samples, &[1.0, 2.0])), [3, 0]);
     }
 
     #[test]

@@ -28,7 +28,7 @@ use flotilla_storage::{Fault, SegmentView, View};
 
 use super::compute::on_own_thread;
 use super::query_cache::{CacheKey, CacheLookup, CachedState, hit_bytes};
-use super::read_view::ReadView;
+use super::read_view::{ReadView, SearchedViews};
 use super::record_encoder::encode_rows;
 use super::scan::INLINE_ROWS_MAX;
 use super::{ReadTerms, RecordParts, Replica};
@@ -66,7 +66,7 @@ impl Replica {
         read_terms: ReadTerms<'_>,
     ) -> Result<PartitionSearchResult, ApiError> {
         let started = clock::now();
-        let read = self.read_view(read_terms).await?;
+        let read = SearchedViews([self.read_view(read_terms).await?].into());
         let view_search = Arc::new(ViewSearch { read, spec: self.store.spec(), search });
         self.search_view(view_search, cache_key, started).await
     }
@@ -116,12 +116,12 @@ impl Replica {
     /// Returns the GPU if it is faster for these searches. They then wait for it, so they need a CPU thread.
     fn device_for<'a>(
         &self,
-        read: &ReadView,
+        read: &SearchedViews,
         spec: &CollectionSpec,
         searches: impl IntoIterator<Item = &'a PartitionSearch>,
     ) -> Option<Arc<dyn Device>> {
         self.shared.device.accelerator()?;
-        let segments: Vec<&dyn SegmentView> = read.view.segments().collect();
+        let segments: Vec<&dyn SegmentView> = read.segments().collect();
         flotilla_query::prefers_device(&segments, spec, searches.into_iter(), &*self.shared.device)
             .then(|| self.shared.device.clone())
     }
@@ -144,15 +144,24 @@ impl Replica {
         if bytes > UNRESERVED_HIT_BYTES_MAX {
             RequestAccount::reserve_for_response(bytes as usize)?;
         }
-        let view = view_search.read.view.clone();
+        let view = view_search.read.0[0].view.clone();
         let duration = started.elapsed();
         self.shared.resources.load().record_search(duration);
+        self.inform_worker(&answer, started);
+        self.sample_recall(view_search, &answer);
+        Ok(PartitionSearchResult { answer, view, cache_duration: is_cached.then_some(duration) })
+    }
+
+    fn inform_worker(&self, answer: &SearchResult, started: Instant) {
         self.worker.record_search(started);
         if answer.plan.has_damaged_index {
             self.worker.report_damaged_index();
         }
-        self.sample_recall(view_search, &answer);
-        Ok(PartitionSearchResult { answer, view, cache_duration: is_cached.then_some(duration) })
+    }
+
+    /// Returns the value for [`PartitionSearch::extra_effort`].
+    pub fn extra_effort(&self, search: &PartitionSearch) -> u8 {
+        self.recall.extra_effort(search)
     }
 
     /// Returns the encoded records of the hits from `offset` on, in the searched state and in the order of
@@ -187,7 +196,7 @@ impl Replica {
         if *exact || grouping.is_some() || !view_search.search.is_by_vector() {
             return;
         }
-        let records = view_search.read.view.live();
+        let records = view_search.read.0[0].view.live();
         let Some(sample) = self.recall.sample(&view_search.search, &view_search.spec, records) else {
             return;
         };
@@ -196,7 +205,8 @@ impl Replica {
         let device = self.shared.device.clone();
         let quarantine = self.quarantine.clone();
         drop(task::spawn(async move {
-            let partitions = flotilla_query::partitions_sharing_hits(&view_search.spec);
+            let ViewSearch { search, spec, .. } = &*view_search;
+            let hits = (search.limit as f64 * search.collection_share(spec)).ceil() as usize;
             // This task belongs to no request, so the scan takes its turns as background work.
             let mut scan = Box::pin(on_own_thread(move || {
                 let exact =
@@ -211,7 +221,7 @@ impl Replica {
                 }
             };
             match exact {
-                Ok(Ok(exact)) => sample.compare(&result, &exact, partitions),
+                Ok(Ok(exact)) => sample.compare(&result, &exact, hits),
                 Ok(Err(fault)) => {
                     tracing::error!(%partition, %fault, "could not measure the recall of a search");
                     if matches!(fault, Fault::Damaged { .. }) {
@@ -237,14 +247,19 @@ pub struct PartitionSearchResult {
 
 /// A search of a frozen view.
 struct ViewSearch {
-    read: ReadView,
+    read: SearchedViews,
     spec: Arc<CollectionSpec>,
     search: Arc<PartitionSearch>,
 }
 
 impl ViewSearch {
     fn cached_state(&self) -> CachedState {
-        CachedState { serial: self.read.view.serial(), ownership_filter: self.read.ownership_filter.clone() }
+        let state = |read: &ReadView| CachedState {
+            serial: read.view.serial(),
+            ownership_filter: read.ownership_filter.clone(),
+            others: Vec::new(),
+        };
+        CachedState { others: self.read.0[1..].iter().map(state).collect(), ..state(&self.read.0[0]) }
     }
 
     /// Whether the search is short. A request may search all partitions of the collection one after the other
@@ -253,15 +268,15 @@ impl ViewSearch {
         self.short_time().is_some()
     }
 
-    /// Returns the estimated duration in this partition if the search is short.
+    /// Returns the estimated duration in these partitions if the search is short.
     fn short_time(&self) -> Option<Duration> {
-        let ReadView { view, ownership_filter } = &self.read;
-        let segments: Vec<&dyn SegmentView> = view.segments().collect();
+        let views = &self.read.0;
+        let segments: Vec<&dyn SegmentView> = self.read.segments().collect();
         // The estimate itself is long for a large filter.
         let time =
             schedule::try_inline(|| flotilla_query::estimated_time(&segments, &self.spec, &self.search))??;
-        (ownership_filter.is_none() && time.saturating_mul(self.spec.partitions) <= SHORT_SEARCH_MAX)
-            .then_some(time)
+        let total = time.saturating_mul(self.spec.partitions) / views.len() as u32;
+        (views[0].ownership_filter.is_none() && total <= SHORT_SEARCH_MAX).then_some(time)
     }
 
     fn run(&self, search: &PartitionSearch, device: Option<&dyn Device>) -> Result<SearchResult, Fault> {
@@ -286,7 +301,7 @@ mod tests {
         let node = ReplicaTestNode::open(dir.path(), 1).await;
         let replica = node.replica(1).await.unwrap();
         upsert(&replica, 0..20).await.unwrap();
-        let read = replica.read_view(linearizable_terms()).await.unwrap();
+        let read = SearchedViews([replica.read_view(linearizable_terms()).await.unwrap()].into());
         let is_short = |partitions, vector: &str| {
             let spec = Arc::new(CollectionSpec { partitions, ..(*replica.spec()).clone() });
             let vector = vector.to_owned();

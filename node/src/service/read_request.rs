@@ -35,7 +35,7 @@ const FILTER_BYTE_MEMORY: usize = 4;
 const HIT_WORK: usize = 100;
 
 /// The requested content of the response to a search, besides its hits.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct SearchOutput {
     explain: bool,
     /// Number of hits without records.
@@ -67,6 +67,7 @@ impl SearchOutput {
 pub(super) async fn search_with_cache_key(
     request: &mut shard::SearchRequest,
     replica: &Replica,
+    other_partitions: u32,
     memory: &mut Reservation,
 ) -> Result<(Arc<PartitionSearch>, CacheKey), ApiError> {
     let spec = replica.spec();
@@ -79,7 +80,16 @@ pub(super) async fn search_with_cache_key(
         Statistics::Given
     };
     schedule::prepare(5 * encoded_bytes).await;
-    let search = Arc::new(PartitionSearch { filter, statistics, ..search_from_wire(take(request), &spec)? });
+    let search =
+        PartitionSearch { filter, statistics, other_partitions, ..search_from_wire(take(request), &spec)? };
+    if other_partitions > 0 && (search.grouping.is_some() || search.statistics != Statistics::Given) {
+        return Err(Violation::new(
+            "other_targets",
+            "cannot be combined with groups or with local statistics",
+        )
+        .into());
+    }
+    let search = Arc::new(PartitionSearch { extra_effort: replica.extra_effort(&search), ..search });
     Ok((search.clone(), CacheKey::new(replica.id(), search, encoded_bytes, spec)))
 }
 
@@ -170,6 +180,7 @@ fn search_from_wire(
         column: Some(spec.column_name(name)).filter(|column| *column != name).map(str::to_owned),
         query: vectors::into_query(vector, query),
         ef: ef as usize,
+        is_share: request.is_share && partition_search.grouping.is_none(),
         recall_goal: if search.ef == 0 { RecallGoal::Collection } else { RecallGoal::Ef },
         max_distance: search.score_threshold.map(|score| vector.max_distance(score)),
         ..partition_search

@@ -26,6 +26,7 @@ pub(super) fn search_result_to_wire(
         groups: result.groups.iter().map(group_to_wire).collect(),
         groups_truncated: result.is_cut,
         records,
+        last_hit: result.last_hit.as_ref().map(hit_to_wire),
     }
 }
 

@@ -8,7 +8,9 @@ use flotilla_env::clock::{self, Instant};
 use flotilla_meta::MetaGroup;
 use flotilla_model::Violation;
 use flotilla_model::ids::{CollectionId, Epoch, PartitionId};
-use flotilla_model::limits::{LAG_MS_MAX, LIMIT_MAX, PARTITION_SEARCHES_MAX, UNKNOWN_FIELDS_MAX};
+use flotilla_model::limits::{
+    JOINT_PARTITIONS_MAX, LAG_MS_MAX, LIMIT_MAX, PARTITION_SEARCHES_MAX, UNKNOWN_FIELDS_MAX,
+};
 use flotilla_model::placement::PlacementMap;
 use flotilla_model::schema::{CollectionSpec, check_key_prefix, check_max, check_path};
 use flotilla_port::budget::Reservation;
@@ -35,6 +37,8 @@ use crate::partition::{Ownership, ReadTerms, Replica, ScanQuery, ScanStart};
 
 /// Maximum time that a call waits for a newer map. After that, the caller should use another node.
 const MAP_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Maximum time for which one partition delays the others of a search, for example during an election.
+const JOINT_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// The service: see the module.
 pub struct ShardService {
@@ -165,6 +169,54 @@ impl ShardService {
         }
     }
 
+    /// Returns the responses of a batch, or none if the caller should search each partition alone.
+    async fn search_partitions(
+        &self,
+        request: shard::SearchBatchRequest,
+        timeout: Duration,
+    ) -> Result<Vec<shard::SearchResponse>, ApiError> {
+        let shard::SearchBatchRequest { target, searches, view, other_targets } = request;
+        let others = other_targets.len();
+        check_max("searches", "searches", PARTITION_SEARCHES_MAX, searches.len())?;
+        check_max(
+            "other_targets",
+            "partitions",
+            if view == 0 { JOINT_PARTITIONS_MAX - 1 } else { 0 },
+            others,
+        )?;
+        let outputs: Vec<SearchOutput> = searches.iter().map(SearchOutput::of).collect::<Result<_, _>>()?;
+        let wait_max = if others == 0 { timeout } else { JOINT_WAIT_MAX.min(timeout / 8) };
+        let mut timers = Vec::new();
+        let mut targets = Vec::with_capacity(1 + others);
+        for target in [target].into_iter().chain(other_targets.into_iter().map(Some)) {
+            let fresh = self.freshness_from_wire(target.as_ref(), timeout)?;
+            timers.extend(searches.iter().map(|_| self.start_timer("read", target.as_ref())));
+            let (replica, ownership) = self.target(target, wait_max).await?;
+            targets.push((replica, ownership, fresh));
+        }
+        let first = &targets[0].0;
+        if targets.iter().any(|(replica, ..)| replica.collection() != first.collection()) {
+            return Err(Violation::new("other_targets", "must belong to the collection of `target`").into());
+        }
+        let mut memory = Reservation::empty();
+        let mut converted = Vec::with_capacity(searches.len());
+        for mut request in searches {
+            converted.push(search_with_cache_key(&mut request, first, others as u32, &mut memory).await?);
+        }
+        let partitions: Vec<_> = targets
+            .iter()
+            .map(|(replica, ownership, fresh)| (&**replica, ReadTerms { at: view, fresh: *fresh, ownership }))
+            .collect();
+        let results = Replica::search_batch(&partitions, converted, wait_max).await?;
+        let mut responses = Vec::with_capacity(results.len());
+        for (position, found) in results.iter().enumerate() {
+            let output = outputs[position % outputs.len()].clone();
+            responses.push(output.response(partitions[position / outputs.len()].0, found).await?);
+        }
+        timers.into_iter().take(responses.len()).for_each(RequestTimer::record);
+        Ok(responses)
+    }
+
     /// Returns the error for a request with an outdated placement. Contains the newest one.
     fn stale_epoch(&self, collection: CollectionId, seen: u64) -> ApiError {
         let map = self.meta.map();
@@ -239,7 +291,7 @@ impl shard_server::Shard for ShardService {
         let response = with_timeout(timeout, async {
             let (replica, ownership) = self.target(target, timeout).await?;
             let mut memory = Reservation::empty();
-            let (search, key) = search_with_cache_key(&mut request, &replica, &mut memory).await?;
+            let (search, key) = search_with_cache_key(&mut request, &replica, 0, &mut memory).await?;
             let read_terms = ReadTerms { at: view, fresh, ownership: &ownership };
             let found = replica.search(search, Some(key), read_terms).await?;
             output.response(&replica, &found).await
@@ -254,29 +306,7 @@ impl shard_server::Shard for ShardService {
         request: Request<shard::SearchBatchRequest>,
     ) -> RpcResult<shard::SearchBatchResponse> {
         let timeout = time_left(&request);
-        let shard::SearchBatchRequest { target, searches, view } = request.into_inner();
-        check_max("searches", "searches", PARTITION_SEARCHES_MAX, searches.len()).map_err(invalid)?;
-        let fresh = self.freshness_from_wire(target.as_ref(), timeout).map_err(invalid)?;
-        let timers: Vec<_> = searches.iter().map(|_| self.start_timer("read", target.as_ref())).collect();
-        let outputs: Vec<SearchOutput> =
-            searches.iter().map(SearchOutput::of).collect::<Result<_, _>>().map_err(invalid)?;
-        let responses = with_timeout(timeout, async {
-            let (replica, ownership) = self.target(target, timeout).await?;
-            let mut memory = Reservation::empty();
-            let mut converted = Vec::with_capacity(searches.len());
-            for mut request in searches {
-                converted.push(search_with_cache_key(&mut request, &replica, &mut memory).await?);
-            }
-            let read_terms = ReadTerms { at: view, fresh, ownership: &ownership };
-            let results = replica.search_batch(converted, read_terms).await?;
-            let mut responses = Vec::with_capacity(results.len());
-            for (output, found) in outputs.into_iter().zip(&results) {
-                responses.push(output.response(&replica, found).await?);
-            }
-            Ok(responses)
-        })
-        .await?;
-        timers.into_iter().for_each(RequestTimer::record);
+        let responses = with_timeout(timeout, self.search_partitions(request.into_inner(), timeout)).await?;
         Ok(Response::new(shard::SearchBatchResponse { responses }))
     }
 

@@ -78,6 +78,29 @@ impl RowVisibility<'_> {
     }
 }
 
+/// The dense vectors that a search may return.
+#[derive(Debug)]
+pub struct AcceptedVectors<'a> {
+    pub(super) column: VectorColumn<'a>,
+    pub(super) rows: RowFilter<'a>,
+    /// Replaces `rows` if some rows lack the vector.
+    pub(super) slots: Option<Bitset>,
+}
+
+impl AcceptedVectors<'_> {
+    /// Returns the query for the index. Its rows are slots.
+    pub fn query<'q>(&'q self, vector: &'q [f32], distance_max: f32) -> VectorQuery<'q> {
+        let VectorColumn { rows, distance, .. } = self.column;
+        let filter = self.slots.as_ref().map_or(self.rows, RowFilter::Bits);
+        VectorQuery { rows, distance, vector, filter, distance_max }
+    }
+
+    /// Converts the results of that query to rows of the segment.
+    pub fn convert_to_rows(&self, found: &mut [Neighbor]) {
+        found.iter_mut().for_each(|neighbor| *neighbor = self.column.in_segment(*neighbor, 0));
+    }
+}
+
 /// Returns a row's vectors, bit-identical to the written ones. The norm of a vector that was not normalized
 /// is 1, even if its block has no norms.
 pub(super) fn stored_vectors<'a>(
@@ -213,7 +236,8 @@ impl<'a> VectorColumn<'a> {
     ) {
         let accepted = self.accepted_slots(visibility);
         let NearestQuery { query, rerank_count, .. } = *request;
-        let vector_query = VectorQuery::new(self.rows, self.distance, query);
+        let distance_max = request.distance_max.min(top.bound());
+        let vector_query = VectorQuery { distance_max, ..VectorQuery::new(self.rows, self.distance, query) };
         let found =
             self.has_codes().then(|| self.codes.scan(&vector_query, accepted, top.k(), rerank_count, stats));
         let Some(found) = found.flatten() else { return self.scan(request, visibility, top, stats) };

@@ -25,6 +25,8 @@ const FILTER_BYTES_PER_ROW: usize = 64;
 const FILTER_BYTES: (usize, usize) = (64 << 10, 4 << 20);
 /// Memory for the packed codes of all filters, in bytes per row of the segment.
 const CODE_BYTES_PER_ROW: usize = 64;
+/// Packed codes consist of whole, aligned blocks.
+const PADDING_ROWS: usize = 40;
 /// Number of uses from which a filter's codes are packed.
 const USES_TO_PACK: u64 = 2;
 
@@ -73,6 +75,15 @@ impl FilterMatches {
     /// Whether the filter was used before. Its codes are then packed, if there is enough memory.
     pub fn is_repeated(&self) -> bool {
         self.cached.as_ref().is_some_and(|cached| cached.uses.load(Ordering::Relaxed) >= USES_TO_PACK)
+    }
+
+    /// Whether the codes of a vector are packed, or will be. Without this test, each search would pack codes
+    /// that then do not fit.
+    pub(super) fn can_pack(&self, ordinal: usize, row_bytes: usize) -> bool {
+        self.cached.as_ref().filter(|_| self.is_repeated()).is_some_and(|cached| {
+            cached.packed.get(ordinal).is_some_and(|slot| slot.get().is_some())
+                || (cached.rows.count() + PADDING_ROWS) * row_bytes <= cached.budget.0.load(Ordering::Relaxed)
+        })
     }
 
     /// Returns the packed codes of one vector, for at least these rows. Returns `None` if the filter is not
@@ -266,6 +277,15 @@ mod tests {
 
     fn rows() -> Result<Bitset, Fault> {
         Ok(Bitset::with_rows(100, [3, 5, 8]))
+    }
+
+    #[test]
+    fn codes_are_packed_only_if_they_will_fit() {
+        let cache = FilterCache::new(1_000, 1);
+        let all = || cache.get(&CompiledFilter::All(Vec::new()), || Ok(Bitset::full(1_000))).unwrap();
+        assert!(!FilterMatches::live(all(), None).can_pack(0, 32), "the filter is new");
+        let repeated = FilterMatches::live(all(), None);
+        assert!(repeated.can_pack(0, 32) && !repeated.can_pack(0, 112));
     }
 
     #[test]

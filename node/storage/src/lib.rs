@@ -51,6 +51,7 @@ pub mod vector_cache;
 pub mod vectors;
 mod view;
 
+pub use column::AcceptedVectors;
 pub use compression::Compression;
 pub use digest::Digest;
 pub use filter_cache::FilterMatches;
@@ -106,8 +107,6 @@ pub enum Method {
     Clusters {
         /// The effort, which determines the number of rows to scan.
         ef: usize,
-        /// Rows beyond this distance are not needed, so the search may return fewer rows than the limit.
-        distance_max: Option<f32>,
     },
 }
 
@@ -126,6 +125,8 @@ pub struct NearestQuery<'a> {
     pub rerank_count: Option<usize>,
     /// Search only these rows (a subset of the live rows); `None`: every live row.
     pub rows: Option<&'a FilterMatches>,
+    /// Rows beyond this distance are not needed, so a search by codes may return fewer rows than the limit.
+    pub distance_max: f32,
     /// Only for Euclidean multi-vectors: the distance is the root of the sum of the squared distances of the
     /// query's vectors.
     pub sums_squares: bool,
@@ -134,7 +135,16 @@ pub struct NearestQuery<'a> {
 impl<'a> NearestQuery<'a> {
     /// Creates a query of all live rows, with the default re-ranking.
     pub fn new(vector: &'a str, query: &'a [f32], limit: usize, method: Method) -> NearestQuery<'a> {
-        NearestQuery { vector, query, limit, method, rerank_count: None, rows: None, sums_squares: false }
+        NearestQuery {
+            vector,
+            query,
+            limit,
+            method,
+            rerank_count: None,
+            rows: None,
+            distance_max: f32::INFINITY,
+            sums_squares: false,
+        }
     }
 }
 /// The rows with a value in a keyword field.
@@ -285,6 +295,18 @@ pub trait SegmentView: Send + Sync {
     /// Returns the vector's index if it consists of clusters.
     fn clusters(&self, _vector: &str) -> Option<&Clusters> {
         None
+    }
+    /// Returns the dense vectors of `rows`, or of all live rows, for a search of their index.
+    fn accepted_vectors<'a>(
+        &'a self,
+        _vector: &str,
+        _rows: Option<&'a FilterMatches>,
+    ) -> Option<AcceptedVectors<'a>> {
+        None
+    }
+    /// Whether [`Method::Codes`] reads the codes of these rows from contiguous memory.
+    fn packs_codes(&self, _vector: &str, rows: &FilterMatches) -> bool {
+        rows.is_repeated()
     }
     /// Whether a search by quantized codes ([`Method::Codes`]) is faster than a scan of all accepted rows. A
     /// segment without a graph creates the codes when they are needed.

@@ -5,9 +5,9 @@
 //! urgent. [`merge_at_rest`] merges all segments into one after the writes have paused, because each further
 //! graph costs every search about as much as the first.
 //!
-//! **The main cost is the index.** A merge links the vector files of its sources, but builds its index anew.
-//! So segments without an index are merged into one with an index, instead of each getting a small one that a
-//! later merge would discard.
+//! **The main cost is the index.** A merge links the vector files of its sources, but builds its graph anew,
+//! and reuses only the clusters of its largest source. So segments without an index are merged into one with
+//! an index, instead of each getting a small one that a later merge would discard.
 //!
 //! **Few indexes during writes.** New rows are merged with all segments up to [`INCLUDED_ROWS_FACTOR`] times
 //! as large, smallest first, as long as the build is short ([`PlanLimits::index_rows`]). Larger segments are
@@ -21,7 +21,7 @@
 //!
 //! **A merge at rest waits about as long as it will take** ([`RestMerge::pause`]). So it does not run between
 //! the batches of an import, and takes at most half of the time if writes resume again and again. To add few
-//! rows to a large segment, it waits longer, because it builds the whole index again.
+//! rows to a large segment, it waits longer, because it writes the whole index again.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -52,7 +52,7 @@ pub(super) struct SegmentState {
     /// Whether the segment needs a graph and has none.
     pub is_unindexed: bool,
     /// Whether the indexed fields differ from the currently declared ones, or it contains values of dropped
-    /// vectors or a damaged index.
+    /// vectors, or a damaged or outdated index.
     pub is_stale: bool,
 }
 

@@ -51,6 +51,8 @@ pub const TTL_MS_MAX: u64 = 3_155_760_000_000;
 pub const SEARCHES_MAX: usize = 1_000;
 /// Searches in one call from a router to a partition.
 pub const PARTITION_SEARCHES_MAX: usize = 8;
+/// Maximum number of partitions that a node searches together.
+pub const JOINT_PARTITIONS_MAX: usize = 64;
 /// Maximum `limit` of a search, and maximum `offset + limit`.
 pub const LIMIT_MAX: u32 = 10_000;
 /// Default `limit` of a search.

@@ -283,6 +283,9 @@ pub struct SearchRequest {
     /// Instead of search.vector, so that older nodes reject it: a Euclidean multi-vector of a query with `sum_squares`.
     #[prost(message, optional, tag = "10")]
     pub sum_squares: ::core::option::Option<crate::vector_message::VectorMessage>,
+    /// the node may omit hits that are probably not among the best of the collection
+    #[prost(bool, tag = "11")]
+    pub is_share: bool,
 }
 /// Up to 8 searches of the same partition, which use the same view. If one of them fails, the call fails.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -295,7 +298,11 @@ pub struct SearchBatchRequest {
     /// log index of the view to search; 0: the current state
     #[prost(uint64, tag = "3")]
     pub view: u64,
+    /// Up to 63 further partitions of the collection, which the node searches together with `target`. Not with groups or a `view`.
+    #[prost(message, repeated, tag = "4")]
+    pub other_targets: ::prost::alloc::vec::Vec<Target>,
 }
+/// Partition by partition. The caller requests missing responses alone: older nodes ignore `other_targets`, and others can decline.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SearchBatchResponse {
     #[prost(message, repeated, tag = "1")]
@@ -597,6 +604,9 @@ pub struct SearchResponse {
     /// all together are too large for one message.
     #[prost(bytes = "bytes", repeated, tag = "6")]
     pub records: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// with is_share or other_targets: hits behind this one are missing
+    #[prost(message, optional, tag = "7")]
+    pub last_hit: ::core::option::Option<PartialHit>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PartialGroup {

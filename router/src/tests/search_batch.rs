@@ -65,3 +65,32 @@ async fn searches_of_a_batch_share_calls_to_partitions() {
         "after a failed call, each search has its own"
     );
 }
+
+#[tokio::test]
+async fn partitions_of_a_node_share_a_call_and_are_called_again_if_their_hits_end() {
+    let mut harness = TestRouter::new().await;
+    let mut indexed = spec("vms");
+    indexed.vectors.values_mut().for_each(|vector| vector.index = IndexKind::default());
+    harness
+        .collections
+        .create(v1::CreateCollectionRequest { spec: Some(spec_to_wire(&indexed)) })
+        .await
+        .unwrap();
+    // The index of the fake node misses the other keys.
+    harness.records.upsert(upsert((0..70).filter(|n| n % 7 != 3).map(record))).await.unwrap();
+    harness.search.search(nearest(0.0, 3)).await.unwrap();
+    harness.search_batch(vec![nearest(0.0, 3); 8]).await.unwrap();
+    assert_eq!(["search_batch", "search"].map(|name| harness.fake.seen(name).len()), [2, 27]);
+
+    let read = Some(v1::ReadOptions { partial: v1::PartialResults::Allow.into(), ..Default::default() });
+    harness.search.search(v1::SearchRequest { read, ..nearest(0.0, 30) }).await.unwrap();
+    assert_eq!(harness.fake.seen("search").len(), 30, "a search with partial results has one round");
+
+    // Most distances occur twice.
+    let searches: Vec<_> = (1..=12).chain([60, 70]).map(|limit| nearest(limit as f32, limit)).collect();
+    let exact = searches.iter().map(|search| v1::SearchRequest { exact: true, ..search.clone() });
+    let expected = harness.search_batch(exact.collect()).await.unwrap();
+    assert_eq!(harness.search_batch(searches.clone()).await.unwrap(), expected);
+    harness.fake.fault("search_batch", Fault::Refuse(ApiError::Internal("too large".into())));
+    assert_eq!(harness.search_batch(searches).await.unwrap(), expected);
+}

@@ -193,3 +193,41 @@ async fn weights_samples_and_combined_searches_cover_all_partitions() {
     }
     server.terminate().unwrap();
 }
+
+/// Vectors of two dimensions in small partitions are scanned, so each search has one right result.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn shares_of_nodes_contain_all_hits_even_if_one_partition_has_them() {
+    let mut cluster = Cluster::start(crate::binary(), ClusterOptions::with_members(3, 0, 1)).await.unwrap();
+    let client = Client::connect(&cluster.urls()[0]).await.unwrap();
+    let vectors = [("default".to_owned(), dense(2))].into();
+    let spec = CollectionSpec { name: "c".into(), vectors, partitions: 7, ..Default::default() };
+    client.create_collection(&spec).await.unwrap();
+    cluster.wait_for_leaders("c", &[]).await.unwrap();
+    let record = |n: u64| Record::new(n).vector("default", unit_vector(n % 150, 2));
+    let mut partitions = Vec::new();
+    for n in 0..300 {
+        partitions.push(client.upsert("c", vec![record(n)]).await.unwrap().tokens.iter().next().unwrap().0);
+    }
+    let records =
+        (0..).zip(&partitions).map(|(n, partition)| record(n).field("together", *partition == partitions[0]));
+    client.upsert("c", records.collect()).await.unwrap();
+    for is_node_lost in [false, true] {
+        if is_node_lost {
+            cluster.kill9(2);
+            cluster.wait_for_leaders("c", &[2]).await.unwrap();
+        }
+        for condition in ["together = true", "together = false"] {
+            for limit in [1, 10, 35, 400] {
+                let search = Search::new(unit_vector(limit.into(), 2))
+                    .limit(limit)
+                    .filter(filter::parse(condition).unwrap());
+                assert_eq!(
+                    keys(&client, search.clone()).await,
+                    keys(&client, search.exact()).await,
+                    "{condition}, {limit}"
+                );
+            }
+        }
+    }
+}

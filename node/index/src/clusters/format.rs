@@ -3,11 +3,12 @@
 //! ```text
 //! 128 bytes    magic (8), then u32: version, distance, words per row, rows, lists, blocks, rows with
 //!              duplicates (0 or all); query length f32, seed u64, length of the row codes u64, a
-//!              [`Calibration`], zeros, CRC-32 of all before
+//!              [`Calibration`], then u32: [`REVISION`], changed rows, 1 after removed rows; zeros, CRC-32 of
+//!              all before
 //! centre       width x f32
 //! lists        per list: first block u32, end of its blocks u32, term, stretch and squared length f32 each,
 //!              1 if it is far and else 0, u32; padded to 64 bytes
-//! links        per list: the numbers of 24 near lists, u32 each; padded to 64 bytes
+//! links        per list: the numbers of up to 24 lists, u32 each; padded to 64 bytes
 //! routing      blocks with the sketches of the centroids
 //! centroids    per list: width x f32
 //! blocks       blocks with the sketches of the rows, list by list; their links are row numbers
@@ -26,9 +27,12 @@ use super::checksums::HEADER;
 use super::{checksums, space};
 use crate::codes::link_sketches;
 use crate::file_format::{IndexFormat, LINE, check_header, check_len, u64_at};
-use crate::{Calibration, Distance, IndexError, MAX_ROWS, PackedMetric};
+use crate::{Calibration, Distance, IndexError, MAX_ROWS, PackedMetric, calibration};
 
 pub(super) const FORMAT: IndexFormat<{ HEADER / 4 }> = IndexFormat { magic: *b"FLCLUST\n", version: 1 };
+/// The method of the build. Files with 0 have coarser assignments and other links, and their calibration
+/// counts lists. Every version can search the files of every revision.
+pub(super) const REVISION: u32 = 1;
 /// Number of links of a list.
 pub(super) const LINKS: usize = 24;
 /// Offset of the calibration in the header.
@@ -67,6 +71,10 @@ pub(super) struct ClustersHeader {
     /// Length of the row codes in bytes.
     pub codes_len: u64,
     pub calibration: Calibration,
+    pub revision: u32,
+    /// Number of rows that updates have encoded or removed since the calibration.
+    pub changed_rows: u32,
+    pub has_removed_rows: bool,
 }
 
 /// The ranges of the sections up to the blocks, in bytes after the header.
@@ -115,6 +123,11 @@ impl List {
         List { blocks: start..end, term, stretch, squared_length, is_far: is_far != 0 }
     }
 
+    /// Returns the mean squared length of its rows.
+    pub fn rows_squared_length(&self) -> f32 {
+        self.stretch * self.stretch * self.squared_length
+    }
+
     /// Returns the value by which lists are ordered: the squared distance from a query to the stretched
     /// centroid, plus the term. The arguments are the squared length of the query and its squared distance to
     /// the centroid.
@@ -134,7 +147,12 @@ impl ClustersHeader {
         let query_length = self.query_length.to_bits();
         let words =
             [distance as u32, self.words, self.rows, self.lists, self.blocks, grouped_rows, query_length];
-        FORMAT.encode(&words, &[self.seed, self.codes_len], &self.calibration.to_bytes())
+        let rest = [
+            &self.calibration.to_bytes()[..],
+            bytemuck::cast_slice(&[self.revision, self.changed_rows, self.has_removed_rows.into()]),
+        ]
+        .concat();
+        FORMAT.encode(&words, &[self.seed, self.codes_len], &rest)
     }
 
     /// Reads the header of a file, and checks the length of the file.
@@ -152,6 +170,9 @@ impl ClustersHeader {
             seed: u64_at(&words, 10),
             codes_len: u64_at(&words, 12),
             calibration: file[CALIBRATION..].first_chunk().map(Calibration::from_bytes).unwrap_or_default(),
+            revision: words[(CALIBRATION + calibration::BYTES) / 4],
+            changed_rows: words[(CALIBRATION + calibration::BYTES) / 4 + 1],
+            has_removed_rows: words[(CALIBRATION + calibration::BYTES) / 4 + 2] != 0,
         };
         check_header(header.words > 0 && header.width() <= WIDTH_MAX && header.rows as usize <= MAX_ROWS)?;
         let covered_len = (header.duplicates().end as u64).saturating_add(header.codes_len);

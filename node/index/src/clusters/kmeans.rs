@@ -94,8 +94,8 @@ pub(super) struct Centroids {
 
 impl Centroids {
     /// Prepares these of the `means`, each multiplied with its [`stretch`].
-    pub fn new(means: &Means, range: Range<usize>) -> Centroids {
-        let points = means.stretched(range);
+    pub fn new(means: &Means, clusters: impl ExactSizeIterator<Item = usize>) -> Centroids {
+        let points = means.stretched(clusters);
         let factors = points.units.iter().map(|unit| -2.0 * unit).collect();
         Centroids {
             matrix: PackedMatrix::new(&points.bytes, means.width),
@@ -157,7 +157,7 @@ impl Centroids {
 }
 
 /// Returns the position and the value of the lowest score; position 0 if all scores are NaN.
-pub(super) fn lowest(scores: &[f32]) -> (u32, f32) {
+fn lowest(scores: &[f32]) -> (u32, f32) {
     let mut best = (0, f32::INFINITY);
     for (start, group) in (0..).step_by(GROUP).zip(scores.chunks(GROUP)) {
         if has_lower(group, best.1) {
@@ -276,15 +276,21 @@ impl Means {
     }
 
     /// Returns these means, each multiplied with its [`stretch`].
-    pub fn stretched(&self, range: Range<usize>) -> BytePoints {
-        let mut points = BytePoints::with_capacity(range.len(), self.width);
-        for (point, cluster) in range.enumerate() {
+    pub fn stretched(&self, clusters: impl ExactSizeIterator<Item = usize>) -> BytePoints {
+        let mut points = BytePoints::with_capacity(clusters.len(), self.width);
+        for (point, cluster) in clusters.enumerate() {
             points.push(self.mean(cluster));
             let stretch = stretch(points.squared_lengths[point], self.squared_lengths[cluster]);
             points.units[point] *= stretch;
             points.squared_lengths[point] *= stretch * stretch;
         }
         points
+    }
+
+    /// Appends a mean, with the mean squared length of its members.
+    pub fn push(&mut self, mean: &[f32], squared_length: f32) {
+        self.values.extend_from_slice(mean);
+        self.squared_lengths.push(squared_length);
     }
 
     /// Appends these of the means of `other`.

@@ -6,32 +6,29 @@
 //!
 //! **Links.** Beyond the few nearest lists, the distance of a centroid predicts little: among thousands of
 //! unrelated lists, many are as near by chance as those with the remaining neighbours. So each list links to
-//! its nearest lists, and after the first lists, a search prefers those that are linked from the lists it has
-//! read.
-
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+//! the lists with rows near its own centroid. After a list was read, the priority of its linked lists moves
+//! towards its rank.
 
 use flotilla_meter as meter;
 
 use super::format::List;
-use super::space::squared_length;
 use super::tables::Tables;
 use super::{Clusters, IndexBody};
+use crate::Distance;
 use crate::distance::code_kernels::{CODE_KERNELS, SLOTS};
 use crate::distance::prefetch::prefetch;
 use crate::distance::vectorized::vectorized;
-use crate::neighbor::{from_ordered, to_ordered};
-use crate::{Distance, Neighbor};
 
-/// Factor of the error bound of the centroids' sketches. A list that is missed in one round can be found in
-/// the next.
-const ERROR_FACTOR: f32 = 0.6;
+/// Factor of the error bound of the centroids' sketches, times the root of their length. A list that is
+/// missed in one round can be found in the next. Short centroids have coarse sketches, and are cheap to
+/// compare.
+const ERROR_FACTOR: f32 = 10.0;
+/// The weight of the linking list in the priority of a list.
+const LINK_WEIGHT: f32 = 0.45;
 /// Cache lines of a centroid to prefetch.
 const LINES_AHEAD: usize = 64;
-/// To find the lowest of many estimates, the router first finds the lowest of each block, if there are this
-/// many times as many blocks as estimates to find.
-const BLOCKS_PER_LIST_MIN: usize = 4;
+/// Number of values that are compared with a threshold at a time.
+const GROUP: usize = 16;
 
 /// A list that a search reads.
 #[derive(Clone, Debug)]
@@ -42,42 +39,41 @@ pub(super) struct RoutedList {
     pub squared_distance: f32,
 }
 
-/// How far the router has examined a list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ListState {
-    Estimated,
-    /// A list that was read links to it.
-    Linked,
-    /// Its centroid was compared exactly.
-    Compared,
+/// A list with a centroid that was compared exactly.
+struct ComparedList {
+    number: u32,
+    squared_distance: f32,
+    /// See [`List::rank`].
+    rank: f32,
 }
 
-/// Returns lists in the order of their distance to the query.
+/// Returns lists in the order of their priority, the lowest first.
 pub(super) struct ListRouter<'a> {
     body: IndexBody<'a>,
-    query: &'a [f32],
     query_squared: f32,
-    /// By list: the estimate of [`List::rank`], its lower bound, and the state.
-    estimates: Vec<f32>,
+    /// By list, at first from its sketch. Finite until the list is returned, and then infinite.
+    priorities: Vec<f32>,
+    /// The lower bound of each priority. Finite until the centroid is compared, and then infinite.
     lower_bounds: Vec<f32>,
-    states: Vec<ListState>,
-    /// The lists in the state [`ListState::Linked`].
-    linked: Vec<u32>,
-    /// Lists that were compared and not returned yet: their rank, and the bits of the squared distance.
-    compared: BinaryHeap<Reverse<(Neighbor, u32)>>,
+    /// By list: the rank of the first returned list that links to it, or infinity.
+    linking_ranks: Vec<f32>,
+    /// The compared lists that were not returned yet.
+    compared: Vec<ComparedList>,
+    /// Number of lists that were not returned yet.
+    pub remaining: usize,
     /// Number of centroids that were compared.
-    pub distances: usize,
-    slots_per_list: usize,
+    pub distances: u64,
 }
 
 impl<'a> ListRouter<'a> {
-    pub fn new(index: &'a Clusters, query: &'a [f32], tables: &Tables) -> ListRouter<'a> {
+    pub fn new(index: &'a Clusters, tables: &Tables) -> ListRouter<'a> {
         let body = index.body();
         let count = index.header.lists as usize;
-        let mut estimates = Vec::with_capacity(count.next_multiple_of(SLOTS));
+        let mut priorities = Vec::with_capacity(count.next_multiple_of(SLOTS));
         let mut lower_bounds = Vec::with_capacity(count.next_multiple_of(SLOTS));
-        meter::read(count * (query.len() / 8 + 16));
-        let error_factor = 2.0 * ERROR_FACTOR * tables.length;
+        meter::read(count * (body.width / 8 + 16));
+        let query_squared = tables.length * tables.length;
+        let error_factor = 2.0 * ERROR_FACTOR * tables.length / (body.width as f32).sqrt();
         vectorized(
             #[inline(always)]
             || {
@@ -87,122 +83,125 @@ impl<'a> ListRouter<'a> {
                     let mut lower = [0.0; SLOTS];
                     for slot in 0..SLOTS {
                         let signed = tables.step * f32::from(sums[slot]) + tables.lowest;
-                        values[slot] = block.add[slot] - 2.0 * block.scale[slot] * signed;
-                        lower[slot] = values[slot] - error_factor * block.error[slot];
+                        values[slot] =
+                            finite(query_squared + block.add[slot] - 2.0 * block.scale[slot] * signed);
+                        lower[slot] = finite(values[slot] - (error_factor * block.error[slot]).abs());
                     }
-                    estimates.extend_from_slice(&values);
+                    priorities.extend_from_slice(&values);
                     lower_bounds.extend_from_slice(&lower);
                 }
             },
         );
-        estimates.resize(count, f32::NAN);
-        lower_bounds.resize(count, f32::NAN);
+        priorities.resize(count, f32::MIN);
+        lower_bounds.resize(count, f32::MIN);
         ListRouter {
             body,
-            query,
-            query_squared: squared_length(query),
-            estimates,
+            query_squared,
+            priorities,
             lower_bounds,
-            states: vec![ListState::Estimated; count],
-            linked: Vec::new(),
-            compared: BinaryHeap::new(),
+            linking_ranks: vec![f32::INFINITY; count],
+            compared: Vec::new(),
+            remaining: count,
             distances: 0,
-            slots_per_list: (index.header.blocks as usize * SLOTS).div_ceil(count.max(1)).max(1),
         }
     }
 
     /// Returns the next lists, with about `slots` slots together. Returns none only if all lists were
     /// returned.
-    pub fn next_lists(&mut self, slots: usize) -> Vec<RoutedList> {
-        let count = (slots / self.slots_per_list).saturating_add(1);
-        self.compare_linked(count);
-        if self.compared.len() < count && self.distances < self.states.len() {
-            self.compare_nearest(count - self.compared.len());
-        }
+    pub fn next_lists(&mut self, query: &[f32], slots: usize) -> Vec<RoutedList> {
+        meter::charge(self.priorities.len());
+        let count = slots / self.body.index.slots_per_list() + 1;
+        let threshold = nth_lowest(&self.priorities, count);
+        self.compare(query, &positions_up_to(&self.lower_bounds, threshold));
+        assert!(self.remaining == 0 || !self.compared.is_empty(), "no lower bound exceeds its priority");
+        let priorities = &self.priorities;
+        self.compared.sort_by(|a, b| priorities[b.number as usize].total_cmp(&priorities[a.number as usize]));
         let mut lists = Vec::new();
         let mut taken = 0;
         while taken < slots.max(1)
-            && let Some(Reverse((nearest, squared_distance))) = self.compared.pop()
+            && let Some(ComparedList { number, squared_distance, rank }) = self.compared.pop()
         {
-            let list = self.body.list(nearest.row);
+            let list = self.body.list(number);
             taken += list.blocks.len() * SLOTS;
-            lists.push(RoutedList {
-                number: nearest.row,
-                list,
-                squared_distance: f32::from_bits(squared_distance),
-            });
+            lists.push(RoutedList { number, list, squared_distance });
+            self.priorities[number as usize] = f32::INFINITY;
+            self.follow_links(number, rank);
         }
-        for link in lists.iter().flat_map(|routed| self.body.links(routed.number)) {
-            if let Some(state @ ListState::Estimated) = self.states.get_mut(*link as usize) {
-                *state = ListState::Linked;
-                self.linked.push(*link);
-            }
-        }
+        self.remaining -= lists.len();
         lists
     }
 
-    /// Compares the linked lists that may be among the `count` nearest of them.
-    fn compare_linked(&mut self, count: usize) {
-        let threshold = nth_lowest(self.linked.iter().map(|list| self.estimates[*list as usize]), count);
-        let (excluded, lists): (Vec<u32>, Vec<u32>) =
-            self.linked.iter().copied().partition(|list| self.lower_bounds[*list as usize] > threshold);
-        self.linked = excluded;
-        self.compare(&lists);
-    }
-
-    /// Compares the lists that may be among the `count` nearest of all that were not compared yet.
-    fn compare_nearest(&mut self, count: usize) {
-        meter::charge(self.estimates.len());
-        let blocks = self.estimates.chunks(SLOTS);
-        let threshold = if self.distances == 0 && count.saturating_mul(BLOCKS_PER_LIST_MIN) <= blocks.len() {
-            // Two of the lowest estimates are rarely in the same block, unless they are neighbours, which
-            // links find anyway.
-            nth_lowest(blocks.map(|block| block.iter().copied().fold(f32::INFINITY, lower)), count)
-        } else {
-            let remaining =
-                self.estimates.iter().zip(&self.states).filter(|(_, state)| **state != ListState::Compared);
-            nth_lowest(remaining.map(|(estimate, _)| *estimate), count)
-        };
-        let mut lists = Vec::new();
-        for (list, lower_bound) in (0..).zip(&self.lower_bounds) {
-            let is_excluded = *lower_bound > threshold;
-            if !is_excluded && self.states[list as usize] != ListState::Compared {
-                lists.push(list);
+    fn follow_links(&mut self, number: u32, rank: f32) {
+        meter::charge(100);
+        for link in self.body.links(number).iter().map(|link| *link as usize) {
+            if self.linking_ranks.get(link) == Some(&f32::INFINITY) {
+                self.linking_ranks[link] = rank;
+                self.priorities[link] = priority(self.priorities[link], rank);
+                self.lower_bounds[link] = priority(self.lower_bounds[link], rank);
             }
         }
-        self.compare(&lists);
-        self.linked.retain(|list| self.states[*list as usize] == ListState::Linked);
     }
 
-    fn compare(&mut self, lists: &[u32]) {
+    fn compare(&mut self, query: &[f32], lists: &[u32]) {
         lists.iter().for_each(|list| self.body.request_centroid(*list));
         let kernel = Distance::Euclidean.kernel();
-        for (position, list) in lists.iter().enumerate() {
-            meter::read(size_of_val(self.query));
+        for (position, &number) in lists.iter().enumerate() {
+            meter::read(size_of_val(query));
             if let Some(next) = lists.get(position + 1) {
                 prefetch(self.body.centroid(*next), LINES_AHEAD);
             }
-            let squared_distance = kernel.one(self.query, self.body.centroid(*list));
-            let rank = Neighbor {
-                row: *list,
-                distance: self.body.list(*list).rank(self.query_squared, squared_distance),
-            };
-            self.compared.push(Reverse((rank, squared_distance.to_bits())));
-            self.states[*list as usize] = ListState::Compared;
+            let squared_distance = kernel.one(query, self.body.centroid(number));
+            let rank = finite(self.body.list(number).rank(self.query_squared, squared_distance));
+            self.priorities[number as usize] = priority(rank, self.linking_ranks[number as usize]);
+            self.lower_bounds[number as usize] = f32::INFINITY;
+            self.compared.push(ComparedList { number, squared_distance, rank });
         }
-        self.distances += lists.len();
+        self.distances += lists.len() as u64;
     }
 }
 
+/// Never falls if `rank` rises, and keeps an infinite one.
+fn priority(rank: f32, linking_rank: f32) -> f32 {
+    lower(rank, (1.0 - LINK_WEIGHT) * rank + LINK_WEIGHT * linking_rank)
+}
+
+/// Replaces infinities and NaN by the lowest number, so that their lists are compared at once.
+#[inline(always)]
+fn finite(value: f32) -> f32 {
+    if value.abs() <= f32::MAX { value } else { f32::MIN }
+}
+
+#[inline(always)]
 fn lower(a: f32, b: f32) -> f32 {
     if b < a { b } else { a }
 }
 
-/// Returns the lowest value but `count - 1`, or infinity if there are at most `count` values.
-fn nth_lowest(values: impl Iterator<Item = f32>, count: usize) -> f32 {
-    let mut keys: Vec<u32> = values.map(to_ordered).collect();
-    if keys.len() <= count {
-        return f32::INFINITY;
+/// Returns the lowest value but `count - 1`, at most the highest finite number.
+fn nth_lowest(values: &[f32], count: usize) -> f32 {
+    // The minima of more than `count` columns give a close upper bound in one fast pass.
+    let mut minima = vec![f32::MAX; (2 * count.min(values.len()) + 1).next_multiple_of(GROUP)];
+    for row in values.chunks(minima.len()) {
+        minima.iter_mut().zip(row).for_each(|(minimum, value)| *minimum = lower(*minimum, *value));
     }
-    from_ordered(*keys.select_nth_unstable(count.saturating_sub(1)).1)
+    let few = positions_up_to(values, select(minima, count));
+    select(few.into_iter().map(|position| values[position as usize]).collect(), count)
+}
+
+fn select(mut values: Vec<f32>, count: usize) -> f32 {
+    if values.len() < count { f32::MAX } else { *values.select_nth_unstable_by(count - 1, f32::total_cmp).1 }
+}
+
+fn positions_up_to(values: &[f32], threshold: f32) -> Vec<u32> {
+    let mut positions = Vec::with_capacity(GROUP);
+    let (groups, rest) = values.as_chunks::<GROUP>();
+    let mut last = [f32::INFINITY; GROUP];
+    last[..rest.len()].copy_from_slice(rest);
+    for (start, group) in (0..).step_by(GROUP).zip(groups.iter().chain([&last])) {
+        let mut mask = (0..GROUP).fold(0_u32, |mask, i| mask | u32::from(group[i] <= threshold) << i);
+        while mask != 0 {
+            positions.push(start + mask.trailing_zeros());
+            mask &= mask - 1;
+        }
+    }
+    positions
 }

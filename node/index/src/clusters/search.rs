@@ -1,149 +1,135 @@
-//! Searches a cluster index: scans the nearest lists, and re-ranks the rows that may be among the nearest.
+//! Searches cluster indexes: scans the nearest lists, and re-ranks the rows that may be among the nearest.
 //!
-//! The effort determines the number of **accepted** rows to scan. So a search with a filter, or among deleted
-//! rows, reads further lists until it has seen as many rows as one without, and it returns fewer than `k`
-//! rows only if it has read all lists.
+//! **Several indexes** are searched like one. They read their lists in common rounds, and their rows compete
+//! in one [`Shortlist`]. So the number of vectors that are read does not depend on the number of indexes.
+//!
+//! **The end** follows from the query. The *position* of a row is the number of accepted rows that the search
+//! has read up to it. A search ends at a multiple of the root mean square of the positions of its best rows.
+//! The effort sets that multiple. If the share of missing neighbours falls like `1 / position`, the multiple
+//! `m` leaves `1 / m²` of them. If good rows keep arriving, the search reads all lists. The same rule covers
+//! each limit, each filter, and queries that are unlike the rows.
 
 use flotilla_meter as meter;
 
+use super::Clusters;
+use super::list_scan::{ListCandidates, ListScan};
 use super::routing::{ListRouter, RoutedList};
-use super::space::QueryPoint;
-use super::tables::Tables;
-use super::{Clusters, IndexBody};
-use crate::distance::code_kernels::{BoundCondition, CODE_KERNELS, SLOTS, SketchBlock};
-use crate::shortlist::Shortlist;
-use crate::{
-    Distance, Duplicates, Effort, IndexSearch, Neighbor, RowFilter, Stats, VectorIndex as _, VectorQuery,
-};
+use crate::distance::code_kernels::SLOTS;
+use crate::{Distance, Effort, IndexSearch, Neighbor, RowFilter, Stats, VectorIndex as _, VectorQuery};
 
-/// With more lists than this, one unit of effort scans more than one list.
+/// The effort of a search that ends at the mean position of its best rows.
+const EFFORT_UNIT: f64 = 16.0;
+/// For queries that are unlike the rows, the share of missing neighbours falls a little more slowly.
+const RECALL_MARGIN: f64 = 1.1;
+/// From this effort on, a search reads all lists, unless there are more.
+const EXHAUSTIVE_EFFORT: usize = 2_048;
+/// With more lists than this, one unit of effort usually reads more than one list.
 const LISTS_PER_EFFORT_BASE: f64 = 8_192.0;
-/// Factor of the error bound at the lowest effort, its increase for each doubling of the effort, and its
-/// maximum. The unit is one standard deviation.
-const ERROR_FACTOR_MIN: f32 = 1.2;
-const ERROR_FACTOR_STEP: f32 = 0.25;
-const ERROR_FACTOR_MAX: f32 = 3.0;
-const EFFORT_MIN: usize = 16;
-/// Relative rounding error of the terms of an estimate.
-const ROUNDING_ERROR: f32 = 1e-6;
-/// Rows that a search by Manhattan distance re-ranks, per unit of effort and per hit.
-const MANHATTAN_RERANK_PER_EFFORT: usize = 2;
-const MANHATTAN_RERANK_PER_HIT: usize = 4;
-/// Of the deletion marks of a block, every eighth is read to count the live rows, because each read misses
-/// the processor's cache.
-const LIVE_SAMPLE_STEP: usize = 8;
-/// The first round of lists has the size of a search with this effort, and each further round is at most
-/// [`GROWTH_MAX`] times as large as all before. Small rounds let the links of the lists guide the search.
-const FIRST_EFFORT: usize = 8;
-const GROWTH_MAX: usize = 2;
+/// Number of lists in the first round. Small rounds let the links of the lists guide the search.
+const FIRST_LISTS: f64 = 8.0;
+/// Limits of the size of a further round, relative to all earlier ones.
+const GROWTH_MIN: f64 = 0.2;
+const GROWTH_MAX: f64 = 2.0;
 /// Effort of the search that finds the first bound of a scan of all lists.
 const BOUND_EFFORT: usize = 16;
 /// Number of lists that a scan of all lists requests from the disk at a time.
 const LISTS_AHEAD: usize = 256;
 
-/// A query in the space of the index, with its lookup tables.
-struct PreparedQuery {
-    point: QueryPoint,
-    tables: Tables,
+/// One of the indexes of [`Clusters::search_together`].
+#[derive(Clone, Copy, Debug)]
+pub struct ClusterPart<'a> {
+    /// The index over the rows of `query`.
+    pub index: &'a Clusters,
+    /// All parts have the same vector, distance function and maximum distance.
+    pub query: VectorQuery<'a>,
+    /// The search abandons this index instead of reading more sketches, because the caller has a cheaper way.
+    pub sketches_max: usize,
 }
 
-impl PreparedQuery {
-    fn new(index: &Clusters, query: &VectorQuery<'_>) -> PreparedQuery {
-        let point = index.space.map_query(query.vector);
-        PreparedQuery { tables: Tables::new(&point.values), point }
-    }
+/// The result of a search for one [`ClusterPart`].
+#[derive(Clone, Debug, Default)]
+pub struct PartResult {
+    /// Its rows among the nearest of all parts, nearest first.
+    pub found: Vec<Neighbor>,
+    /// The work in this part.
+    pub stats: Stats,
+    /// Whether `found` is incomplete because of [`ClusterPart::sketches_max`].
+    pub is_abandoned: bool,
 }
 
-/// One search in progress.
-struct ListScan<'a> {
-    body: IndexBody<'a>,
-    duplicates: Duplicates<'a>,
-    query: VectorQuery<'a>,
-    row_count: usize,
-    k: usize,
-    rerank_count: Option<usize>,
-    prepared: &'a PreparedQuery,
-    error_factor: f32,
-    shortlist: Shortlist,
-    /// Number of slots that were read, of accepted rows in them, and of rows that were offered to the
-    /// shortlist.
-    slots: usize,
+/// The progress in the lists of one index.
+struct ListCursor<'a> {
+    router: ListRouter<'a>,
+    /// Number of slots that it may still read. Negative after a list that was longer.
+    credit: f64,
+    /// Its usual share of a round.
+    weight: f64,
+    is_abandoned: bool,
+}
+
+/// A search of the nearest lists in progress. The first three fields have one element per part.
+struct JointSearch<'a> {
+    parts: &'a [ClusterPart<'a>],
+    scans: Vec<ListScan<'a>>,
+    cursors: Vec<ListCursor<'a>>,
+    candidates: ListCandidates,
+    /// The part and the position of each list that was read.
+    history: Vec<(usize, usize)>,
     accepted: usize,
-    offered: usize,
 }
 
 impl Clusters {
-    /// Returns the number of accepted rows that a search with this effort scans.
+    /// Returns the effort at which searches usually reach a recall, 0 to 1, whatever their query is.
+    pub fn effort_for_recall(recall: f32) -> usize {
+        (RECALL_MARGIN * EFFORT_UNIT / f64::from(1.0 - recall).sqrt()).ceil() as usize
+    }
+
+    /// Returns the number of rows that a typical search of this index alone reads, for 10 hits.
     pub fn rows_for_effort(&self, width: usize) -> usize {
-        let lists = f64::from(self.header.lists.max(1));
-        let list_rows = f64::from(self.header.rows) / lists;
-        (width as f64 * list_rows * (lists / LISTS_PER_EFFORT_BASE).max(1.0).sqrt()).ceil() as usize
+        let growth = (f64::from(self.header.lists) / LISTS_PER_EFFORT_BASE).max(1.0).sqrt();
+        (width as f64 * self.slots_per_list() as f64 * growth).ceil() as usize
     }
 
-    /// Returns the first rows of the `k` nearest groups of equal rows. May omit rows beyond `distance_max`.
-    pub(crate) fn search_lists(
-        &self,
-        search: &IndexSearch<'_>,
-        distance_max: Option<f32>,
-        stats: &mut Stats,
-    ) -> Vec<Neighbor> {
-        if search.k == 0 {
-            return Vec::new();
-        }
-        if self.is_exhaustive(search.effort.width) {
-            return self.scan_all(&[*search], distance_max, stats).pop().unwrap_or_default();
-        }
-        self.search_nearest_lists(search, distance_max, stats)
+    /// Whether a search with this effort reads all lists in the order of the file.
+    pub fn is_exhaustive(&self, width: usize) -> bool {
+        width >= EXHAUSTIVE_EFFORT.max(self.header.lists as usize)
     }
 
-    /// Whether a search with this effort reads all lists.
-    pub(crate) fn is_exhaustive(&self, width: usize) -> bool {
-        self.rows_for_effort(width) >= self.header.rows as usize
+    pub(super) fn slots_per_list(&self) -> usize {
+        (self.header.blocks as usize * SLOTS).div_ceil(self.header.lists.max(1) as usize).max(1)
     }
 
-    fn search_nearest_lists(
-        &self,
-        search: &IndexSearch<'_>,
-        distance_max: Option<f32>,
-        stats: &mut Stats,
-    ) -> Vec<Neighbor> {
-        self.begin_search();
-        let prepared = PreparedQuery::new(self, &search.query);
-        let mut scan = ListScan::new(self, &prepared, search, distance_max);
-        let mut router = ListRouter::new(self, &prepared.point.values, &prepared.tables);
-        let wanted = self.rows_for_effort(search.effort.width).max(search.k);
-        while !scan.is_done(wanted) {
-            let lists = router.next_lists(scan.slots_for(wanted, self.rows_for_effort(FIRST_EFFORT)));
-            if lists.is_empty() {
-                break;
-            }
-            lists.iter().for_each(|routed| scan.body.request_blocks(&routed.list));
-            for (position, routed) in lists.iter().enumerate() {
-                let next = lists.get(position + 1).unwrap_or(routed);
-                scan.scan_list(routed, Some(next.list.blocks.start));
-                if scan.is_done(wanted) {
-                    break;
-                }
-            }
+    /// Finds the `k` nearest accepted rows of all parts, which have fewer than 2³² rows together. Equal rows
+    /// can add further ones. The caller must [verify the reads](crate::VectorIndex::verify_reads) of each
+    /// index.
+    pub fn search_together(parts: &[ClusterPart<'_>], k: usize, effort: Effort) -> Vec<PartResult> {
+        let mut results = search_nearest_lists(parts, k, effort);
+        for (result, part) in results.iter_mut().zip(parts) {
+            let firsts = std::mem::take(&mut result.found);
+            result.found = part.index.duplicates().expand(firsts, k, |row| part.query.accepts(row));
         }
-        stats.distances += router.distances as u64;
-        scan.finish(stats)
+        results
+    }
+
+    /// Returns the first rows of the `k` nearest groups of equal rows.
+    pub(super) fn search_lists(&self, search: &IndexSearch<'_>, stats: &mut Stats) -> Vec<Neighbor> {
+        if self.is_exhaustive(search.effort.width) && search.k > 0 {
+            return self.scan_all(&[*search], stats).pop().unwrap_or_default();
+        }
+        let part = ClusterPart { index: self, query: search.query, sketches_max: usize::MAX };
+        let result = search_nearest_lists(&[part], search.k, search.effort).pop().unwrap_or_default();
+        *stats += result.stats;
+        result.found
     }
 
     /// Scans all lists for several searches, and reads each list once. Returns the first rows of the nearest
     /// groups of equal rows.
-    pub(crate) fn scan_all(
-        &self,
-        searches: &[IndexSearch<'_>],
-        distance_max: Option<f32>,
-        stats: &mut Stats,
-    ) -> Vec<Vec<Neighbor>> {
-        let prepared: Vec<PreparedQuery> =
-            searches.iter().map(|search| PreparedQuery::new(self, &search.query)).collect();
+    pub(crate) fn scan_all(&self, searches: &[IndexSearch<'_>], stats: &mut Stats) -> Vec<Vec<Neighbor>> {
         let mut scans = Vec::with_capacity(searches.len());
-        for (search, prepared) in searches.iter().zip(&prepared) {
-            let bound = self.first_bound(search, distance_max, stats);
-            scans.push(ListScan::new(self, prepared, search, bound));
+        for search in searches {
+            let query = VectorQuery { distance_max: self.first_bound(search, stats), ..search.query };
+            let candidates = ListCandidates::new(self, &IndexSearch { query, ..*search });
+            scans.push((ListScan::new(self, query, 0), candidates));
         }
         let body = self.body();
         let kernel = Distance::Euclidean.kernel();
@@ -151,183 +137,154 @@ impl Clusters {
             if (number as usize).is_multiple_of(LISTS_AHEAD) {
                 body.request_lists(number..self.header.lists.min(number + LISTS_AHEAD as u32));
             }
-            let list = body.list(number);
-            let mut routed = RoutedList { number, list, squared_distance: 0.0 };
-            for scan in &mut scans {
+            let mut routed = RoutedList { number, list: body.list(number), squared_distance: 0.0 };
+            for (scan, candidates) in &mut scans {
                 meter::read(size_of_val(body.centroid(number)));
-                routed.squared_distance = kernel.one(&scan.prepared.point.values, body.centroid(number));
-                scan.scan_list(&routed, None);
+                routed.squared_distance = kernel.one(&scan.point.values, body.centroid(number));
+                scan.scan_list(&routed, candidates, None);
             }
         }
         stats.distances += u64::from(self.header.lists) * scans.len() as u64;
-        scans.into_iter().map(|scan| scan.finish(stats)).collect()
+        let results = scans.into_iter().flat_map(|(mut scan, candidates)| {
+            let found = candidates.rerank(std::slice::from_mut(&mut scan));
+            *stats += scan.stats;
+            found
+        });
+        results.collect()
     }
 
     /// Returns a bound for a scan of all lists from a short search. Without one, the scan would collect many
     /// rows at first.
-    fn first_bound(
-        &self,
-        search: &IndexSearch<'_>,
-        distance_max: Option<f32>,
-        stats: &mut Stats,
-    ) -> Option<f32> {
+    fn first_bound(&self, search: &IndexSearch<'_>, stats: &mut Stats) -> f32 {
+        let VectorQuery { distance_max, filter, .. } = search.query;
         let is_useful = self.has_error_bounds() && search.effort.rerank_count.is_none() && search.k > 0;
         // With a selective filter, the short search would read all lists too.
-        if !is_useful
-            || self.is_exhaustive(4 * BOUND_EFFORT)
-            || matches!(search.query.filter, RowFilter::Bits(_))
-        {
+        if !is_useful || matches!(filter, RowFilter::Bits(_)) {
             return distance_max;
         }
         // Twice the rows, so that the estimates of the nearest ones are clearly within the bound.
         let short = IndexSearch { k: search.k.saturating_mul(2), effort: BOUND_EFFORT.into(), ..*search };
-        let found = self.search_nearest_lists(&short, distance_max, stats);
-        let bound = found.get(short.k - 1).map(|neighbor| neighbor.distance);
-        bound.into_iter().chain(distance_max).reduce(f32::min)
-    }
-
-    /// Returns an empty shortlist, and the fixed number of rows to re-rank if error bounds do not determine
-    /// it.
-    fn shortlist(&self, k: usize, effort: Effort, distance_max: Option<f32>) -> (Shortlist, Option<usize>) {
-        if self.space.estimates_distance() {
-            let capacity = effort.rerank_count.unwrap_or(0).max(k);
-            let shortlist = Shortlist::new(capacity).with_distance_max(distance_max.unwrap_or(f32::INFINITY));
-            return (shortlist, effort.rerank_count.map(|_| capacity));
-        }
-        let by_effort = effort.width.saturating_mul(MANHATTAN_RERANK_PER_EFFORT);
-        let count = effort.rerank_count.unwrap_or(by_effort.max(k.saturating_mul(MANHATTAN_RERANK_PER_HIT)));
-        (Shortlist::new(count.max(k)), Some(count))
+        let found = self.search_lists(&short, stats);
+        found.get(short.k - 1).map_or(distance_max, |neighbor| neighbor.distance.min(distance_max))
     }
 }
 
-impl<'a> ListScan<'a> {
-    fn new(
-        index: &'a Clusters,
-        prepared: &'a PreparedQuery,
-        search: &IndexSearch<'a>,
-        distance_max: Option<f32>,
-    ) -> ListScan<'a> {
-        let IndexSearch { query, k, effort } = *search;
-        let doublings = (effort.width.max(EFFORT_MIN) as f32 / EFFORT_MIN as f32).log2();
-        let (shortlist, rerank_count) = index.shortlist(k, effort, distance_max);
-        ListScan {
-            body: index.body(),
-            duplicates: index.duplicates(),
-            query,
-            row_count: query.rows.len(),
-            k,
-            rerank_count,
-            prepared,
-            error_factor: (ERROR_FACTOR_MIN + ERROR_FACTOR_STEP * doublings).min(ERROR_FACTOR_MAX),
-            shortlist,
-            slots: 0,
-            accepted: 0,
-            offered: 0,
+fn search_nearest_lists(parts: &[ClusterPart<'_>], k: usize, effort: Effort) -> Vec<PartResult> {
+    let Some(largest) = parts.iter().max_by_key(|part| part.index.len()).filter(|_| k > 0) else {
+        return vec![PartResult::default(); parts.len()];
+    };
+    let candidates = ListCandidates::new(largest.index, &IndexSearch { query: largest.query, k, effort });
+    let mut search = JointSearch::new(parts, candidates.with_best_rows());
+    let mut slots = FIRST_LISTS * largest.index.slots_per_list() as f64 * (parts.len() as f64).sqrt();
+    while search.read_round(slots) {
+        let end = search.mean_position() * effort.width as f64 / EFFORT_UNIT;
+        if search.accepted as f64 >= end {
+            break;
         }
+        let growth = (end / search.accepted as f64 - 1.0).max(GROWTH_MIN);
+        let read: u64 = search.scans.iter().map(|scan| scan.stats.visited).sum();
+        slots = growth.min(GROWTH_MAX) * read.max(SLOTS as u64) as f64;
     }
+    search.finish()
+}
 
-    /// Whether the scan has seen `wanted` accepted rows, and has `k` candidates or a bound that makes more
-    /// unnecessary.
-    fn is_done(&self, wanted: usize) -> bool {
-        self.accepted >= wanted && (self.offered >= self.k || self.shortlist.bound().is_finite())
-    }
-
-    /// Re-ranks the candidates.
-    fn finish(self, stats: &mut Stats) -> Vec<Neighbor> {
-        stats.visited += self.slots as u64;
-        let mut found = self.shortlist.finish(&self.query, self.rerank_count, stats);
-        // Only a damaged block contains a row twice.
-        if found.windows(2).any(|pair| pair[0].row == pair[1].row) {
-            self.body.report_damaged_block();
+impl<'a> JointSearch<'a> {
+    fn new(parts: &'a [ClusterPart<'a>], candidates: ListCandidates) -> JointSearch<'a> {
+        let mut scans = Vec::with_capacity(parts.len());
+        let mut cursors = Vec::with_capacity(parts.len());
+        let mut rows = 0;
+        // For the same recall, the number of rows to read grows with about the root of the size.
+        let weights = parts.iter().map(|part| (part.index.len().max(1) as f64).sqrt());
+        let total: f64 = weights.clone().sum();
+        for (part, weight) in parts.iter().zip(weights) {
+            part.index.begin_search();
+            let scan = ListScan::new(part.index, part.query, rows as u32);
+            rows += part.query.rows.len() as u64;
+            let router = ListRouter::new(part.index, &scan.tables);
+            cursors.push(ListCursor { router, credit: 0.0, weight: weight / total, is_abandoned: false });
+            scans.push(scan);
         }
-        found.truncate(self.k);
-        found
+        assert!(rows <= u64::from(u32::MAX), "the rows of all parts have numbers of 32 bits");
+        JointSearch { parts, scans, cursors, candidates, history: Vec::new(), accepted: 0 }
     }
 
-    /// Estimates the number of further slots that contain the rest of `wanted` accepted rows.
-    fn slots_for(&self, wanted: usize, first_slots: usize) -> usize {
-        if self.slots == 0 {
-            return wanted.min(first_slots);
+    /// Reads lists with about this number of slots. Returns false if no list is left.
+    fn read_round(&mut self, slots: f64) -> bool {
+        let lists = self.next_lists(slots);
+        for (position, (part, routed)) in lists.iter().enumerate() {
+            let (next_part, next) = &lists[(position + 1).min(lists.len() - 1)];
+            let ahead = (self.scans[*next_part].body, next.list.blocks.start);
+            self.candidates.list = self.history.len() as u32;
+            self.accepted += self.scans[*part].scan_list(routed, &mut self.candidates, Some(ahead));
+            self.history.push((*part, self.accepted));
         }
-        let missing = wanted.saturating_sub(self.accepted).max(SLOTS);
-        (missing.saturating_mul(self.slots) / self.accepted.max(1)).min(self.slots.saturating_mul(GROWTH_MAX))
+        self.cursors.iter().any(ListCursor::has_lists)
     }
 
-    /// Offers the rows of a list that may be near enough. With `next`, the first block of the next list, it
-    /// prefetches blocks.
-    fn scan_list(&mut self, routed: &RoutedList, next: Option<u32>) {
-        let PreparedQuery { point, tables } = self.prepared;
-        let own_tables = routed.list.is_far.then(|| {
-            let centroid = self.body.centroid(routed.number);
-            Tables::new(&point.values.iter().zip(centroid).map(|(a, b)| a - b).collect::<Vec<f32>>())
+    /// Requests the lists of a round. Returns them with their parts, which alternate evenly.
+    fn next_lists(&mut self, slots: f64) -> Vec<(usize, RoutedList)> {
+        let mut lists = Vec::new();
+        for (part, share) in self.shares().into_iter().enumerate() {
+            let scan = &self.scans[part];
+            let cursor = &mut self.cursors[part];
+            cursor.credit += slots * share;
+            if !cursor.has_lists() || cursor.credit <= 0.0 {
+                continue;
+            }
+            let planned = scan.stats.visited as usize + cursor.credit as usize;
+            if planned.min(self.parts[part].index.len()) > self.parts[part].sketches_max {
+                cursor.is_abandoned = true;
+                continue;
+            }
+            let nearest = cursor.router.next_lists(&scan.point.values, cursor.credit.ceil() as usize);
+            let count = nearest.len() as f32;
+            for (position, routed) in nearest.into_iter().enumerate() {
+                scan.body.request_blocks(&routed.list);
+                // Unlike the range of a damaged list, the number of its blocks is bounded by the file.
+                cursor.credit -= (scan.body.blocks(&routed.list).count() * SLOTS) as f64;
+                lists.push(((position as f32 + 0.5) / count, part, routed));
+            }
+        }
+        lists.sort_by(|a, b| a.0.total_cmp(&b.0));
+        lists.into_iter().map(|(_, part, routed)| (part, routed)).collect()
+    }
+
+    /// Returns the share of each part in the next round. It is larger than usual if the part contains most
+    /// of the best rows, for example because similar records were written together.
+    fn shares(&self) -> Vec<f64> {
+        let mut shares = vec![0.0_f64; self.parts.len()];
+        let best = &self.candidates.best;
+        best.iter().for_each(|row| shares[self.history[row.row as usize].0] += 1.0 / best.len() as f64);
+        for (share, cursor) in shares.iter_mut().zip(&self.cursors) {
+            *share = if cursor.has_lists() { cursor.weight.max(*share * *share) } else { 0.0 };
+        }
+        let total = shares.iter().sum::<f64>().max(f64::MIN_POSITIVE);
+        shares.into_iter().map(|share| share / total).collect()
+    }
+
+    /// Returns the root mean square of the positions of the best rows, or infinity if there are too few.
+    fn mean_position(&self) -> f64 {
+        let best = &self.candidates.best;
+        if !best.is_full() {
+            return f64::INFINITY;
+        }
+        meter::charge(5 * best.len());
+        let squares = best.iter().map(|row| (self.history[row.row as usize].1 as f64).powi(2));
+        (squares.sum::<f64>() / best.len() as f64).sqrt()
+    }
+
+    fn finish(mut self) -> Vec<PartResult> {
+        let found = self.candidates.rerank(&mut self.scans);
+        let results = found.into_iter().zip(self.scans).zip(self.cursors).map(|((found, scan), cursor)| {
+            let stats = Stats { distances: scan.stats.distances + cursor.router.distances, ..scan.stats };
+            PartResult { found, stats, is_abandoned: cursor.is_abandoned }
         });
-        let tables = own_tables.as_ref().unwrap_or(tables);
-        let QueryPoint { factor, offset, .. } = *point;
-        let base = factor * routed.squared_distance + offset;
-        let rounding = ROUNDING_ERROR * (factor * routed.squared_distance + offset.abs());
-        let doubt = 2.0 * self.error_factor * (routed.squared_distance + tables.squared_rounding).sqrt();
-        let mut ahead = next.map(|next| routed.list.blocks.clone().skip(1).chain([next]));
-        for block in self.body.blocks(&routed.list) {
-            if let Some(next_block) = ahead.as_mut().and_then(Iterator::next) {
-                self.body.prefetch_block(next_block);
-            }
-            self.slots += SLOTS;
-            meter::read(SLOTS * (point.values.len() / 8 + 16));
-            let maybe_accepted = self.count_accepted(&block);
-            if maybe_accepted == 0 {
-                continue;
-            }
-            let bound = (self.shortlist.bound() + rounding - base) / factor;
-            let condition = BoundCondition {
-                step: -2.0 * tables.step,
-                lowest: -2.0 * tables.lowest,
-                doubt: -doubt,
-                bound: if bound.is_nan() { f32::INFINITY } else { bound },
-            };
-            let mut mask = (CODE_KERNELS.sketches)(&tables.counts, &block, &condition) & maybe_accepted;
-            if mask == 0 {
-                continue;
-            }
-            let sums = (CODE_KERNELS.sketch_sums)(&tables.counts, block.sketches);
-            while mask != 0 {
-                let slot = mask.trailing_zeros() as usize;
-                mask &= mask - 1;
-                if self.accepts(block.links[slot]) {
-                    let signed = condition.step * f32::from(sums[slot]) + condition.lowest;
-                    let estimate = base + factor * (block.add[slot] + block.scale[slot] * signed);
-                    self.shortlist.offer(
-                        block.links[slot],
-                        estimate,
-                        factor * doubt * block.error[slot] + rounding,
-                    );
-                    self.offered += 1;
-                }
-            }
-        }
+        results.collect()
     }
+}
 
-    fn accepts(&self, row: u32) -> bool {
-        (row as usize) < self.row_count && self.duplicates.any(row, |row| self.query.filter.contains(row))
-    }
-
-    /// Counts the accepted rows of a block, and returns the mask of the slots that may contain one.
-    fn count_accepted(&mut self, block: &SketchBlock<'_>) -> u32 {
-        match self.query.filter {
-            RowFilter::All | RowFilter::AllExcept(_) => {
-                self.accepted += block.links.iter().filter(|row| **row != u32::MAX).count();
-                u32::MAX
-            }
-            RowFilter::Live { .. } => {
-                let sample = block.links[LIVE_SAMPLE_STEP / 2..].iter().step_by(LIVE_SAMPLE_STEP);
-                self.accepted += sample.filter(|row| self.accepts(**row)).count() * LIVE_SAMPLE_STEP;
-                u32::MAX
-            }
-            RowFilter::Bits(_) => {
-                let mask =
-                    block.links.iter().rev().fold(0, |mask, row| mask << 1 | u32::from(self.accepts(*row)));
-                self.accepted += mask.count_ones() as usize;
-                mask
-            }
-        }
+impl ListCursor<'_> {
+    fn has_lists(&self) -> bool {
+        !self.is_abandoned && self.router.remaining > 0
     }
 }

@@ -1,3 +1,5 @@
+mod growth;
+
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -7,9 +9,7 @@ use parking_lot::Mutex;
 use super::*;
 use crate::any_index::IndexBuildParams;
 use crate::test_vectors::{SeededRandom, clustered};
-use crate::{
-    AnyIndex, Bitset, IndexSearch, PackedMetric, Progress, RowFilter, Rows, VectorQuery, conformance,
-};
+use crate::{AnyIndex, Bitset, PackedMetric, Progress, RowFilter, Rows, VectorQuery, conformance};
 
 const ROWS: usize = 6_000;
 const QUERIES: usize = 60;
@@ -71,9 +71,10 @@ impl Fixture {
         queries.chunks(words).map(move |vector| VectorQuery::new(rows, self.distance, vector))
     }
 
-    /// Returns the recall of searches with the calibrated effort, and their mean statistics.
+    /// Returns the recall of searches with the default effort, and their mean statistics.
     fn recall(&self, filter: RowFilter<'_>) -> (f32, Stats) {
-        let effort = self.index.calibration().effort(TARGET, 10).unwrap();
+        let effort =
+            self.index.calibration().effort(TARGET, 10).unwrap().max(Clusters::effort_for_recall(TARGET));
         let mut stats = Stats::default();
         let mut hits = 0;
         for query in self.queries().map(|query| query.with_filter(filter)) {
@@ -165,10 +166,9 @@ fn bound_of_other_segments_saves_reads() {
     let fixture = Fixture::new(vectors(|_, _| ()), Distance::Euclidean);
     let mut stats = [Stats::default(); 2];
     for query in fixture.queries() {
-        let search = IndexSearch { query, k: 10, effort: 32.into() };
-        let nearest = fixture.index.search_within(&search, None, &mut stats[0])[0];
-        let bound = Some(nearest.distance * 1.3);
-        assert_eq!(fixture.index.search_within(&search, bound, &mut stats[1])[0].row, nearest.row);
+        let nearest = fixture.index.search(&query, 10, 32, &mut stats[0])[0];
+        let bounded = VectorQuery { distance_max: nearest.distance * 1.3, ..query };
+        assert_eq!(fixture.index.search(&bounded, 10, 32, &mut stats[1])[0].row, nearest.row);
     }
     assert!(stats[1].distances < stats[0].distances, "{stats:?}");
 }

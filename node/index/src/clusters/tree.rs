@@ -8,19 +8,19 @@
 use std::collections::HashSet;
 use std::ops::Range;
 
-use super::format::LINKS;
-use super::kmeans::{BytePoints, Centroids, KMeans, Lowest, Means, lowest};
+use super::kmeans::{BytePoints, Centroids, KMeans, Lowest, Means};
 use super::space::Space;
+use crate::hnsw::HnswBuildParams;
 use crate::rotation::next;
-use crate::{BuildInput, Cancelled, Device};
+use crate::{BuildInput, Cancelled, Device, Rows};
 
+pub(super) const SEED: u64 = HnswBuildParams::SEED;
 const CELLS_MAX: usize = 1_024;
-const LISTS_PER_CELL_MIN: usize = 4;
 const CELLS_PER_POINT: usize = 4;
 /// Points from which the centroid of a cell and of a list is trained.
 const SAMPLE_PER_CELL: usize = 40;
 const SAMPLE_PER_LIST: usize = 32;
-const CELL_ITERATIONS: usize = 6;
+const CELL_ITERATIONS: usize = 3;
 const LIST_ITERATIONS: usize = 3;
 /// Number of consecutive rows that the sample takes together, so that it needs fewer reads from the disk.
 const RUN_ROWS: usize = 8;
@@ -29,46 +29,46 @@ const TASK_RUNS: usize = 128;
 /// Number of points in one task of a thread.
 const TASK_POINTS: usize = 4_096;
 
-/// Number of centroids that are compared with each other at a time, to find the links.
-const LINK_PART_LISTS: usize = 512;
+/// The list of a point, and its further choices. The list is repeated if there are too few.
+pub(super) type NearestLists = [u32; CHOICES];
+const CHOICES: usize = 3;
 
 /// The centroids of the cells and of their lists.
 pub(super) struct CentroidTree {
     cells: Centroids,
-    /// For each cell: the number of its first list, and the centroids of its lists.
+    /// For each cell: the position of its first list in `order`, and the centroids of its lists.
     lists: Vec<(u32, Centroids)>,
+    /// The lists, cell by cell.
+    order: Vec<u32>,
     /// The centroids of all lists.
     pub means: Means,
 }
 
 impl CentroidTree {
-    /// Trains about `list_count` lists on a sample of the rows.
+    /// Trains about `list_count` lists on a sample of these ascending rows.
     pub fn train(
         input: BuildInput<'_>,
         space: &Space,
+        rows: &[u32],
         list_count: usize,
-        seed: u64,
     ) -> Result<Self, Cancelled> {
-        let points = sample(input, space, list_count * SAMPLE_PER_LIST, seed)?;
+        let points = sample(input, space, rows, list_count * SAMPLE_PER_LIST)?;
         let width = points.width();
         let all: Vec<u32> = (0..points.len() as u32).collect();
-        let cell_count = (list_count / LISTS_PER_CELL_MIN).clamp(1, CELLS_MAX);
+        let cell_count = list_count.clamp(1, CELLS_MAX);
         let step = (all.len() / (cell_count * SAMPLE_PER_CELL)).max(1);
         let some: Vec<u32> = all.iter().copied().step_by(step).collect();
-        let kmeans = KMeans { count: cell_count, iterations: CELL_ITERATIONS, seed };
+        let kmeans = KMeans { count: cell_count, iterations: CELL_ITERATIONS, seed: SEED };
         let cell_means = kmeans.run(&points, &some, input)?;
         let cells = Centroids::new(&cell_means, 0..cell_means.len());
-        let mut members = vec![Vec::new(); cells.len()];
-        for (point, cell) in all.iter().zip(cells.nearest(&points, &all, input)?) {
-            members[cell as usize].push(*point);
-        }
+        let members = members_of(&cells, &points, input)?;
         let groups = input.map(&members, |members| {
             let count = (members.len() * list_count + all.len() / 2) / all.len().max(1);
-            let kmeans = KMeans { count, iterations: LIST_ITERATIONS, seed };
+            let kmeans = KMeans { count, iterations: LIST_ITERATIONS, seed: SEED };
             kmeans.run(&points, members, BuildInput { threads: 1, ..input })
         })?;
         let mut means = Means::zeros(0, width);
-        let mut ranges = Vec::with_capacity(groups.len());
+        let mut cell_lists = Vec::with_capacity(groups.len());
         for (cell, group) in groups.into_iter().enumerate() {
             let start = means.len();
             if members[cell].is_empty() {
@@ -76,57 +76,46 @@ impl CentroidTree {
             } else {
                 means.extend(&group, 0..group.len());
             }
-            ranges.push(start..means.len());
+            cell_lists.push((start as u32..means.len() as u32).collect());
         }
-        let mut tree = CentroidTree { cells, lists: Vec::new(), means };
-        tree.prepare_lists(&ranges);
+        let mut tree = CentroidTree::new(cells, &cell_lists, means);
         // One more iteration lets points move to the lists of neighbouring cells.
         let tasks: Vec<&[u32]> = all.chunks(TASK_POINTS).collect();
         let lists = input.map(&tasks, |part| {
             Ok(tree.assign(input.progress.device(), &points, part[0]..part[0] + part.len() as u32))
         })?;
-        tree.means.update(&points, &all, &lists.concat());
-        tree.prepare_lists(&ranges);
-        Ok(tree)
+        let lists: Vec<u32> = lists.iter().flatten().map(|lists| lists[0]).collect();
+        tree.means.update(&points, &all, &lists);
+        Ok(CentroidTree::new(tree.cells, &cell_lists, tree.means))
     }
 
-    /// Groups the centroids by cell. `ranges` contains the lists of each cell.
-    fn prepare_lists(&mut self, ranges: &[Range<usize>]) {
-        let lists =
-            ranges.iter().map(|range| (range.start as u32, Centroids::new(&self.means, range.clone())));
-        self.lists = lists.collect();
+    /// Trains the cells for existing lists.
+    pub fn over(means: Means, input: BuildInput<'_>) -> Result<CentroidTree, Cancelled> {
+        let points = means.stretched(0..means.len());
+        let all: Vec<u32> = (0..means.len() as u32).collect();
+        let cell_means =
+            KMeans { count: CELLS_MAX, iterations: LIST_ITERATIONS, seed: SEED }.run(&points, &all, input)?;
+        let members = members_of(&Centroids::new(&cell_means, 0..cell_means.len()), &points, input)?;
+        let (used, cell_lists): (Vec<_>, Vec<_>) =
+            members.into_iter().enumerate().filter(|(_, lists)| !lists.is_empty()).unzip();
+        Ok(CentroidTree::new(Centroids::new(&cell_means, used.into_iter()), &cell_lists, means))
     }
 
-    /// Returns the nearest other lists of each list, by their stretched centroids; `u32::MAX` if there are
-    /// too few.
-    pub fn links(&self, input: BuildInput<'_>) -> Result<Vec<[u32; LINKS]>, Cancelled> {
-        let count = self.means.len();
-        let points = self.means.stretched(0..count);
-        let all: Vec<u32> = (0..count as u32).collect();
-        // Parts of the centroids stay in the processor's cache while a task compares them with its lists.
-        let starts = (0..count).step_by(LINK_PART_LISTS);
-        let parts: Vec<_> = starts
-            .map(|start| (start, Centroids::new(&self.means, start..count.min(start + LINK_PART_LISTS))))
-            .collect();
-        let tasks: Vec<&[u32]> = all.chunks(LINK_PART_LISTS).collect();
-        let links = input.map(&tasks, |lists| {
-            let mut nearest = vec![Lowest::new(LINKS + 1); lists.len()];
-            for (start, centroids) in &parts {
-                centroids.score(input.progress.device(), &points, lists, |list, scores| {
-                    nearest[(list - lists[0]) as usize].add(*start as u32, scores)
-                });
-            }
-            let links = lists.iter().zip(nearest).map(|(list, nearest)| {
-                let mut others = nearest.positions().filter(|other| other != list);
-                std::array::from_fn(|_| others.next().unwrap_or(u32::MAX))
-            });
-            Ok(links.collect::<Vec<_>>())
-        })?;
-        Ok(links.concat())
+    fn new(cells: Centroids, cell_lists: &[Vec<u32>], means: Means) -> CentroidTree {
+        let mut order = Vec::with_capacity(means.len());
+        let mut lists = Vec::with_capacity(cell_lists.len());
+        for numbers in cell_lists {
+            lists.push((
+                order.len() as u32,
+                Centroids::new(&means, numbers.iter().map(|list| *list as usize)),
+            ));
+            order.extend(numbers);
+        }
+        CentroidTree { cells, lists, order, means }
     }
 
-    /// Returns the list of each of these points.
-    pub fn assign(&self, device: &dyn Device, points: &BytePoints, range: Range<u32>) -> Vec<u32> {
+    /// Returns the nearest lists of each of these points.
+    pub fn assign(&self, device: &dyn Device, points: &BytePoints, range: Range<u32>) -> Vec<NearestLists> {
         let all: Vec<u32> = range.clone().collect();
         let mut members = vec![Vec::new(); self.lists.len()];
         let mut nearest = Lowest::new(CELLS_PER_POINT);
@@ -135,48 +124,72 @@ impl CentroidTree {
             nearest.add(0, scores);
             nearest.positions().for_each(|cell| members[cell as usize].push(point));
         });
-        let mut best = vec![(0, f32::INFINITY); all.len()];
+        let mut best = vec![Lowest::new(CHOICES); all.len()];
         for ((first, centroids), members) in self.lists.iter().zip(&members) {
             centroids.score(device, points, members, |point, scores| {
-                let (list, score) = lowest(scores);
-                let best = &mut best[(point - range.start) as usize];
-                if score < best.1 {
-                    *best = (first + list, score);
-                }
+                best[(point - range.start) as usize].add(*first, scores)
             });
         }
-        best.into_iter().map(|(list, _)| list).collect()
+        let lists = best.iter().map(|best| {
+            let mut lists = best.positions().map(|position| self.order[position as usize]).peekable();
+            let first = lists.peek().copied().unwrap_or(0);
+            std::array::from_fn(|_| lists.next().unwrap_or(first))
+        });
+        lists.collect()
     }
 }
 
-/// Returns the points of about `count` rows from all parts of `rows`. Equal rows occur once, so that copies
-/// attract no centroids.
+/// Returns the points of each cell.
+fn members_of(
+    cells: &Centroids,
+    points: &BytePoints,
+    input: BuildInput<'_>,
+) -> Result<Vec<Vec<u32>>, Cancelled> {
+    let all: Vec<u32> = (0..points.len() as u32).collect();
+    let mut members = vec![Vec::new(); cells.len()];
+    for (point, cell) in all.iter().zip(cells.nearest(points, &all, input)?) {
+        members[cell as usize].push(*point);
+    }
+    Ok(members)
+}
+
+/// Starts to load these ascending rows from the disk.
+pub(super) fn request_rows(rows: Rows<'_>, numbers: &[u32]) {
+    for run in numbers.chunk_by(|a, b| a + 1 == *b) {
+        rows.will_read(run[0] as usize..run[0] as usize + run.len());
+    }
+}
+
+/// Returns the points of about `count` rows from all parts of `numbers`. Equal rows occur once, so that
+/// copies attract no centroids.
 fn sample(
     input: BuildInput<'_>,
     space: &Space,
+    numbers: &[u32],
     count: usize,
-    mut seed: u64,
 ) -> Result<BytePoints, Cancelled> {
     let BuildInput { rows, threads, .. } = input;
-    let run_count = count.min(rows.len()).div_ceil(RUN_ROWS);
-    let runs: Vec<Range<usize>> = (0..run_count)
+    let mut seed = SEED;
+    let run_count = count.min(numbers.len()).div_ceil(RUN_ROWS);
+    let runs: Vec<&[u32]> = (0..run_count)
         .map(|run| {
-            let stratum = run * rows.len() / run_count..(run + 1) * rows.len() / run_count;
+            let stratum = run * numbers.len() / run_count..(run + 1) * numbers.len() / run_count;
             let start =
                 stratum.start + next(&mut seed) as usize % (stratum.len().saturating_sub(RUN_ROWS) + 1);
-            start..stratum.end.min(start + RUN_ROWS)
+            &numbers[start..stratum.end.min(start + RUN_ROWS)]
         })
         .collect();
     let mut points = BytePoints::with_capacity(run_count * RUN_ROWS, space.width());
     let mut hashes = HashSet::new();
     for wave in runs.chunks(TASK_RUNS * threads.max(1)) {
-        wave.iter().for_each(|run| rows.will_read(run.clone()));
-        let tasks: Vec<&[Range<usize>]> = wave.chunks(TASK_RUNS).collect();
-        let parts = input.map(&tasks, |runs| {
-            let mut part = BytePoints::with_capacity(runs.len() * RUN_ROWS, space.width());
+        let wave = wave.concat();
+        request_rows(rows, &wave);
+        let tasks: Vec<&[u32]> = wave.chunks(TASK_RUNS * RUN_ROWS).collect();
+        let parts = input.map(&tasks, |task| {
+            let mut part = BytePoints::with_capacity(task.len(), space.width());
             let mut point = vec![0.0; space.width()];
             let mut hashes = Vec::new();
-            for row in runs.iter().cloned().flatten().map(|row| rows.row(row as u32)) {
+            for row in task.iter().map(|row| rows.row(*row)) {
                 space.map_row(row, &mut point);
                 part.push(&point);
                 hashes.push(crate::duplicates::hash(row));
@@ -187,7 +200,7 @@ fn sample(
             let new = (0..).zip(part_hashes).filter(|(_, hash)| hashes.insert(*hash));
             new.for_each(|(point, _)| points.push_from(&part, point));
         }
-        rows.release(wave[0].start..wave[wave.len() - 1].end);
+        rows.release(wave[0] as usize..wave[wave.len() - 1] as usize + 1);
     }
     Ok(points)
 }

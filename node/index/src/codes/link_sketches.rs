@@ -95,6 +95,17 @@ impl<'a> LinkSketches<'a> {
     }
 }
 
+/// Writes the bits of one sketch of a block to `to`, followed by `add`, `scale` and `error`.
+pub fn read_slot(block: &SketchBlock<'_>, slot: usize, to: &mut [u8]) {
+    let (bits, factors) = to.split_at_mut(block.sketches.len());
+    let column = slot % (SLOTS / 2);
+    let shift = if slot < SLOTS / 2 { 0 } else { 4 };
+    for (byte, pair) in bits.iter_mut().zip(block.sketches) {
+        *byte = pair[column] >> shift & 15 | pair[column + SLOTS / 2] >> shift << 4;
+    }
+    factors.copy_from_slice(bytemuck::cast_slice(&[block.add[slot], block.scale[slot], block.error[slot]]));
+}
+
 fn write_block<'s>(links: &[u32; SLOTS], dims: usize, sketch: &impl Fn(u32) -> &'s [u8], to: &mut [u8]) {
     let none: &[u8] = &[];
     let sketches = links.map(|row| sketch::read(if row == NONE { none } else { sketch(row) }, dims));

@@ -196,7 +196,7 @@ impl CodeScan<'_> {
 
     /// Returns an empty shortlist for this scan.
     pub(crate) fn shortlist(&self) -> Shortlist {
-        Shortlist::new(self.k.max(self.rerank_count.unwrap_or(0)))
+        Shortlist::new(self.k.max(self.rerank_count.unwrap_or(0))).with_distance_max(self.query.distance_max)
     }
 
     /// Charges for scattered sketches or product codes, which have about one bit per dimension.
@@ -284,37 +284,43 @@ impl VectorQuery<'_> {
     /// Returns the `k` nearest of `best` by their full vectors. Does not check the filter again.
     pub fn rescore(&self, k: usize, best: impl Iterator<Item = u32>, stats: &mut Stats) -> Vec<Neighbor> {
         let mut top = TopK::new(k);
-        self.rescore_into(&metered::each(2, best).collect::<Vec<u32>>(), &mut top, stats);
+        self.rescore_into(&metered::each(2, best).collect::<Vec<u32>>(), 0, &mut top, stats);
         top.into_sorted()
     }
 
-    /// Adds these rows to `top`, with the distances of their full vectors.
-    pub(crate) fn rescore_into(&self, best: &[u32], top: &mut TopK, stats: &mut Stats) {
+    /// Adds these rows to `top`, with the distances of their full vectors. Adds `base` to their numbers.
+    pub(crate) fn rescore_into(&self, best: &[u32], base: u32, top: &mut TopK, stats: &mut Stats) {
         let rows = self.rows;
         stats.distances += best.len() as u64;
         for best in best.chunks((COPIED_WORDS_MAX / rows.dims().max(1)).clamp(4, COPIED_ROWS_MAX)) {
             self.charge_rows(best.len());
             match rows.file().and_then(|file| file.vectors(best, &|row| rows.row(row))) {
                 Some(vectors) => {
-                    self.measure_vectors(best, |i| vectors.get(i).map_or(&[], |vector| vector), top)
+                    self.measure_vectors(best, base, |i| vectors.get(i).map_or(&[], |vector| vector), top)
                 }
                 None => {
                     best.iter().for_each(|row| prefetch(rows.row(*row), LINES_AHEAD));
-                    self.measure_vectors(best, |i| rows.row(best[i]), top);
+                    self.measure_vectors(best, base, |i| rows.row(best[i]), top);
                 }
             }
         }
     }
 
     /// Adds these rows to `top`. `vector` returns the vector for a position in `row_ids`.
-    fn measure_vectors<'v>(&self, row_ids: &[u32], vector: impl Fn(usize) -> &'v [f32], top: &mut TopK) {
+    fn measure_vectors<'v>(
+        &self,
+        row_ids: &[u32],
+        base: u32,
+        vector: impl Fn(usize) -> &'v [f32],
+        top: &mut TopK,
+    ) {
         let kernel = self.distance.kernel();
         for (number, rows) in row_ids.chunks(4).enumerate() {
             // The last group repeats a row. The kernel for one row rounds differently, so a score would
             // depend on the number of candidates.
             let vectors = std::array::from_fn(|i| vector(4 * number + i.min(rows.len() - 1)));
             for (row, distance) in rows.iter().zip(kernel.four(self.vector, &vectors)) {
-                top.push(Neighbor { row: *row, distance });
+                top.push(Neighbor { row: base + row, distance });
             }
         }
     }

@@ -143,6 +143,7 @@ impl QueryDistance for ScalarProbe<'_> {
     /// with 1, 35,200 and 16,800 with 2, 36,000 and 17,900 with 3. If other programs use the memory bus,
     /// smaller batches are faster.
     const EXPAND_BATCH: usize = 2;
+    const HAS_SKETCHES: bool = true;
 
     #[inline]
     fn expand<L: Layer>(

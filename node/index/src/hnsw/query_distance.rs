@@ -84,6 +84,8 @@ pub(super) trait QueryDistance: Sized {
     /// memory. The disadvantage: it may expand vertices that the links of the others would have made
     /// unnecessary.
     const EXPAND_BATCH: usize = 1;
+    /// Whether the rows have sketches, which a scan reads quickly.
+    const HAS_SKETCHES: bool = false;
 
     /// Calls `found` with the unvisited vertices that `vertices` of layer 0 link to. It may skip those that
     /// are unlikely to be within the bounds. `fresh` is used as a buffer.

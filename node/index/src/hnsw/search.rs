@@ -19,6 +19,12 @@ use super::query_distance::{Probe, QueryDistance};
 use super::{coarse_codes, near_copies};
 use crate::metered;
 
+/// A filtered search with codes changes to a scan after one vertex for this many accepted rows, which cost
+/// about as much. This happens if the rows near the query fail the filter.
+const SKETCHES_PER_VERTEX: usize = 40;
+/// It first expands at least this many vertices for each candidate.
+const VERTICES_PER_CANDIDATE_MIN: usize = 3;
+
 impl Graph {
     /// Returns the `k` nearest vectors of accepted rows that a beam of `ef` (at least `k`) finds, nearest
     /// first. For several equal rows, it returns only the first one, if any of them is accepted.
@@ -29,7 +35,7 @@ impl Graph {
     /// missing rows.
     pub(super) fn search_vectors(&self, search: &IndexSearch<'_>, stats: &mut Stats) -> Vec<Neighbor> {
         let IndexSearch { ref query, k, effort: Effort { width: ef, .. } } = *search;
-        let VectorQuery { rows, distance, vector, filter } = *query;
+        let VectorQuery { rows, distance, vector, filter, .. } = *query;
         let mut probe = Probe::new(rows, distance, vector);
         let found = self.search_candidates(&mut probe, rows.len(), self.beam_size(k, ef), filter, stats);
         stats.distances += probe.distances;
@@ -84,12 +90,12 @@ impl Graph {
     ) -> Vec<Neighbor> {
         let IndexSearch { ref query, k, effort } = *search;
         let duplicates = Duplicates::default();
-        let is_complete = found.len() < self.beam_size(k, effort.width).width;
+        let is_complete = !found.is_empty() && found.len() < self.beam_size(k, effort.width).width;
         // The error bounds of codes hold only with a high probability. A search that has found all rows
         // compares all of them.
         let rerank_count = effort.rerank_count.or(is_complete.then_some(found.len()));
         let scan = CodeScan { codes, duplicates, query, k, rerank_count, error_factor: ERROR_FACTOR };
-        if near_copies::fill_beam(query, found, true) {
+        if found.is_empty() || near_copies::fill_beam(query, found, true) {
             return scan
                 .scan_rows(self.accepted_vertices(query.rows.len().min(codes.len()), query.filter), stats);
         }
@@ -121,7 +127,8 @@ impl Graph {
             .filter(move |row| duplicates.is_first(*row) && duplicates.any(*row, |row| filter.contains(row)))
     }
 
-    /// Returns the rows and distances of the `width` nearest candidates, nearest first.
+    /// Returns the rows and distances of the `width` nearest candidates, nearest first. Returns none if a
+    /// scan of the sketches of the accepted rows is cheaper.
     fn search_candidates<M: QueryDistance>(
         &self,
         probe: &mut M,
@@ -148,11 +155,13 @@ impl Graph {
             }
             RowFilter::Bits(bits) => {
                 let is_accepted = |row| duplicates.any(row, |row| bits.contains(row));
-                search_filtered(&bottom, probe, size, is_accepted, &mut scratch)
+                let as_scan = if M::HAS_SKETCHES { bits.count() / SKETCHES_PER_VERTEX } else { usize::MAX };
+                let expanded_max = as_scan.max(VERTICES_PER_CANDIDATE_MIN * size.width) as u64;
+                search_filtered(&bottom, probe, size, expanded_max, is_accepted, &mut scratch)
             }
             RowFilter::Live { deleted_at, at } => {
                 let is_accepted = |row| duplicates.any(row, |row| is_live(deleted_at, at, row));
-                search_filtered(&bottom, probe, size, is_accepted, &mut scratch)
+                search_filtered(&bottom, probe, size, u64::MAX, is_accepted, &mut scratch)
             }
         };
         self.pool().put_back(scratch);
@@ -178,11 +187,12 @@ impl Graph {
 }
 
 /// Searches layer 0 through all vertices and collects the `width` nearest accepted ones. Returns them and the
-/// number of expanded vertices.
+/// number of expanded vertices. Beyond `expanded_max`, it returns no rows.
 fn search_filtered<M: QueryDistance>(
     layer: &FrozenLayer<'_>,
     probe: &mut M,
     BeamSize { k, width }: BeamSize,
+    expanded_max: u64,
     accepts: impl Fn(u32) -> bool,
     scratch: &mut Scratch,
 ) -> (Vec<(u32, u32)>, u64) {
@@ -226,6 +236,10 @@ fn search_filtered<M: QueryDistance>(
             scratch.expanding.push(key as u32);
         }
         if scratch.expanding.is_empty() {
+            break;
+        }
+        if expanded > expanded_max {
+            accepted.clear();
             break;
         }
         expanded += scratch.expanding.len() as u64;

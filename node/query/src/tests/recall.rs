@@ -432,3 +432,81 @@ fn multivectors_with_unrelated_members_reach_the_target() {
         assert_ne!(plan.step_names(), "exact", "a query with one vector needs no wider search");
     }
 }
+
+#[test]
+fn partitions_are_searched_together_for_their_share() {
+    for quantization in [Quantization::Scalar, Quantization::Binary] {
+        let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let mut fixtures =
+            dirs.each_ref().map(|dir| RecallFixture::new(dir.path(), graph(Some(quantization))));
+        for (start, fixture) in (0..).step_by(3_100).zip(&mut fixtures) {
+            fixture.write(start..start + 3_000);
+            fixture.settle();
+            fixture.write(start + 3_000..start + 3_100);
+            fixture.delete(start..start + 200);
+        }
+        let views = fixtures.each_ref().map(|fixture| fixture.store.view());
+        let segments: Vec<&dyn SegmentView> = views.iter().flat_map(View::segments).collect();
+        let spec = CollectionSpec { partitions: 6, ..(*fixtures[0].spec).clone() };
+        let queries = queries(750..1_000);
+        for filter in [None, Some(fixtures[0].below("anywhere", 0.2)), Some(fixtures[0].below("aside", 0.0))]
+        {
+            let mut found = 0;
+            for query in &queries {
+                let request = PartitionSearch {
+                    limit: 100,
+                    is_share: true,
+                    other_partitions: 2,
+                    recall_goal: RecallGoal::Collection,
+                    ..new_search(query, filter.as_ref())
+                };
+                let result = search(&segments, &spec, &request).unwrap();
+                assert_eq!((result.hits.len(), result.last_hit.as_ref()), (67, result.hits.last()));
+                let exact = search(&segments, &spec, &PartitionSearch { exact: true, ..request }).unwrap();
+                found += exact.hits[..50]
+                    .iter()
+                    .filter(|hit| result.hits.iter().any(|other| other.key == hit.key))
+                    .count();
+                let parts = [0..2, 2..4, 4..6].map(|segments| result.of_partition(segments));
+                assert_eq!(parts.iter().map(|part| part.hits.len()).sum::<usize>(), 67);
+                assert_eq!(parts.iter().map(|part| part.plan.visited).sum::<u64>(), result.plan.visited);
+                for hit in &parts[1].hits {
+                    assert_eq!(views[1].segment(hit.segment).unwrap().key(hit.row).unwrap(), hit.key);
+                }
+            }
+            assert!(found >= queries.len() * 49, "{quantization:?} {filter:?}: {found}");
+        }
+    }
+}
+
+#[test]
+fn search_of_clusters_changes_to_codes_if_the_near_lists_have_no_match() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = RecallFixture::new(dir.path(), graph(Some(Quantization::Binary)));
+    fixture.write(0..20_000);
+    fixture.settle();
+    let query = vector(500_000);
+    let all =
+        fixture.search(&PartitionSearch { limit: 20_000, exact: true, ..new_search(&query, None) }).hits;
+    for (accepted, plan) in [(&all[..7_000], "clusters"), (&all[13_000..], "codes")] {
+        let keys = Filter::Keys(accepted.iter().map(|hit| hit.key.clone()).collect());
+        let filter = CompiledFilter::new(&keys, &fixture.spec).unwrap();
+        let result = fixture.search(&PartitionSearch { ef: 50, ..new_search(&query, Some(&filter)) });
+        assert_eq!((result.plan.step_names().as_str(), result.hits.len()), (plan, LIMIT));
+        assert_eq!(result.hits[0].key, accepted[0].key);
+    }
+}
+
+#[test]
+fn tight_threshold_keeps_the_equal_record() {
+    for quantization in [Quantization::Scalar, Quantization::Binary] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut fixture = RecallFixture::new(dir.path(), graph(Some(quantization)));
+        fixture.write(0..3_000);
+        fixture.settle();
+        for n in 0..500 {
+            let request = PartitionSearch { max_distance: Some(1e-5), ..new_search(&vector(n), None) };
+            assert_eq!(fixture.search(&request).hits.len(), 1, "{quantization:?}, {n}");
+        }
+    }
+}

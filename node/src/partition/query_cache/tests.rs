@@ -9,7 +9,7 @@ fn cache(bytes_max: u64, ttl: Duration) -> Arc<QueryCache> {
 }
 
 fn state(serial: u64) -> CachedState {
-    CachedState { serial, ownership_filter: None }
+    CachedState { serial, ownership_filter: None, others: Vec::new() }
 }
 
 struct CacheClient {
@@ -68,7 +68,7 @@ fn repeated_search_of_same_state_is_cached() {
     let other = CacheClient { spec: Arc::default(), cache: client.cache.clone() };
     assert!(other.is_miss(1, 7), "another specification");
     let filter = Some(Arc::new(KeyMask::default()));
-    let filtered = CachedState { serial: 7, ownership_filter: filter };
+    let filtered = CachedState { serial: 7, ownership_filter: filter, others: Vec::new() };
     assert!(
         matches!(other.cache.find(&other.key(1), &filtered), CacheLookup::Miss(_)),
         "some keys are hidden"

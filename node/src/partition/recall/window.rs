@@ -59,6 +59,10 @@ impl SampleWindow {
         self.0.push_back(WindowEntry { fingerprint, recall });
     }
 
+    pub(super) fn contains(&self, fingerprint: u64) -> bool {
+        self.0.iter().any(|entry| entry.fingerprint == fingerprint)
+    }
+
     pub(super) fn estimate(&self, target: f32) -> RecallEstimate {
         let mean = (!self.0.is_empty()).then(|| self.mean_of_newest(SAMPLES_MAX) as f32);
         RecallEstimate { target, mean, upper_bound: self.upper_bound() as f32, samples: self.0.len() as u64 }

@@ -1,6 +1,9 @@
 //! Several searches in one view. The short ones run in one pass, on the calling thread if it is short too;
 //! the others run in parallel on CPU threads. If the GPU is faster, all searches by vector run in one pass on
 //! a CPU thread.
+//!
+//! The searches can also read the views of several partitions like one. The first replica then runs them,
+//! caches their results and measures their recall.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,13 +11,18 @@ use std::time::Duration;
 
 use flotilla_env::clock::{self, Instant};
 use flotilla_index::{Device, Processor};
+use flotilla_port::schedule;
 use flotilla_proto::api_error::ApiError;
-use flotilla_query::{PartitionSearch, SearchResult};
+use flotilla_query::{PartitionSearch, SearchResult, scanned_rows};
 use futures::future::try_join_all;
 
 use super::super::query_cache::{CacheKey, CacheLookup, InFlight, PendingResult};
+use super::super::read_view::SearchedViews;
 use super::super::{ReadTerms, Replica};
 use super::{COLD_SEARCH_MICROS, PartitionSearchResult, SHORT_SEARCH_MAX, ViewSearch, may_search_inline};
+
+/// If a search reads more rows in full, one thread for each partition is better than a common bound.
+const JOINT_SCAN_ROWS_MAX: u64 = 100_000;
 
 /// The source of the result of one search.
 enum ResultSource {
@@ -28,14 +36,61 @@ enum ResultSource {
 }
 
 impl Replica {
-    /// Returns the result of [`Replica::search`] for each search, all from the same view.
+    /// Returns the result of [`Replica::search`] for each of the `partitions`, and within that for each
+    /// search. Returns no results if the caller should search each partition alone, for example because one
+    /// of several has no view within `wait_max`.
     pub async fn search_batch(
-        &self,
+        partitions: &[(&Replica, ReadTerms<'_>)],
         searches: Vec<(Arc<PartitionSearch>, CacheKey)>,
-        read_terms: ReadTerms<'_>,
+        wait_max: Duration,
     ) -> Result<Vec<PartitionSearchResult>, ApiError> {
         let started = clock::now();
-        let read = self.read_view(read_terms).await?;
+        let views =
+            try_join_all(partitions.iter().map(|(replica, read_terms)| replica.read_view(*read_terms)));
+        let first = partitions[0].0;
+        if partitions.len() == 1 {
+            return first.search_views(SearchedViews(views.await?.into()), searches, started).await;
+        }
+        let Ok(views) = tokio::time::timeout(wait_max, views).await else { return Ok(Vec::new()) };
+        let views = SearchedViews(views?.into());
+        schedule::prepare(
+            partitions.len() * searches.iter().map(|(_, key)| key.bytes as usize).sum::<usize>(),
+        )
+        .await;
+        let segments: Vec<_> = views.segments().collect();
+        let is_small = views.0.iter().map(|read| read.view.live()).sum::<u64>() <= JOINT_SCAN_ROWS_MAX;
+        let is_indexed = || {
+            searches
+                .iter()
+                .all(|(search, _)| scanned_rows(&segments, &first.spec(), search) <= JOINT_SCAN_ROWS_MAX)
+        };
+        if !is_small && !is_indexed() || views.0.iter().any(|read| read.ownership_filter.is_some()) {
+            return Ok(Vec::new());
+        }
+        let joint = first.search_views(views.clone(), searches, started).await?;
+        schedule::prepare(
+            joint.iter().map(|result| result.answer.hits.len() * (50 + partitions.len())).sum(),
+        )
+        .await;
+        let mut results = Vec::with_capacity(partitions.len() * joint.len());
+        let mut segments = 0..0;
+        for ((replica, _), read) in partitions.iter().zip(&*views.0) {
+            segments = segments.end..segments.end + read.view.segments().count();
+            for result in &joint {
+                let answer = Arc::new(result.answer.of_partition(segments.clone()));
+                replica.inform_worker(&answer, started);
+                results.push(PartitionSearchResult { answer, view: read.view.clone(), ..*result });
+            }
+        }
+        Ok(results)
+    }
+
+    async fn search_views(
+        &self,
+        read: SearchedViews,
+        searches: Vec<(Arc<PartitionSearch>, CacheKey)>,
+        started: Instant,
+    ) -> Result<Vec<PartitionSearchResult>, ApiError> {
         let spec = self.store.spec();
         let device = self.device_for(&read, &spec, searches.iter().map(|(search, _)| &**search));
         let mut pass = Vec::new();
@@ -143,7 +198,10 @@ mod tests {
                 let search = Arc::new(PartitionSearch { vector, query, limit, ef: 10, ..Default::default() });
                 (search.clone(), CacheKey::new(replica.id(), search, 100, replica.spec()))
             });
-        let results = replica.search_batch(searches.to_vec(), linearizable_terms()).await.unwrap();
+        let results =
+            Replica::search_batch(&[(&replica, linearizable_terms())], searches.to_vec(), TEST_TIMEOUT)
+                .await
+                .unwrap();
         let cached: Vec<bool> = results.iter().map(|result| result.cache_duration.is_some()).collect();
         assert_eq!(cached, [false, false, true, false]);
         for ((search, _), result) in searches.into_iter().zip(results) {

@@ -115,7 +115,8 @@ async fn identical_searches_are_computed_once() {
     for aborts in [false, true] {
         let before = node.query_cache.stats();
         let expected = replica.search(search(9), None, linearizable_terms()).await.unwrap();
-        let state = CachedState { serial: expected.view.serial(), ownership_filter: None };
+        let state =
+            CachedState { serial: expected.view.serial(), ownership_filter: None, others: Vec::new() };
         let CacheLookup::Miss(Some(first)) = node.query_cache.find(&cache_key(&replica, 9).unwrap(), &state)
         else {
             panic!("the state is new")

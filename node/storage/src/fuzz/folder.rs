@@ -147,6 +147,7 @@ fn read_everything(view: &View) -> Result<String, Fault> {
                         method,
                         rerank_count: None,
                         rows: Some(&matches),
+                        distance_max: f32::INFINITY,
                         sums_squares: false,
                     };
                     append(&segment.nearest(&request, &mut Stats::default())?);

@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use flotilla_env::fs;
+use flotilla_index::Clusters;
 use flotilla_model::ids::LogIndex;
 
 use super::column_writer::ColumnWriter;
@@ -23,6 +24,7 @@ use super::file::{FileEntry, FileWriter};
 use super::header::{ColumnHeader, SegmentHeader};
 use super::versions::{VERSIONS, WRITE_INDEXES};
 use super::{SealedSegment, keys};
+use crate::column::VectorColumn;
 use crate::growing::ChunkList;
 use crate::io_context::{IoContext, remove_folder};
 use crate::shape::VectorShape;
@@ -138,6 +140,26 @@ impl Draft {
             [Source::Sealed(sealed)] if sealed.rows() == self.rows => Some(sealed),
             _ => None,
         }
+    }
+
+    /// Returns the clusters of the source with the most kept rows, and the position of each of their vectors
+    /// in the `merged` column; `u32::MAX` for a removed one.
+    pub(super) fn largest_clusters(
+        &self,
+        ordinal: usize,
+        merged: &VectorColumn<'_>,
+    ) -> Option<(&Clusters, Vec<u32>)> {
+        let largest = (0..self.sources.len()).max_by_key(|source| self.kept[*source].len())?;
+        let Source::Sealed(sealed) = &self.sources[largest] else { return None };
+        let clusters = sealed.clusters(ordinal)?;
+        let column = sealed.column(ordinal)?;
+        let mut positions = vec![u32::MAX; column.rows.len()];
+        for (new_row, &row) in (self.starts[largest]..).zip(&self.kept[largest]) {
+            for (from, to) in column.value_rows(row..row + 1).zip(merged.value_rows(new_row..new_row + 1)) {
+                positions[from] = to as u32;
+            }
+        }
+        Some((clusters, positions))
     }
 
     /// Number of rows kept.

@@ -1,12 +1,13 @@
 //! Builds the graphs of sealed segments.
 
 use flotilla_env::fs;
-use flotilla_index::{AnyIndex, BuildInput, Progress, VectorIndex as _};
+use flotilla_index::clusters::BaseIndex;
+use flotilla_index::{AnyIndex, BuildInput, Calibration, Clusters, Progress, VectorIndex as _};
 use flotilla_model::schema::VectorForm;
 
 use super::file::{FileEntry, FileWriter};
 use super::header::{HEADER, graph_name};
-use super::{GraphEntry, SealedSegment};
+use super::{Draft, GraphEntry, SealedSegment};
 use crate::Fault;
 use crate::io_context::IoContext;
 use crate::shape::IndexScale;
@@ -19,6 +20,8 @@ pub(crate) struct IndexBuild<'a> {
     pub scale: IndexScale,
     pub threads: usize,
     pub progress: &'a Progress,
+    /// The sources of a merged segment, which may have clusters to reuse.
+    pub draft: Option<&'a Draft>,
 }
 
 impl SealedSegment {
@@ -40,9 +43,18 @@ impl SealedSegment {
             return Err(Fault::damaged(dir.join(HEADER), 0, format!("vector {ordinal} cannot have a graph")));
         };
         let input = BuildInput { rows: column.rows, distance: column.distance, threads, progress };
-        let mut graph = AnyIndex::build(input, &params).map_err(|_| Fault::Cancelled)?;
+        let draft = options.draft.filter(|_| shape.has_clusters(scale));
+        let graph = match draft.and_then(|draft| draft.largest_clusters(ordinal, &column)) {
+            Some((index, ref new_rows)) => {
+                Clusters::update(input, BaseIndex { index, new_rows }).map(AnyIndex::Clusters)
+            }
+            None => AnyIndex::build(input, &params),
+        };
+        let mut graph = graph.map_err(|_| Fault::Cancelled)?;
         assert_eq!(graph.len(), column.rows.len(), "an index covers all vectors of its segment");
-        graph.calibrate(input).map_err(|_| Fault::Cancelled)?;
+        if graph.calibration() == Calibration::default() {
+            graph.calibrate(input).map_err(|_| Fault::Cancelled)?;
+        }
         let name = graph_name(ordinal);
         // A damaged index of this name may still be mapped or linked, so a rename replaces it.
         let staged = format!("{}.new", graph_name(ordinal));
@@ -80,6 +92,16 @@ impl SealedSegment {
         })
     }
 
+    /// Whether one of the indexes consists of clusters with this property.
+    pub fn has_clusters_with(&self, property: fn(&Clusters) -> bool) -> bool {
+        (0..self.graphs.len()).filter_map(|ordinal| self.clusters(ordinal)).any(property)
+    }
+
+    pub(super) fn clusters(&self, ordinal: usize) -> Option<&Clusters> {
+        let (_, AnyIndex::Clusters(clusters)) = self.graphs.get(ordinal)?.as_ref()? else { return None };
+        Some(clusters)
+    }
+
     /// Creates hard links to the graphs of a segment with the same rows. The caller must add them to the
     /// manifest before they are used.
     pub fn link_graphs(&self, source: &SealedSegment) -> Result<Vec<GraphEntry>, Fault> {
@@ -87,6 +109,12 @@ impl SealedSegment {
         let to = &self.files.dir;
         let mut graphs = source.graphs();
         graphs.retain(|graph| !self.files.header.shapes[usize::from(graph.ordinal)].is_dropped);
+        // The replacement of these can be the purpose of the rewrite.
+        graphs.retain(|graph| {
+            source
+                .clusters(usize::from(graph.ordinal))
+                .is_none_or(|index| !index.is_outdated() && !index.has_removed_rows())
+        });
         for GraphEntry { file, .. } in &graphs {
             fs::hard_link(&from.join(&file.name), &to.join(&file.name)).at_path(to)?;
         }

@@ -17,7 +17,7 @@ use rustc_hash::FxHashMap;
 
 use super::super::payload_reader::FieldCallback;
 use super::{SealedSegment, header, keys};
-use crate::column::{RowVisibility, VectorColumn, stored_vectors};
+use crate::column::{AcceptedVectors, RowVisibility, VectorColumn, stored_vectors};
 use crate::evaluate::RowLookup;
 use crate::shape::ordinal;
 use crate::{
@@ -29,6 +29,7 @@ use crate::{
 /// size, whichever is more.
 const RERANK_FACTOR: usize = 8;
 const RERANK_FACTOR_OF_EF: usize = 2;
+const MEMBER_CLUSTERS_EF_MAX: usize = 100;
 
 /// A sealed segment as a view sees it. All its row versions are older than the view.
 #[derive(Debug)]
@@ -115,38 +116,41 @@ impl SealedView {
         stats: &mut Stats,
     ) -> Option<Vec<Neighbor>> {
         if let Some(lists) = column.lists() {
-            let (Method::Graph { ef } | Method::Clusters { ef, .. }) = request.method else { return None };
+            let (Method::Graph { ef } | Method::Clusters { ef }) = request.method else { return None };
             return Some(self.search_members(graph, column, lists, request, ef, stats));
         }
-        let slots;
-        let row_filter = match (column.slot_rows, request.rows) {
-            (Some(map), rows) => {
-                slots = self.visibility(rows.map(|rows| &**rows)).slots(map);
-                RowFilter::Bits(&slots)
-            }
-            (None, Some(rows)) => RowFilter::Bits(rows),
-            (None, None) if self.live == self.sealed.rows() => RowFilter::All,
-            (None, None) => RowFilter::Live { deleted_at: &self.sealed.deleted_at, at: self.at },
-        };
         let NearestQuery { limit, rerank_count, .. } = *request;
-        let query = VectorQuery::new(column.rows, column.distance, request.query).with_filter(row_filter);
-        let found = match request.method {
+        let accepted = self.accepted_in(*column, request.rows);
+        let query = accepted.query(request.query, request.distance_max);
+        let mut found = match request.method {
             Method::Exact => return None,
-            Method::Graph { ef: width } => graph.search(&query, limit, Effort { width, rerank_count }, stats),
-            Method::Clusters { ef: width, distance_max } => {
-                let search = IndexSearch { query, k: limit, effort: Effort { width, rerank_count } };
-                graph.search_within(&search, distance_max, stats)
+            Method::Graph { ef: width } | Method::Clusters { ef: width } => {
+                graph.search(&query, limit, Effort { width, rerank_count }, stats)
             }
             Method::Codes => {
-                // Row numbers equal slot numbers if there is no map.
-                let matching = request.rows.filter(|_| column.slot_rows.is_none());
+                let matching = request.rows.filter(|rows| self.packs_codes(request.vector, rows));
                 match matching.and_then(|rows| rows.packed(ordinal, |rows| graph.pack(rows))) {
                     Some(packed) => graph.scan_packed(&query, packed, limit, rerank_count, stats)?,
                     None => graph.scan_codes(&query, limit, rerank_count, stats)?,
                 }
             }
         };
-        Some(found.into_iter().map(|neighbor| column.in_segment(neighbor, 0)).collect())
+        accepted.convert_to_rows(&mut found);
+        Some(found)
+    }
+
+    fn accepted_in<'a>(
+        &'a self,
+        column: VectorColumn<'a>,
+        rows: Option<&'a FilterMatches>,
+    ) -> AcceptedVectors<'a> {
+        let slots = column.slot_rows.map(|map| self.visibility(rows.map(|rows| &**rows)).slots(map));
+        let rows = match rows {
+            Some(rows) => RowFilter::Bits(rows),
+            None if self.live == self.sealed.rows() => RowFilter::All,
+            None => RowFilter::Live { deleted_at: &self.sealed.deleted_at, at: self.at },
+        };
+        AcceptedVectors { column, rows, slots }
     }
 
     /// Runs graph searches together. Returns `None` unless all of them use the same graph and accept all of
@@ -199,13 +203,15 @@ impl SealedView {
             members = Bitset::with_rows(column.rows.len(), rows);
             RowFilter::Bits(&members)
         };
+        // A search of clusters already grows with the number of rows that it returns.
+        let width = if matches!(graph, AnyIndex::Clusters(_)) { ef.min(MEMBER_CLUSTERS_EF_MAX) } else { ef };
         // Minimum advantage of a record, summed over the query's vectors, over a record that no graph search
         // found; and the last vector of the query that was added.
         let mut gains: FxHashMap<u32, (f32, u32)> = FxHashMap::default();
         for index in 0..query.len() as u32 {
             let vector = query.row(index);
             let query = VectorQuery::new(column.rows, column.distance, vector).with_filter(row_filter);
-            let neighbors = graph.search_distinct(&IndexSearch { query, k: ef, effort: ef.into() }, stats);
+            let neighbors = graph.search_distinct(&IndexSearch { query, k: ef, effort: width.into() }, stats);
             let Some(furthest) = neighbors.last().map(|neighbor| neighbor.distance) else { continue };
             for neighbor in neighbors {
                 let rows = graph.duplicates().rows(neighbor.row).filter(|row| row_filter.contains(*row));
@@ -501,6 +507,22 @@ impl SegmentView for SealedView {
             AnyIndex::Clusters(clusters) => Some(clusters),
             AnyIndex::Graph(_) | AnyIndex::Lsh(_) => None,
         }
+    }
+
+    fn accepted_vectors<'a>(
+        &'a self,
+        vector: &str,
+        rows: Option<&'a FilterMatches>,
+    ) -> Option<AcceptedVectors<'a>> {
+        let column = self.sealed.column(self.ordinal(vector)?).filter(|column| column.ends.is_none())?;
+        Some(self.accepted_in(column, rows))
+    }
+
+    fn packs_codes(&self, vector: &str, rows: &FilterMatches) -> bool {
+        // Row numbers equal slot numbers only if each row has the vector.
+        self.ordinal(vector).zip(self.index(vector)).is_some_and(|(ordinal, index)| {
+            index.len() == self.rows() as usize && rows.can_pack(ordinal, index.packed_row_bytes())
+        })
     }
 
     fn has_codes(&self, vector: &str) -> bool {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use flotilla_env::{fs, task};
-use flotilla_index::Progress;
+use flotilla_index::{Clusters, Progress};
 use flotilla_model::ids::LogIndex;
 
 use super::{DurableMachine, FrozenState, Options, RetiredSegment, State, Store, segment_dir};
@@ -173,7 +173,7 @@ impl Store {
         let added = match draft.rows() {
             0 => None,
             _ => {
-                let write = || self.write_indexed(number, &draft, progress);
+                let write = || self.write_indexed(number, &draft, kind, progress);
                 // While writes arrive, fewer graphs make searches much faster, so merges with graphs run at
                 // normal priority. So do merges that index a new field. Others run at low priority until
                 // there are too many segments.
@@ -271,10 +271,22 @@ impl Store {
 
     fn index_build<'a>(&self, progress: &'a Progress) -> IndexBuild<'a> {
         let rows_min = self.options.graph_rows_min();
-        IndexBuild { rows_min, scale: self.index_scale(), threads: self.options.index_threads, progress }
+        IndexBuild {
+            rows_min,
+            scale: self.index_scale(),
+            threads: self.options.index_threads,
+            progress,
+            draft: None,
+        }
     }
 
-    fn write_indexed(&self, number: u64, draft: &Draft, progress: &Progress) -> Result<SealedSegment, Fault> {
+    fn write_indexed(
+        &self,
+        number: u64,
+        draft: &Draft,
+        kind: MergeKind,
+        progress: &Progress,
+    ) -> Result<SealedSegment, Fault> {
         let shapes = Arc::clone(&self.state.lock().durable_shapes);
         let mut merged = self.write(number, draft, &shapes, progress)?;
         if let Some(source) = draft.complete_source() {
@@ -282,7 +294,9 @@ impl Store {
         }
         let build = self.index_build(progress);
         let _build_guard = self.graph_builds.begin(merged.build_bytes(build.scale));
-        let graphs = merged.build_graphs(build)?;
+        // An erasure must also remove the centroids of deleted vectors.
+        let draft = (kind != MergeKind::Reclaim).then_some(draft);
+        let graphs = merged.build_graphs(IndexBuild { draft, ..build })?;
         Ok(merged.with_graphs(&graphs))
     }
 
@@ -490,6 +504,7 @@ impl State {
                 is_unindexed: segment.unindexed(rows_min).0 > 0,
                 is_stale: *segment.fields() != self.spec.fields
                     || segment.has_outdated_words()
+                    || segment.has_clusters_with(Clusters::is_outdated)
                     || segment.has_dropped_values(&self.durable_shapes)
                     || segment.needs_rewrite(),
             }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use flotilla_env::fs;
-use flotilla_index::Progress;
+use flotilla_index::{Clusters, Progress};
 use flotilla_model::ids::LogIndex;
 
 use super::background::MergeKind;
@@ -212,5 +212,7 @@ impl Store {
 }
 
 fn has_dead_data(segment: &SealedSegment, at: LogIndex, shapes: &Shapes) -> bool {
-    segment.kept_at(at) < segment.rows() || segment.has_dropped_values(shapes)
+    segment.kept_at(at) < segment.rows()
+        || segment.has_dropped_values(shapes)
+        || segment.has_clusters_with(Clusters::has_removed_rows)
 }

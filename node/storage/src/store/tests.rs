@@ -223,6 +223,7 @@ fn compare_nearest(
                 // result exact.
                 rerank_count: segment.clusters(vector).map(|_| segment.rows() as usize),
                 rows,
+                distance_max: f32::INFINITY,
                 sums_squares: false,
             };
             let found = segment.nearest(&request, &mut Stats::default()).unwrap();

@@ -1,5 +1,8 @@
 //! Searches that the nodes execute: by one vector, by words, or a sample. Each partition returns its best
 //! hits without their records, and the router merges these lists.
+//!
+//! In a search of a vector index, a node returns only its likely share of the hits, for all its partitions
+//! together. The router searches a partition again if a response proves that its further hits may count.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,17 +14,20 @@ use flotilla_model::fulltext::TermQuery;
 use flotilla_model::limits::{LIMIT_MAX, PARTITION_SEARCHES_MAX};
 use flotilla_model::query::{Candidate, Effort, Text, VectorField};
 use flotilla_model::record::{Key, Vector};
-use flotilla_model::schema::VectorSpec;
+use flotilla_model::schema::{IndexKind, VectorForm, VectorSpec};
 use flotilla_proto::convert::{
     filter_to_wire, key_from_wire, restricted_filter_to_wire, term_query_to_wire, vector_to_wire,
 };
 use flotilla_proto::{legacy_text, shard, v1};
+use futures::future::Either;
 use tonic::Status;
 
 use super::execution::Execution;
 use super::text::weigh_sparse_query;
 use super::views::{Interruption, invalid_response};
 use crate::nodes::merge::{self, CandidateHit};
+use crate::nodes::task::MemoryGrowth;
+use crate::query::shared_calls::SharedCalls;
 
 /// Maximum number of hits of all searches in one call to a node. They fit into a message even with the
 /// longest keys.
@@ -176,6 +182,14 @@ impl NodeSearch {
         self.search.limit = Some(limit as u32);
     }
 
+    /// Whether the cost grows with the limit, so that it pays to request only shares.
+    fn uses_vector_index(&self) -> bool {
+        let has_index = |vector: VectorSpec| {
+            matches!(vector.form, VectorForm::Dense(_)) && vector.index != IndexKind::Flat
+        };
+        self.vector.is_some_and(has_index) && !self.search.exact && self.scope.keys.is_none()
+    }
+
     /// Returns the request to a partition, without target and view.
     fn request(&self, partition: usize, explain: bool) -> shard::SearchRequest {
         let mut search =
@@ -229,16 +243,83 @@ pub(super) async fn search(
     execution: &mut Execution<'_>,
     search: &NodeSearch,
 ) -> Result<Vec<Candidate>, Interruption> {
+    if execution.views.partition_count() > 1 && search.uses_vector_index() {
+        return Box::pin(search_shares(execution, search)).await;
+    }
     let mut requests = execution.views.for_each_partition(search);
     requests.retain(|(partition, _)| search.scope.includes(*partition));
     let mut lists = Vec::with_capacity(requests.len());
     for (partition, response) in call_partitions(execution, &requests).await? {
-        let hits = partition_hits(partition, response.hits)?;
-        let with_records = hits.iter().skip(search.search.offset as usize).zip(response.records);
-        execution.records.extend(with_records.map(|(hit, record)| (hit.key.clone(), record)));
-        lists.push(hits);
+        lists.push(take_hits(execution, search, partition, response)?);
     }
     Ok(search.candidates(merge::hits(lists, 0, search.limit())))
+}
+
+fn take_hits(
+    execution: &mut Execution<'_>,
+    search: &NodeSearch,
+    partition: usize,
+    response: shard::SearchResponse,
+) -> Result<Vec<CandidateHit>, Status> {
+    let hits = partition_hits(partition, response.hits)?;
+    let with_records = hits.iter().skip(search.search.offset as usize).zip(response.records);
+    execution.records.extend(with_records.map(|(hit, record)| (hit.key.clone(), record)));
+    Ok(hits)
+}
+
+/// Like [`search`], but first requests only the likely share of each node.
+async fn search_shares(
+    execution: &mut Execution<'_>,
+    search: &NodeSearch,
+) -> Result<Vec<Candidate>, Interruption> {
+    let mut lists = Vec::new();
+    let mut last_hits = Vec::new();
+    for (partition, response) in request_shares(execution, search).await?.into_iter().enumerate() {
+        let mut response = response.unwrap_or_default();
+        if execution.views.is_available(partition) {
+            execution.add_partition_plan(partition, response.plan.take());
+        }
+        last_hits.extend(partition_hits(partition, response.last_hit.take().into_iter().collect())?);
+        lists.push(take_hits(execution, search, partition, response)?);
+    }
+    // A repetition can read a newer view, or fail. Further hits of the other partitions may then count too.
+    loop {
+        let hits = merge::hits(lists.clone(), 0, search.limit());
+        let end = hits.last().filter(|_| hits.len() == search.limit());
+        let incomplete = last_hits.extract_if(.., |last| end.is_none_or(|end| last.order(end).is_lt()));
+        let requests: Vec<_> = incomplete.map(|last| (last.source, search)).collect();
+        if requests.is_empty() {
+            return Ok(search.candidates(hits));
+        }
+        for hit in requests.iter().flat_map(|(partition, _)| std::mem::take(&mut lists[*partition])) {
+            execution.records.remove(&hit.key);
+        }
+        for (partition, response) in Box::pin(call_partitions(execution, &requests)).await? {
+            lists[partition] = take_hits(execution, search, partition, response)?;
+        }
+    }
+}
+
+/// Returns the response of each partition that answers.
+async fn request_shares(
+    execution: &mut Execution<'_>,
+    search: &NodeSearch,
+) -> Result<Vec<Option<shard::SearchResponse>>, Interruption> {
+    // A missing node would enlarge the shares of the others, and leave no time to call them again.
+    let is_share = !execution.views.context.options.allows_partial;
+    let growth = MemoryGrowth::start();
+    let request = Arc::new(shard::SearchRequest { is_share, ..search.request(0, execution.output.explain) });
+    let _memory = growth.reserve()?;
+    let own_calls = SharedCalls::default();
+    let shared = execution.shared.unwrap_or(&own_calls);
+    let requests = execution.views.for_each_partition(&request);
+    let responses = execution.views.call("search", &requests, |request, view, shard, call| match view {
+        0 => Either::Left(shared.search(shard, call, Arc::clone(request))),
+        _ => {
+            Either::Right(Box::pin(shard.search(call, shard::SearchRequest { view, ..(***request).clone() })))
+        }
+    });
+    responses.await
 }
 
 /// Sends each search to its partition. Returns the responses of the partitions that answer.
@@ -255,7 +336,7 @@ pub(super) async fn call_partitions(
         async move {
             match shared.filter(|_| view == 0) {
                 // Boxed, so that single searches do not reserve space for it.
-                Some(shared) => Box::pin(shared.search(shard, call, &request)).await,
+                Some(shared) => Box::pin(shared.search(shard, call, Arc::new(request))).await,
                 None => shard.search(call, shard::SearchRequest { view, ..request }).await,
             }
         }
@@ -309,7 +390,7 @@ async fn search_batch(
     let responses = execution.views.call("search", &requests, |partition, view, shard, call| {
         let included = batch.iter().filter(|search| search.scope.includes(*partition));
         let searches = included.map(|search| search.request(*partition, explain)).collect();
-        shard.search_batch(call, shard::SearchBatchRequest { target: None, searches, view })
+        shard.search_batch(call, shard::SearchBatchRequest { searches, view, ..Default::default() })
     });
     let responses = responses.await?;
     // For each search, the hits of each partition.

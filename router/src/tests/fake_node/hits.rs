@@ -198,17 +198,25 @@ fn field_stats(spec: &CollectionSpec, source: shard::StatsSource, records: &[Rec
     }
 }
 
-/// Records the call, and then runs each search like a call of its own.
+/// Records the call, and then runs each search like a call of its own. A share has at most three hits.
 pub(super) async fn search_batch(
     node: &super::FakeNode,
     request: tonic::Request<shard::SearchBatchRequest>,
 ) -> Result<shard::SearchBatchResponse, tonic::Status> {
     node.receive("search_batch", &request, request.get_ref().target.as_ref(), request.get_ref().view).await?;
-    let shard::SearchBatchRequest { target, searches, view } = request.into_inner();
+    let shard::SearchBatchRequest { target, searches, view, other_targets } = request.into_inner();
     let mut responses = Vec::new();
-    for search in searches {
-        let request = tonic::Request::new(shard::SearchRequest { target: target.clone(), view, ..search });
-        responses.push(shard::shard_server::Shard::search(node, request).await?.into_inner());
+    for target in target.iter().chain(&other_targets) {
+        for search in &searches {
+            let request = shard::SearchRequest { target: Some(target.clone()), view, ..search.clone() };
+            let mut response =
+                shard::shard_server::Shard::search(node, tonic::Request::new(request)).await?.into_inner();
+            if search.is_share {
+                response.hits.truncate(3);
+                response.last_hit = response.hits.get(2).cloned();
+            }
+            responses.push(response);
+        }
     }
     Ok(shard::SearchBatchResponse { responses })
 }

@@ -76,7 +76,7 @@ fn assert_rows_find_themselves(store: &Store) {
     let view = store.view();
     let segment = view.segment(0).unwrap();
     for key in (0..600).step_by(7) {
-        let method = Method::Clusters { ef: 2, distance_max: None };
+        let method = Method::Clusters { ef: 2 };
         let request = NearestQuery {
             vector: "a",
             query: &vector(key),
@@ -84,6 +84,7 @@ fn assert_rows_find_themselves(store: &Store) {
             method,
             rerank_count: None,
             rows: None,
+            distance_max: f32::INFINITY,
             sums_squares: false,
         };
         let found = segment.nearest(&request, &mut Stats::default()).unwrap();
@@ -194,4 +195,31 @@ fn bulk_load_indexes_each_row_once_before_the_rest() {
         assert_eq!(store.write_stall(), None);
     }
     assert_eq!((indexed, store.status().waiting_vectors), (vec![400; 4], 100));
+}
+
+#[test]
+fn merge_updates_the_clusters_of_its_largest_source() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open_with(dir.path(), spec_with(default_vector()));
+    // Rows without the vector and deleted rows shift the others.
+    let records = (0..3_000)
+        .rev()
+        .map(|key| if key % 7 == 1 { Record::new(key) } else { Record::new(key).vector("a", vector(key)) });
+    store
+        .upsert(1, records.map(|record| StoredRow::from_domain(&record, &store.spec()).unwrap()).collect())
+        .unwrap();
+    store.publish(1);
+    assert!(store.freeze(1, Vec::new()));
+    store.seal().unwrap();
+    settle(&store);
+    let calibration = store.view().segment(0).unwrap().calibration("a");
+    write(&store, 500..600);
+    settle(&store);
+    store.merge_at_rest(Duration::MAX, super::rest::UNLIMITED, &Progress::new()).unwrap();
+    assert_eq!((kinds(&store), store.view().segment(0).unwrap().calibration("a")), (vec![true], calibration));
+    assert_rows_find_themselves(&store);
+
+    assert!(!store.is_erased(2), "the replaced vectors have formed the centroids");
+    store.reclaim(crate::store::reclaim::ReclaimGoal::Erase(2), &Progress::new()).unwrap();
+    assert!(store.is_erased(2) && kinds(&store) == [true]);
 }

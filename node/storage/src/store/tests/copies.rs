@@ -97,6 +97,7 @@ fn nearest(view: &View, name: &str, query: &[f32], method: Method) -> Vec<(f32, 
             method,
             rerank_count: None,
             rows: None,
+            distance_max: f32::INFINITY,
             sums_squares: false,
         };
         let neighbors = segment.nearest(&request, &mut Stats::default()).unwrap();

@@ -37,6 +37,7 @@ fn read_everything(view: &View) -> Result<(), Fault> {
                 method,
                 rerank_count: None,
                 rows: None,
+                distance_max: f32::INFINITY,
                 sums_squares: false,
             };
             segment.nearest(&request, &mut Stats::default())?;

@@ -153,6 +153,7 @@ fn search(view: &View, total: u64) {
                 method,
                 rerank_count: None,
                 rows: None,
+                distance_max: f32::INFINITY,
                 sums_squares: false,
             };
             found

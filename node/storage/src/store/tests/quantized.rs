@@ -46,8 +46,16 @@ fn nearest(
     method: Method,
     rows: Option<&FilterMatches>,
 ) -> Vec<Neighbor> {
-    let request =
-        NearestQuery { vector: "a", query, limit: 10, method, rerank_count: None, rows, sums_squares: false };
+    let request = NearestQuery {
+        vector: "a",
+        query,
+        limit: 10,
+        method,
+        rerank_count: None,
+        rows,
+        distance_max: f32::INFINITY,
+        sums_squares: false,
+    };
     segment.nearest(&request, &mut Stats::default()).unwrap()
 }
 
@@ -139,6 +147,7 @@ fn rows_without_graph_are_searched_by_codes() {
                 method,
                 rerank_count,
                 rows: None,
+                distance_max: f32::INFINITY,
                 sums_squares: false,
             };
             segment.nearest(&request, &mut stats).unwrap();

@@ -180,6 +180,7 @@ fn check_nearest(
                 method,
                 rerank_count: None,
                 rows,
+                distance_max: f32::INFINITY,
                 sums_squares: false,
             };
             let found = segment.nearest(&request, &mut Stats::default()).unwrap();
@@ -321,6 +322,7 @@ fn damaged_lists_are_detected_without_panic() {
                         method: Method::Exact,
                         rerank_count: None,
                         rows: None,
+                        distance_max: f32::INFINITY,
                         sums_squares: false,
                     };
                     let _ = segment.nearest(&request, &mut Stats::default());

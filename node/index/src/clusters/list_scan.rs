@@ -1,0 +1,209 @@
+//! Estimates the distances of the rows of a list, and collects those that may be among the nearest.
+
+use flotilla_meter as meter;
+
+use super::routing::RoutedList;
+use super::space::QueryPoint;
+use super::tables::Tables;
+use super::{Clusters, IndexBody};
+use crate::distance::code_kernels::{BoundCondition, CODE_KERNELS, SLOTS, SketchBlock};
+use crate::{
+    Duplicates, IndexSearch, Neighbor, RowFilter, Shortlist, Stats, TopK, VectorIndex as _, VectorQuery,
+};
+
+/// Factor of the error bound at the lowest effort, its increase for each doubling of the effort, and its
+/// maximum. The unit is one standard deviation.
+const ERROR_FACTOR_MIN: f32 = 1.3;
+const ERROR_FACTOR_STEP: f32 = 0.25;
+const ERROR_FACTOR_MAX: f32 = 3.0;
+const EFFORT_MIN: usize = 16;
+/// Relative rounding error of the terms of an estimate.
+const ROUNDING_ERROR: f32 = 1e-6;
+/// Rows that a search by Manhattan distance re-ranks, per unit of effort and per hit.
+const MANHATTAN_RERANK_PER_EFFORT: usize = 2;
+const MANHATTAN_RERANK_PER_HIT: usize = 4;
+/// Of the deletion marks of a block, every eighth is read to count the live rows, because each read misses
+/// the processor's cache.
+const LIVE_SAMPLE_STEP: usize = 8;
+/// Minimum number of rows that determine the end of a search. Fewer can all be early by chance.
+const BEST_ROWS_MIN: usize = 24;
+
+/// The candidates of a search, from all its indexes.
+pub(super) struct ListCandidates {
+    k: usize,
+    /// The rows of each index follow those of the previous one.
+    shortlist: Shortlist,
+    /// Set if error bounds do not determine the number of rows to re-rank.
+    rerank_count: Option<usize>,
+    error_factor: f32,
+    /// The lowest estimates, each with the value of `list` at its time instead of its row.
+    pub best: TopK,
+    pub list: u32,
+}
+
+/// A query that is prepared for the lists of one index.
+pub(super) struct ListScan<'a> {
+    pub body: IndexBody<'a>,
+    pub point: QueryPoint,
+    pub tables: Tables,
+    pub stats: Stats,
+    duplicates: Duplicates<'a>,
+    query: VectorQuery<'a>,
+    row_count: usize,
+    /// The number of its first row among the [`ListCandidates`].
+    base: u32,
+}
+
+impl ListCandidates {
+    pub fn new(index: &Clusters, search: &IndexSearch<'_>) -> ListCandidates {
+        let IndexSearch { query, k, effort } = *search;
+        let mut rerank_count = effort.rerank_count.map(|count| count.max(k));
+        let mut distance_max = query.distance_max;
+        if !index.has_error_bounds() {
+            let by_effort = effort.width.saturating_mul(MANHATTAN_RERANK_PER_EFFORT);
+            rerank_count.get_or_insert(by_effort.saturating_add(k.saturating_mul(MANHATTAN_RERANK_PER_HIT)));
+            distance_max = f32::INFINITY;
+        }
+        let doublings = (effort.width.max(EFFORT_MIN) as f32 / EFFORT_MIN as f32).log2();
+        ListCandidates {
+            k,
+            shortlist: Shortlist::new(rerank_count.unwrap_or(k)).with_distance_max(distance_max),
+            rerank_count,
+            error_factor: (ERROR_FACTOR_MIN + ERROR_FACTOR_STEP * doublings).min(ERROR_FACTOR_MAX),
+            best: TopK::new(0),
+            list: 0,
+        }
+    }
+
+    /// Also collects [`ListCandidates::best`], which ignores the maximum distance.
+    pub fn with_best_rows(self) -> ListCandidates {
+        ListCandidates { best: TopK::new(self.k.max(BEST_ROWS_MIN)), ..self }
+    }
+
+    /// Returns the nearest rows by their full vectors, for each scan.
+    pub fn rerank(self, scans: &mut [ListScan<'_>]) -> Vec<Vec<Neighbor>> {
+        let nearest = self.shortlist.finish_with(self.rerank_count, &mut |rows, top| {
+            rows.sort_unstable();
+            let mut rest = rows;
+            for scan in scans.iter_mut().rev() {
+                let start = rest.partition_point(|row| *row < scan.base);
+                let own = rest.split_off_mut(start..).unwrap_or_default();
+                own.iter_mut().for_each(|row| *row -= scan.base);
+                scan.query.rescore_into(own, scan.base, top, &mut scan.stats);
+            }
+        });
+        let mut found: Vec<Vec<Neighbor>> = vec![Vec::new(); scans.len()];
+        for neighbor in nearest.into_iter().take(self.k) {
+            let part = scans.partition_point(|scan| scan.base <= neighbor.row) - 1;
+            let row = neighbor.row - scans[part].base;
+            // Only a damaged block contains a row twice.
+            if found[part].last().is_some_and(|last| last.row == row) {
+                scans[part].body.report_damaged_block();
+            }
+            found[part].push(Neighbor { row, ..neighbor });
+        }
+        found
+    }
+}
+
+impl<'a> ListScan<'a> {
+    pub fn new(index: &'a Clusters, query: VectorQuery<'a>, base: u32) -> ListScan<'a> {
+        let point = index.space.map_query(query.vector);
+        meter::charge(10 * point.values.len());
+        ListScan {
+            body: index.body(),
+            tables: Tables::new(&point.values),
+            point,
+            stats: Stats::default(),
+            duplicates: index.duplicates(),
+            query,
+            row_count: query.rows.len(),
+            base,
+        }
+    }
+
+    /// Offers the rows of a list that may be near enough, and returns about the number of its accepted rows.
+    /// With `next`, the first block of the next list, it prefetches blocks.
+    pub fn scan_list(
+        &mut self,
+        routed: &RoutedList,
+        candidates: &mut ListCandidates,
+        next: Option<(IndexBody<'a>, u32)>,
+    ) -> usize {
+        let own_tables = routed.list.is_far.then(|| {
+            let centroid = self.body.centroid(routed.number);
+            Tables::new(&self.point.values.iter().zip(centroid).map(|(a, b)| a - b).collect::<Vec<f32>>())
+        });
+        let tables = own_tables.as_ref().unwrap_or(&self.tables);
+        let QueryPoint { factor, offset, .. } = self.point;
+        let base = factor * routed.squared_distance + offset;
+        let rounding = ROUNDING_ERROR * (factor * routed.squared_distance + offset.abs());
+        let doubt =
+            2.0 * candidates.error_factor * (routed.squared_distance + tables.squared_rounding).sqrt();
+        let mut accepted = 0;
+        for (number, block) in routed.list.blocks.clone().zip(self.body.blocks(&routed.list)) {
+            match &next {
+                Some((body, first)) if number + 1 == routed.list.blocks.end => body.prefetch_block(*first),
+                Some(_) => self.body.prefetch_block(number + 1),
+                None => {}
+            }
+            self.stats.visited += SLOTS as u64;
+            meter::read(SLOTS * (self.point.values.len() / 8 + 16));
+            let (count, maybe_accepted) = self.accepted_slots(&block);
+            accepted += count;
+            if maybe_accepted == 0 {
+                continue;
+            }
+            let bound =
+                (candidates.shortlist.bound().max(candidates.best.bound()) + rounding - base) / factor;
+            let condition = BoundCondition {
+                step: -2.0 * tables.step,
+                lowest: -2.0 * tables.lowest,
+                doubt: -doubt,
+                bound: if bound.is_nan() { f32::INFINITY } else { bound },
+            };
+            let mut mask = (CODE_KERNELS.sketches)(&tables.counts, &block, &condition) & maybe_accepted;
+            if mask == 0 {
+                continue;
+            }
+            let sums = (CODE_KERNELS.sketch_sums)(&tables.counts, block.sketches);
+            while mask != 0 {
+                let slot = mask.trailing_zeros() as usize;
+                mask &= mask - 1;
+                if self.accepts(block.links[slot]) {
+                    let signed = condition.step * f32::from(sums[slot]) + condition.lowest;
+                    let estimate = base + factor * (block.add[slot] + block.scale[slot] * signed);
+                    let error = factor * doubt * block.error[slot] + rounding;
+                    candidates.shortlist.offer(self.base + block.links[slot], estimate, error);
+                    candidates.best.push(Neighbor { row: candidates.list, distance: estimate });
+                }
+            }
+        }
+        accepted
+    }
+
+    fn accepts(&self, row: u32) -> bool {
+        (row as usize) < self.row_count && self.duplicates.any(row, |row| self.query.filter.contains(row))
+    }
+
+    /// Returns about the number of accepted rows of a block, and the mask of the slots that may contain one.
+    fn accepted_slots(&self, block: &SketchBlock<'_>) -> (usize, u32) {
+        let mask = match self.query.filter {
+            RowFilter::All | RowFilter::AllExcept(_) => {
+                return (block.links.iter().filter(|row| **row != u32::MAX).count(), u32::MAX);
+            }
+            RowFilter::Live { .. } => {
+                let sample = block.links[LIVE_SAMPLE_STEP / 2..].iter().step_by(LIVE_SAMPLE_STEP);
+                return (sample.filter(|row| self.accepts(**row)).count() * LIVE_SAMPLE_STEP, u32::MAX);
+            }
+            // This case has no branch that depends on the filter.
+            RowFilter::Bits(bits) if self.duplicates.is_empty() => mask_of(block, |row| bits.contains(row)),
+            RowFilter::Bits(_) => mask_of(block, |row| self.accepts(row)),
+        };
+        (mask.count_ones() as usize, mask)
+    }
+}
+
+fn mask_of(block: &SketchBlock<'_>, is_set: impl Fn(u32) -> bool) -> u32 {
+    block.links.iter().rev().fold(0, |mask, row| mask << 1 | u32::from(is_set(*row)))
+}

@@ -1,0 +1,282 @@
+//! Writes the lists of a cluster index.
+//!
+//! The sketches are written into the buffer that becomes the index, so the build needs little more memory
+//! than its result. Each list has one open block, which contains whole sketches one after the other. At the
+//! end, the blocks are sorted by list in place, and their sketches are interleaved.
+
+use std::cmp::Reverse;
+use std::ops::Range;
+
+use bytes::BytesMut;
+use parking_lot::Mutex;
+
+use super::format::{BodyLayout, ClustersHeader, LINKS, List};
+use super::kmeans::stretch;
+use super::space::{Space, squared_length};
+use super::tree::{CentroidTree, NearestLists};
+use crate::codes::{link_sketches, sketch};
+use crate::distance::code_kernels::{SLOTS, SketchBlock};
+use crate::file_format::aligned_zeros;
+use crate::{BuildInput, Cancelled};
+
+/// A list links to another one if it is the second or third choice of at least this many of its rows.
+const LINK_VOTES_MIN: usize = 2;
+/// A list is far if its centroid is this many times as far from the centre as its rows are from the centroid.
+const FAR_RATIO: f32 = 16.0;
+/// Factor for the error of the sketch of a far centroid. Such sketches cannot distinguish neighbouring lists,
+/// so a search must compare all of these centroids exactly.
+const FAR_ERROR_FACTOR: f32 = 6.0;
+/// Marks a slot without a row.
+pub(super) const NONE: u32 = u32::MAX;
+
+#[derive(Default)]
+pub(super) struct EncodedRow {
+    pub row: u32,
+    pub lists: NearestLists,
+    pub hash: u64,
+    /// See [`Space::map_row`].
+    pub term: f32,
+    /// Squared length of the point.
+    pub squared_length: f32,
+    /// Squared distance to the centroid.
+    pub residual: f32,
+    /// Sum of the values of the centroid, each with the sign of the row's bit.
+    pub centroid_sum: f32,
+}
+
+/// A list during the build.
+#[derive(Clone, Default)]
+struct OpenList {
+    rows: u32,
+    open_block: u32,
+    term_sum: f64,
+    squared_length_sum: f64,
+    residual_sum: f64,
+    /// The list of each row for which this list is a further choice.
+    votes: Vec<u32>,
+    /// Its entry in an earlier index, on which the copied sketches depend.
+    former: Option<List>,
+}
+
+/// Collects the sketches of all lists in the body of the index.
+///
+/// A slot of an open block contains the bits and factors of a sketch, and the row number in place of its last
+/// word.
+pub(super) struct ListWriter {
+    body: BytesMut,
+    layout: BodyLayout,
+    width: usize,
+    lists: Vec<OpenList>,
+    /// The list of each block.
+    pub block_lists: Vec<u32>,
+    /// [`EncodedRow::centroid_sum`] by row.
+    centroid_sums: Vec<f32>,
+}
+
+impl ListWriter {
+    pub fn new(header: &ClustersHeader) -> ListWriter {
+        let layout = header.layout();
+        ListWriter {
+            body: aligned_zeros(layout.blocks.end),
+            layout,
+            width: header.width(),
+            lists: vec![OpenList::default(); header.lists as usize],
+            block_lists: Vec::new(),
+            centroid_sums: vec![0.0; header.rows as usize],
+        }
+    }
+
+    pub fn push(&mut self, row: &EncodedRow, sketch: &[u8]) {
+        let [number, others @ ..] = row.lists;
+        for other in others.into_iter().filter(|other| *other != number) {
+            self.lists[other as usize].votes.push(number);
+        }
+        let list = &mut self.lists[number as usize];
+        if row.term.is_finite() {
+            list.term_sum += f64::from(row.term);
+            list.squared_length_sum += f64::from(row.squared_length);
+            list.residual_sum += f64::from(row.residual);
+        }
+        self.centroid_sums[row.row as usize] = row.centroid_sum;
+        let slot = self.next_slot(number, row.row);
+        slot.copy_from_slice(&sketch[..slot.len()]);
+    }
+
+    /// Continues a list of an earlier index. `links` contains new numbers, the strongest link first.
+    pub fn keep_list(&mut self, number: u32, former: &List, links: impl Iterator<Item = u32>) {
+        let list = &mut self.lists[number as usize];
+        list.former = Some(former.clone());
+        for (position, link) in links.enumerate() {
+            list.votes.extend(std::iter::repeat_n(link, LINK_VOTES_MIN + (LINKS - position) / 4));
+        }
+    }
+
+    /// Copies a sketch of a [kept list](ListWriter::keep_list).
+    pub fn keep_row(&mut self, number: u32, row: u32, block: &SketchBlock<'_>, slot: usize) {
+        link_sketches::read_slot(block, slot, self.next_slot(number, row));
+    }
+
+    /// Adds a row to a list, and returns the space for its bits and factors.
+    fn next_slot(&mut self, number: u32, row: u32) -> &mut [u8] {
+        let list = &mut self.lists[number as usize];
+        let slot = list.rows as usize % SLOTS;
+        if slot == 0 {
+            list.open_block = self.block_lists.len() as u32;
+            self.block_lists.push(number);
+        }
+        list.rows += 1;
+        let slot_len = self.layout.block_len / SLOTS;
+        let start =
+            self.layout.blocks.start + list.open_block as usize * self.layout.block_len + slot * slot_len;
+        let (sketch, row_number) = self.body[start..start + slot_len].split_at_mut(slot_len - 4);
+        row_number.copy_from_slice(&row.to_le_bytes());
+        sketch
+    }
+
+    /// Returns the body of the index.
+    pub fn finish(
+        mut self,
+        space: &Space,
+        tree: &CentroidTree,
+        input: BuildInput<'_>,
+    ) -> Result<BytesMut, Cancelled> {
+        let centroids = &tree.means.values;
+        let table = self.table(centroids);
+        self.sort_blocks(&table);
+        self.interleave(&table, input)?;
+        self.write_routing(&table, centroids);
+        let BodyLayout { centre, lists, links, centroids: centroid_range, blocks, block_len, .. } =
+            self.layout;
+        let list_links: Vec<_> = self.lists.into_iter().map(|list| strongest_links(list.votes)).collect();
+        let link_bytes: &[u8] = bytemuck::cast_slice(list_links.as_flattened());
+        self.body[links.start..links.start + link_bytes.len()].copy_from_slice(link_bytes);
+        self.body[centre].copy_from_slice(bytemuck::cast_slice(&space.centre));
+        self.body[centroid_range].copy_from_slice(bytemuck::cast_slice(centroids));
+        for (to, list) in self.body[lists].chunks_exact_mut(List::LEN).zip(&table) {
+            to.copy_from_slice(bytemuck::cast_slice(&list.encode()));
+        }
+        self.body.truncate(blocks.start + self.block_lists.len() * block_len);
+        Ok(self.body)
+    }
+
+    fn table(&self, centroids: &[f32]) -> Vec<List> {
+        let mut end = 0;
+        let entries = self.lists.iter().zip(centroids.chunks_exact(self.width)).map(|(list, centroid)| {
+            let start = end;
+            end += list.rows.div_ceil(SLOTS as u32);
+            if let Some(former) = &list.former {
+                return List { blocks: start..end, ..*former };
+            }
+            let count = f64::from(list.rows.max(1));
+            let residual = (list.residual_sum / count) as f32;
+            let is_far = squared_length(centroid) > FAR_RATIO * FAR_RATIO * residual;
+            let stretch = stretch(squared_length(centroid), (list.squared_length_sum / count) as f32);
+            let term = (list.term_sum / count) as f32;
+            List { blocks: start..end, term, stretch, squared_length: squared_length(centroid), is_far }
+        });
+        entries.collect()
+    }
+
+    /// Moves each block to the range of its list. The blocks of a list keep their order, so only its last one
+    /// has empty slots.
+    fn sort_blocks(&mut self, table: &[List]) {
+        let mut free: Vec<Range<u32>> = table.iter().map(|list| list.blocks.clone()).collect();
+        let mut targets: Vec<u32> =
+            self.block_lists.iter().filter_map(|list| free[*list as usize].next()).collect();
+        let block_len = self.layout.block_len;
+        let blocks = &mut self.body[self.layout.blocks.clone()];
+        for position in 0..targets.len() {
+            // Earlier positions are final, so the target is always later.
+            while targets[position] as usize != position {
+                let target = targets[position] as usize;
+                let (front, back) = blocks.split_at_mut(target * block_len);
+                front[position * block_len..][..block_len].swap_with_slice(&mut back[..block_len]);
+                targets.swap(position, target);
+            }
+        }
+    }
+
+    /// Converts the sorted blocks to the format of searches.
+    fn interleave(&mut self, table: &[List], input: BuildInput<'_>) -> Result<(), Cancelled> {
+        let block_len = self.layout.block_len;
+        let mut rest = &mut self.body[self.layout.blocks.clone()];
+        let mut tasks = Vec::with_capacity(table.len());
+        for (entry, list) in table.iter().zip(&self.lists) {
+            let blocks = rest.split_off_mut(..entry.blocks.len() * block_len).unwrap_or_default();
+            tasks.push((Mutex::new(blocks), list.rows as usize, entry.is_far));
+        }
+        input.map(&tasks, |(blocks, rows, is_far)| {
+            let centroid_sums = (!is_far).then_some(&self.centroid_sums[..]);
+            for (number, block) in blocks.lock().chunks_exact_mut(block_len).enumerate() {
+                interleave_block(block, (rows - number * SLOTS).min(SLOTS), self.width, centroid_sums);
+            }
+            Ok(())
+        })?;
+        Ok(())
+    }
+
+    /// Writes the sketches of the centroids.
+    fn write_routing(&mut self, table: &[List], centroids: &[f32]) {
+        let sketch_len = sketch::len(self.width);
+        let mut sketches = vec![0; table.len() * sketch_len];
+        let inputs = table.iter().zip(centroids.chunks_exact(self.width));
+        for ((list, centroid), to) in inputs.zip(sketches.chunks_exact_mut(sketch_len)) {
+            let stretched: Vec<f32> = centroid.iter().map(|value| value * list.stretch).collect();
+            let squared = squared_length(&stretched);
+            sketch::write(&stretched, squared.sqrt(), squared + list.term, to);
+            if list.is_far {
+                change_factor(to, self.width, ERROR, |error| error * FAR_ERROR_FACTOR);
+            }
+        }
+        link_sketches::write_blocks(
+            0..table.len() as u32,
+            self.width,
+            |list| &sketches[list as usize * sketch_len..][..sketch_len],
+            &mut self.body[self.layout.routing.clone()],
+        );
+    }
+}
+
+/// Returns the lists with the most votes, followed by [`NONE`].
+fn strongest_links(mut votes: Vec<u32>) -> [u32; LINKS] {
+    votes.sort_unstable();
+    let mut lists: Vec<&[u32]> =
+        votes.chunk_by(u32::eq).filter(|same| same.len() >= LINK_VOTES_MIN).collect();
+    lists.sort_by_key(|same| Reverse(same.len()));
+    std::array::from_fn(|position| lists.get(position).map_or(NONE, |same| same[0]))
+}
+
+/// Positions of factors after the bits of a sketch.
+const ADD: usize = 0;
+const ERROR: usize = 2;
+
+fn change_factor(sketch: &mut [u8], width: usize, position: usize, change: impl FnOnce(f32) -> f32) {
+    let factor = &mut sketch[sketch::bits_len(width)..].as_chunks_mut::<4>().0[position];
+    *factor = change(f32::from_le_bytes(*factor)).to_le_bytes();
+}
+
+/// Interleaves the first `count` slots of an open block.
+///
+/// A sketch estimates `<q - c, r>` for the query `q`, the centroid `c` and the residual `r`. With
+/// `centroid_sums`, the part `<c, r>` becomes part of the constant of the row, so that one lookup table of
+/// `q` serves all lists.
+fn interleave_block(block: &mut [u8], count: usize, width: usize, centroid_sums: Option<&[f32]>) {
+    let slot_len = block.len() / SLOTS;
+    let mut slots = block[..count * slot_len].to_vec();
+    let mut rows = [NONE; SLOTS];
+    for (slot, row) in slots.chunks_exact_mut(slot_len).zip(&mut rows) {
+        *row = slot.last_chunk().map_or(NONE, |bytes| u32::from_le_bytes(*bytes));
+        if let Some(sums) = centroid_sums {
+            let scale = sketch::read(slot, width).factors.scale;
+            change_factor(slot, width, ADD, |add| add + 2.0 * scale * sums[*row as usize]);
+        }
+    }
+    link_sketches::write_blocks(
+        0..count as u32,
+        width,
+        |slot| &slots[slot as usize * slot_len..][..slot_len],
+        block,
+    );
+    let links_start = block.len() - size_of_val(&rows);
+    block[links_start..].copy_from_slice(bytemuck::cast_slice(&rows));
+}
