@@ -14,6 +14,10 @@ use super::*;
 const UPSERT: &str = "/flotilla.v1.Records/Upsert";
 const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
+/// `tracing` caches for all threads whether a span is enabled, so a test without a subscriber could disable
+/// the spans of a concurrent one.
+static CALLSITES: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 /// Returns the headers that the next hop would receive.
 async fn next_hop() -> Result<Response<HeaderMap>, Infallible> {
     let mut request = request("/flotilla.shard.v1.Shard/Write");
@@ -70,6 +74,7 @@ fn invalid_headers_are_ignored() {
 
 #[tokio::test]
 async fn traces_are_forwarded_without_an_exporter() {
+    let _guard = CALLSITES.lock().await;
     let mut incoming = traced();
     incoming.headers_mut().insert("tracestate", HeaderValue::from_static("vendor=1"));
     let headers = served(Hop::incoming(&incoming, "api", true)).await;
@@ -96,6 +101,7 @@ fn pass(arrives: &Request<()>, leaves: &mut Request<()>) {
 
 #[test]
 fn hops_without_a_trace_do_not_allocate() {
+    let _guard = CALLSITES.blocking_lock();
     let arrives = request(UPSERT);
     let mut leaves = request(UPSERT);
     // The first request initializes the thread and the callsite.
@@ -107,6 +113,7 @@ fn hops_without_a_trace_do_not_allocate() {
 /// Runs `work` and returns its spans.
 async fn spans(work: impl Future<Output = ()>) -> Vec<SpanData> {
     use tracing::instrument::WithSubscriber as _;
+    let _guard = CALLSITES.lock().await;
     let exporter = InMemorySpanExporter::default();
     let provider = SdkTracerProvider::builder().with_simple_exporter(exporter.clone()).build();
     let layer = tracing_opentelemetry::layer().with_tracer(provider.tracer("test"));
