@@ -85,16 +85,16 @@ async fn searches_without_options_are_measured_by_vector() {
     let record = |n: u64| Record::new(n).vector("a", unit_vector(n, 8)).vector("b", unit_vector(n + 1, 8));
     client.upsert("docs", (0..100).map(record).collect()).await.unwrap();
 
-    let measured = eventually("both partitions have a sample", TIMEOUT, async || {
+    let measured = eventually("the common search of both partitions has a sample", TIMEOUT, async || {
         // The first search would start the interval of its vector if it counted.
         client.search("docs", Search::new(unit_vector(7, 8)).vector_name("a").ef(100)).await.unwrap();
         client.search("docs", Search::new(unit_vector(7, 8)).vector_name("b")).await.unwrap();
         let vectors = describe(&server)["status"]["vectors"].take();
-        (vectors["b"]["recall"]["samples"] == 2).then_some(vectors)
+        (vectors["b"]["recall"]["samples"] == 1).then_some(vectors)
     });
     let vectors = measured.await.unwrap();
     assert_eq!(vectors["a"]["recall"], json!({"target": 0.9, "measured": null, "samples": 0}));
-    assert_eq!(vectors["b"]["recall"], json!({"target": 0.9, "measured": 1.0, "samples": 2}));
+    assert_eq!(vectors["b"]["recall"], json!({"target": 0.9, "measured": 1.0, "samples": 1}));
     assert_eq!(vectors["b"]["below_target"], json!([]));
     let metrics = http::get(server.address(), "/metrics").unwrap().body;
     for (name, value) in [("target", "0.9"), ("at_k", "1"), ("upper_bound", "1"), ("samples", "1")] {
