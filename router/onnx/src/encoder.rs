@@ -119,13 +119,14 @@ impl Encoder {
         pool: &Arc<ThreadPool>,
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<Value, Error> {
-        // A step can need the shape of any earlier result.
         let mut values = Vec::new();
         for id in self.graph.input_ids() {
             values.push((*id, self.input(*id, batch)?));
         }
         for step in steps {
-            values.push((*step, self.compute(*step, &values, pool)?));
+            let value = self.compute(*step, &values, pool)?;
+            values.truncate(self.graph.input_ids().len());
+            values.push((*step, value));
             if is_cancelled() {
                 return Err(Error::Overloaded("the caller has left".to_owned()));
             }
