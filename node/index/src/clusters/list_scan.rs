@@ -36,8 +36,9 @@ pub(super) struct ListCandidates {
     /// Set if error bounds do not determine the number of rows to re-rank.
     rerank_count: Option<usize>,
     error_factor: f32,
-    /// The lowest estimates, each with the value of `list` at its time instead of its row.
+    /// The lowest estimates, each with its value of `list` in place of its row.
     pub best: TopK,
+    /// Number of lists that the search has read before the current one.
     pub list: u32,
 }
 

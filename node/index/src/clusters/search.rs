@@ -21,12 +21,12 @@ use crate::{Distance, Effort, IndexSearch, Neighbor, RowFilter, Stats, VectorInd
 const EFFORT_UNIT: f64 = 16.0;
 /// For queries that are unlike the rows, the share of missing neighbours falls a little more slowly.
 const RECALL_MARGIN: f64 = 1.1;
-/// From this effort on, a search reads all lists, unless there are more.
+/// From this effort on, a search reads all lists, unless their number is higher than the effort.
 const EXHAUSTIVE_EFFORT: usize = 2_048;
 /// With more lists than this, one unit of effort usually reads more than one list.
 const LISTS_PER_EFFORT_BASE: f64 = 8_192.0;
 /// Number of lists in the first round. Small rounds let the links of the lists guide the search.
-const FIRST_LISTS: f64 = 8.0;
+const FIRST_LISTS: f64 = 12.0;
 /// Limits of the size of a further round, relative to all earlier ones.
 const GROWTH_MIN: f64 = 0.2;
 const GROWTH_MAX: f64 = 2.0;

@@ -71,10 +71,9 @@ impl Fixture {
         queries.chunks(words).map(move |vector| VectorQuery::new(rows, self.distance, vector))
     }
 
-    /// Returns the recall of searches with the default effort, and their mean statistics.
+    /// Returns the recall of searches with the calibrated effort, and their mean statistics.
     fn recall(&self, filter: RowFilter<'_>) -> (f32, Stats) {
-        let effort =
-            self.index.calibration().effort(TARGET, 10).unwrap().max(Clusters::effort_for_recall(TARGET));
+        let effort = self.index.calibration().effort(TARGET, 10).unwrap();
         let mut stats = Stats::default();
         let mut hits = 0;
         for query in self.queries().map(|query| query.with_filter(filter)) {

@@ -37,7 +37,6 @@ pub struct BaseIndex<'a> {
 }
 
 /// The rows that a list of the base would have.
-#[derive(Default)]
 struct ListChange {
     kept: usize,
     added: usize,
