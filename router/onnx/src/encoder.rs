@@ -5,22 +5,19 @@ use std::sync::Arc;
 use flotilla_models::{Error, ModelDescription};
 use ring::digest::{Context, SHA256};
 use rten::{ModelOptions, NodeId, RunOptions, ThreadPool, Value};
+use rten_onnx::onnx::ModelProto;
 
 use crate::failure::OrFaulty;
 use crate::files::ModelFiles;
 use crate::options::LocalModel;
 use crate::settings::{Settings, Task};
+use crate::sublayers::sublayer_results;
 use crate::tokenizer::{Sequence, Tokenizer};
 
 /// Larger batches are no faster, and delay other calls.
 const BATCH_TOKENS_MAX: usize = 256;
 /// A batch with more tokens runs in steps, so that it can stop. Each step must be planned again.
 const SINGLE_STEP_TOKENS_MAX: usize = 48;
-/// The ends of the names that PyTorch gives to the results of the sublayers of BERT, in older and newer
-/// operator sets. No later sublayer reads an earlier result.
-const SUBLAYER_NAMES: [&str; 2] =
-    ["output/LayerNorm/Add_1_output_0", "output/LayerNorm/LayerNormalization_output_0"];
-const GRAPH_NODES_MAX: u32 = 100_000;
 const IDENTITY_BYTES: usize = 16;
 const PROBE_TEXT: &str = "Seven small boats left the harbour before sunrise.";
 
@@ -29,7 +26,7 @@ pub(crate) struct Encoder {
     pub settings: Settings,
     graph: rten::Model,
     output: NodeId,
-    /// The values at which a run can stop, in order. Empty for an unknown architecture.
+    /// The values at which a run can stop, in order.
     sublayers: Vec<NodeId>,
     identity: String,
     dims: usize,
@@ -52,12 +49,11 @@ impl Encoder {
         let is_normalized = matches!(settings.task, Task::Embed { is_normalized: true, .. });
         hash.update(&[is_normalized.into(), settings.is_lowercased.into()]);
         hash.update(&tokenizer_json);
-        let graph = load_graph(files, graph_name, &mut hash)?;
+        let (graph, sublayers) = load_graph(files, graph_name, &mut hash)?;
         let hash = hash.finish();
         let identity = hash.as_ref()[..IDENTITY_BYTES].iter().map(|byte| format!("{byte:02x}")).collect();
 
         let output = find_output(&graph, settings.task)?;
-        let sublayers = find_sublayers(&graph);
         let mut encoder =
             Encoder { tokenizer, settings, graph, output, sublayers, identity, dims: 0, is_batchable: false };
         encoder.probe()?;
@@ -179,8 +175,9 @@ impl Encoder {
     }
 }
 
-/// Loads the graph from memory, so that `hash` receives exactly the weights that it uses.
-fn load_graph(files: &ModelFiles, name: &str, hash: &mut Context) -> Result<rten::Model, Error> {
+/// Loads the graph from memory, so that `hash` receives exactly the weights that it uses. Also returns the
+/// results of its sublayers.
+fn load_graph(files: &ModelFiles, name: &str, hash: &mut Context) -> Result<(rten::Model, Vec<NodeId>), Error> {
     let graph = files.read(name)?;
     hash.update(&graph);
     let mut options = ModelOptions::with_all_ops();
@@ -189,15 +186,13 @@ fn load_graph(files: &ModelFiles, name: &str, hash: &mut Context) -> Result<rten
         hash.update(&data);
         options.external_data(data_name.rsplit('/').next().unwrap_or_default(), data);
     }
-    options.prepack_weights(true).load(graph).or_faulty(&format!("cannot load `{name}`"))
-}
-
-fn find_sublayers(graph: &rten::Model) -> Vec<NodeId> {
-    let sublayers = (0..GRAPH_NODES_MAX).map(NodeId::from_u32).filter(|id| {
-        let name = graph.node_info(*id).and_then(|node| node.name()).unwrap_or_default();
-        SUBLAYER_NAMES.iter().any(|end| name.ends_with(end))
+    let names = ModelProto::parse_buf(&graph).ok().and_then(|model| model.graph).map(|graph| {
+        let weights = graph.initializer.into_iter().filter_map(|tensor| tensor.name);
+        sublayer_results(&graph.node, &weights.collect())
     });
-    sublayers.collect()
+    let graph = options.prepack_weights(true).load(graph).or_faulty(&format!("cannot load `{name}`"))?;
+    let sublayers = names.iter().flatten().filter_map(|name| graph.find_node(name)).collect();
+    Ok((graph, sublayers))
 }
 
 fn find_output(graph: &rten::Model, task: Task) -> Result<NodeId, Error> {

@@ -22,6 +22,7 @@ mod hub;
 mod model;
 mod options;
 mod settings;
+mod sublayers;
 mod tokenizer;
 mod workers;
 
