@@ -8,7 +8,7 @@
 //! A [`stop`] unwinds the stack, like a cancellation in the crate `salsa`. So no function returns an
 //! incomplete result, and none needs a parameter or an error for this case. It is no panic, and prints
 //! nothing. In return, code that holds a lock or changes shared state must not charge, or must run
-//! [`uninterrupted`].
+//! [`uninterrupted`] or [`detached`].
 
 mod allocator;
 #[cfg(test)]
@@ -17,12 +17,18 @@ mod tests;
 use std::any::Any;
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
 
 pub use self::allocator::CountingAllocator;
 
 /// The work of about one millisecond.
 pub const MILLISECOND: usize = 1_000_000;
 const CHECKPOINT_WORK: u64 = 100_000;
+/// Interval between the checkpoints of a waiting computation.
+const WAIT_STEP: Duration = Duration::from_millis(1);
 
 /// The resources that a supervised computation has used so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -173,6 +179,47 @@ pub fn uninterrupted<T>(step: impl FnOnce() -> T) -> T {
     step()
 }
 
+/// Runs a long step on a thread of its own, and waits for it with checkpoints. After a stop, the step still
+/// completes, so it should store a result that later computations share. The caller charges for it.
+pub fn detached<T: Send + 'static>(step: impl FnOnce() -> T + Clone + Send + 'static) -> T {
+    if COUNTERS.with(|counters| counters.supervisor.get().is_none()) {
+        return uninterrupted(step);
+    }
+    let turn = DetachedTurn::wait();
+    let (sender, receiver) = mpsc::channel::<()>();
+    let moved_step = step.clone();
+    let spawned = thread::Builder::new().name("detached".to_owned()).spawn(move || {
+        let _until_the_end = (turn, sender);
+        moved_step()
+    });
+    let Ok(thread) = spawned else { return uninterrupted(step) };
+    while receiver.recv_timeout(WAIT_STEP) == Err(RecvTimeoutError::Timeout) {
+        checkpoint();
+    }
+    thread.join().unwrap_or_else(|panic| resume_unwind(panic))
+}
+
+static HAS_DETACHED_STEP: AtomicBool = AtomicBool::new(false);
+
+/// One detached step runs at a time, so that those of stopped computations cannot accumulate.
+struct DetachedTurn;
+
+impl DetachedTurn {
+    fn wait() -> DetachedTurn {
+        while HAS_DETACHED_STEP.swap(true, Ordering::Acquire) {
+            checkpoint();
+            thread::sleep(WAIT_STEP);
+        }
+        DetachedTurn
+    }
+}
+
+impl Drop for DetachedTurn {
+    fn drop(&mut self) {
+        HAS_DETACHED_STEP.store(false, Ordering::Release);
+    }
+}
+
 struct WorkExceeded;
 
 /// Restores the limit of an enclosing [`within`].
@@ -203,7 +250,7 @@ pub fn within<T>(work_max: usize, computation: impl FnOnce() -> T) -> Option<T> 
 /// Unwinds to the nearest [`catch`] for the type of `reason`. Returns only if the thread is already
 /// unwinding, or if the program is built with `panic = "abort"`.
 pub fn stop(reason: impl Any + Send) {
-    if cfg!(panic = "unwind") && !std::thread::panicking() {
+    if cfg!(panic = "unwind") && !thread::panicking() {
         resume_unwind(Box::new(reason));
     }
 }

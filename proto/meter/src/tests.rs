@@ -40,3 +40,14 @@ fn memory_is_the_reservation_or_the_measured_growth() {
     });
     assert_eq!(usage, Usage { work: 1, bytes_read: 8, memory_bytes: 1 << 20 });
 }
+
+#[test]
+fn detached_step_completes_after_its_caller_has_stopped() {
+    let barrier = std::sync::Arc::new(std::sync::Barrier::new(2));
+    let step_barrier = barrier.clone();
+    assert!(catch::<Usage, _>(|| supervise(stop, || detached(move || step_barrier.wait()))).is_err());
+    assert!(catch::<Usage, _>(|| supervise(stop, || detached(|| 7))).is_err(), "a second step waits");
+    assert_eq!(detached(|| 7), 7, "a state machine does not wait");
+    barrier.wait();
+    assert_eq!(supervise(drop, || detached(|| 7)), 7);
+}

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use flotilla_env::task;
 use flotilla_meter as meter;
 use flotilla_model::limits::FIELDS_MAX;
 use flotilla_model::record::Payload;
@@ -21,6 +22,8 @@ use crate::Fault;
 
 /// A charge that ends an attempt on a thread of the runtime, before a step without checkpoints.
 const LONG_STEP_WORK: usize = 3 * meter::MILLISECOND;
+/// A part up to this size is written within a few milliseconds.
+const SHORT_PART_BYTES_MAX: usize = 512 << 10;
 /// Interval between the checkpoints of a waiting read.
 const WAIT_STEP: Duration = Duration::from_millis(1);
 
@@ -35,14 +38,33 @@ pub(super) struct InterimWords {
 
 struct InterimIndex {
     complete: OnceLock<Arc<WordIndex>>,
-    /// The read that builds the index holds this lock, also while it is paused.
-    state: Mutex<BuildState>,
+    /// The read that builds the index holds this lock, also while it is paused. `None` at the end.
+    state: Mutex<Option<InterimBuild>>,
     memory_bytes: AtomicUsize,
 }
 
-enum BuildState {
-    Building { writer: Box<WordIndexWriter>, next_row: u32 },
-    Complete,
+struct InterimBuild {
+    writer: Box<WordIndexWriter>,
+    next_row: u32,
+    /// Whether the next write needs a thread of its own, so that the read can stop.
+    is_large: bool,
+}
+
+impl InterimIndex {
+    /// Writes a full part, or the index after its last row, unless another read has taken over.
+    fn write(&self, rows: u32) -> Result<(), Fault> {
+        let Some(mut state) = self.state.try_lock() else { return Ok(()) };
+        let Some(build) = &mut *state else { return Ok(()) };
+        if build.next_row == rows {
+            let index = build.writer.finish_temporary()?;
+            self.memory_bytes.store(index.memory_bytes(), Ordering::Relaxed);
+            self.complete.get_or_init(|| Arc::new(index));
+            *state = None;
+        } else if build.writer.bytes() >= PART_BYTES_MAX {
+            build.writer.end_part()?;
+        }
+        Ok(())
+    }
 }
 
 impl InterimWords {
@@ -73,31 +95,29 @@ impl InterimWords {
         payload_of: &dyn Fn(u32) -> Result<Payload, Fault>,
     ) -> Result<Option<Arc<WordIndex>>, Fault> {
         let interim = self.entry(field, dir);
-        let Some(mut state) = interim.state.try_lock() else { return Ok(interim.complete.get().cloned()) };
-        let (writer, next_row) = match &mut *state {
-            BuildState::Complete => return Ok(interim.complete.get().cloned()),
-            BuildState::Building { writer, next_row } => (writer, next_row),
-        };
-        while *next_row < rows {
-            if writer.bytes() >= PART_BYTES_MAX {
-                meter::charge(LONG_STEP_WORK);
-                meter::uninterrupted(|| writer.end_part())?;
+        while let Some(mut state) = interim.state.try_lock()
+            && let Some(build) = &mut *state
+        {
+            while build.next_row < rows && build.writer.bytes() < PART_BYTES_MAX {
+                let payload = payload_of(build.next_row)?;
+                let work = meter::uninterrupted(|| {
+                    build.writer.add(&payload);
+                    meter::usage().work
+                });
+                build.next_row += 1;
+                build.is_large |= build.writer.bytes() > SHORT_PART_BYTES_MAX;
+                interim.memory_bytes.store(build.writer.bytes(), Ordering::Relaxed);
+                meter::charge(work as usize);
             }
-            let payload = payload_of(*next_row)?;
-            let work = meter::uninterrupted(|| {
-                writer.add(&payload);
-                meter::usage().work
-            });
-            *next_row += 1;
-            interim.memory_bytes.store(writer.bytes(), Ordering::Relaxed);
-            meter::charge(work as usize);
+            // After a stop within the write, each later read would have to repeat it.
+            meter::charge(LONG_STEP_WORK);
+            let is_detached = build.is_large && !task::is_simulated();
+            drop(state);
+            let shared = interim.clone();
+            let write = move || shared.write(rows);
+            if is_detached { meter::detached(write) } else { meter::uninterrupted(write) }?;
         }
-        // After a stop within this step, each later read would have to repeat it.
-        meter::charge(LONG_STEP_WORK);
-        let index = Arc::new(meter::uninterrupted(|| writer.finish_temporary())?);
-        interim.memory_bytes.store(index.memory_bytes(), Ordering::Relaxed);
-        *state = BuildState::Complete;
-        Ok(Some(interim.complete.get_or_init(|| index).clone()))
+        Ok(interim.complete.get().cloned())
     }
 
     fn entry(&self, field: &TextField, dir: &Path) -> Arc<InterimIndex> {
@@ -110,7 +130,7 @@ impl InterimWords {
         }
         let path = dir.join(format!("interim-{}", self.next_number.fetch_add(1, Ordering::Relaxed)));
         let writer = Box::new(WordIndexWriter::new(field.clone(), path));
-        let state = Mutex::new(BuildState::Building { writer, next_row: 0 });
+        let state = Mutex::new(Some(InterimBuild { writer, next_row: 0, is_large: false }));
         let index =
             Arc::new(InterimIndex { complete: OnceLock::new(), state, memory_bytes: AtomicUsize::new(0) });
         indexes.push((field.clone(), index.clone()));

@@ -93,7 +93,8 @@ fn interim_index_reads_each_row_once() {
         assert!(meter::catch::<(), _>(get).is_err());
         assert_eq!(reads.get(), 10);
         for _ in 0..2 {
-            assert_eq!(get().unwrap().postings(&Word::term("b")).unwrap().unwrap().count(), 45);
+            let index = meter::supervise(drop, get).unwrap();
+            assert_eq!(index.postings(&Word::term("b")).unwrap().unwrap().count(), 45);
             assert_eq!(reads.get(), 45);
         }
         assert_eq!(interim.bytes() == 0, is_in_file);
