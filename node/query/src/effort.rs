@@ -124,7 +124,7 @@ fn requested_ef(segment: &dyn SegmentView, round: &SearchRound<'_>) -> usize {
         let share = round.share_of(segment) * round.collection_share;
         return (ef as f64 * share.powf(SHARE_EXPONENT)).ceil() as usize;
     }
-    // The default is a margin for graphs, which do not adapt to hard queries.
+    // The default is a margin for graphs, which adapt less to hard queries.
     let has_target = round.recall_min.is_some() && segment.calibration(vector).is_some();
     if has_target && ef <= Hnsw::default().ef_search as usize { 0 } else { ef }
 }

@@ -179,8 +179,8 @@ impl PlanInput {
         } else {
             vertices.saturating_mul(DISTANCES_PER_CANDIDATE).min(self.rows).saturating_mul(GRAPH_VECTOR)
         };
-        // Each insertion moves a part of the list. A filtered search uses heaps instead.
-        let moved = if self.is_filtered { 0 } else { (self.width() as u64).saturating_sub(SHORT_BEAM) };
+        // Each insertion moves a part of the list.
+        let moved = (self.width() as u64).saturating_sub(SHORT_BEAM);
         reads.saturating_add(moved.saturating_mul(moved) / 8)
     }
 

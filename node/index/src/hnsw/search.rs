@@ -2,16 +2,13 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
-use std::mem::take;
-
-use flotilla_meter as meter;
 
 use super::super::codes::CodeKind;
 use super::super::codes::scan::{CodeScan, ERROR_FACTOR};
 use super::super::neighbor::from_ordered;
 use super::super::row_filter::is_live;
-use super::super::{Codes, Duplicates, Effort, IndexSearch, Neighbor, RowFilter, Stats, TopK, VectorQuery};
-use super::beam::{BeamSize, Bounds, SINGLE_STEPS, Scratch};
+use super::super::{Codes, Duplicates, Effort, IndexSearch, Neighbor, RowFilter, Stats, VectorQuery};
+use super::beam::{Beam, BeamSize, SINGLE_STEPS, Scratch, entry, parts};
 use super::coded::{CodedDistance, ProductProbe, ScalarProbe};
 use super::format::{FrozenLayer, Graph};
 use super::layer::Layer;
@@ -191,77 +188,52 @@ impl Graph {
 fn search_filtered<M: QueryDistance>(
     layer: &FrozenLayer<'_>,
     probe: &mut M,
-    BeamSize { k, width }: BeamSize,
+    size: BeamSize,
     expanded_max: u64,
     accepts: impl Fn(u32) -> bool,
     scratch: &mut Scratch,
 ) -> (Vec<(u32, u32)>, u64) {
-    let mut candidates = take(&mut scratch.candidates);
-    let mut accepted = take(&mut scratch.accepted);
-    let mut results = TopK::new(k);
-    let add = |row: u32,
-               distance: u32,
-               candidates: &mut BinaryHeap<_>,
-               accepted: &mut BinaryHeap<u64>,
-               results: &mut TopK| {
-        let key = u64::from(distance) << 32 | u64::from(row);
-        let is_full = accepted.len() >= width;
-        if is_full && accepted.peek().is_some_and(|worst| key >= *worst) {
-            return;
-        }
-        candidates.push(Reverse(key));
-        if accepts(row) {
-            if is_full {
-                accepted.pop();
+    let Scratch { visited, beam, starts, expanding, fresh, candidates } = scratch;
+    let add = |row: u32, distance: u32, candidates: &mut BinaryHeap<_>, beam: &mut Beam| {
+        if beam.has_room_for(entry(row, distance)) {
+            candidates.push(Reverse(entry(row, distance)));
+            if accepts(row) {
+                beam.offer(row, distance);
             }
-            accepted.push(key);
-            results.push(Neighbor { row, distance: from_ordered(distance) });
         }
     };
-    scratch.visited.start(layer.len());
-    for (start, distance) in &scratch.starts {
-        if scratch.visited.first(*start) {
-            add(*start, *distance, &mut candidates, &mut accepted, &mut results);
-        }
+    visited.start(layer.len());
+    beam.start(size);
+    candidates.clear();
+    for (start, distance) in starts.iter().filter(|(start, _)| visited.first(*start)) {
+        add(*start, *distance, candidates, beam);
     }
     let mut expanded = 0;
     loop {
-        let worst = accepted.peek().copied().filter(|_| accepted.len() >= width).unwrap_or(u64::MAX);
-        scratch.expanding.clear();
+        expanding.clear();
         let batch = if expanded < 2 * SINGLE_STEPS as u64 { 1 } else { M::EXPAND_BATCH };
-        while scratch.expanding.len() < batch
-            && candidates.peek().is_some_and(|Reverse(key)| *key <= worst)
-            && let Some(Reverse(key)) = candidates.pop()
+        while expanding.len() < batch
+            && candidates.peek().is_some_and(|Reverse(next)| beam.advance_to(*next))
+            && let Some(Reverse(next)) = candidates.pop()
         {
-            scratch.expanding.push(key as u32);
+            expanding.push(parts(next).0);
         }
-        if scratch.expanding.is_empty() {
-            break;
+        if expanding.is_empty() {
+            return (beam.found().collect(), expanded);
         }
         if expanded > expanded_max {
-            accepted.clear();
-            break;
+            return (Vec::new(), expanded);
         }
-        expanded += scratch.expanding.len() as u64;
-        meter::charge(500);
+        expanded += expanding.len() as u64;
+        beam.charge_step();
         if M::EXPAND_BATCH > 1 {
-            scratch.expanding.iter().for_each(|vertex| probe.prefetch(layer, *vertex));
+            expanding.iter().for_each(|vertex| probe.prefetch(layer, *vertex));
         }
         if let Some(Reverse(next)) = candidates.peek() {
-            probe.prefetch(layer, *next as u32);
+            probe.prefetch(layer, parts(*next).0);
         }
-        let beam = if worst == u64::MAX { f32::INFINITY } else { from_ordered((worst >> 32) as u32) };
-        let Scratch { expanding, visited, fresh, .. } = scratch;
-        let bounds = Bounds { result: results.bound(), beam };
-        probe.expand(layer, expanding, bounds, visited, fresh, |row, distance| {
-            add(row, distance, &mut candidates, &mut accepted, &mut results);
+        probe.expand(layer, expanding, beam.bounds(), visited, fresh, |row, distance| {
+            add(row, distance, candidates, beam);
         });
     }
-    let mut sorted = accepted.into_sorted_vec();
-    let found = sorted.iter().map(|key| (*key as u32, (key >> 32) as u32)).collect();
-    sorted.clear();
-    candidates.clear();
-    scratch.candidates = candidates;
-    scratch.accepted = BinaryHeap::from(sorted);
-    (found, expanded)
 }
