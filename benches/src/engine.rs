@@ -10,6 +10,7 @@
 use std::time::Instant;
 
 use anyhow::Result;
+use flotilla_node::env::SegmentFile;
 use flotilla_node::index::hnsw::HnswBuildParams;
 use flotilla_node::index::{
     BuildInput, Clusters, Effort, FlatIndex, Lsh, Neighbor, Progress, Quantization, QuantizedGraph, Stats,
@@ -71,7 +72,13 @@ fn measure<I: VectorIndex>(args: &EngineArgs, input: &Input, params: &I::Params)
         params,
     )?;
     let build_s = started.elapsed().as_secs_f64();
-    let bytes = (input.vectors.len() * size_of::<f32>() + index.to_bytes().len()) as f64;
+    // A node searches the file of an index, and not the result of its build.
+    let temporary = tempfile::NamedTempFile::new()?;
+    std::fs::write(&temporary, index.to_bytes())?;
+    let file = SegmentFile::open(temporary.path())?;
+    file.request_huge_pages();
+    let index = I::open(file.bytes())?;
+    let bytes = (input.vectors.len() * size_of::<f32>() + file.len()) as f64;
     for ef in &args.ef {
         let line = EngineResult {
             build_s,

@@ -3,6 +3,7 @@
 use std::io::ErrorKind;
 use std::process::ExitCode;
 
+use flotilla_node::env::segment_file::restrict_huge_pages;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing_subscriber::EnvFilter;
 
@@ -11,7 +12,7 @@ use crate::telemetry;
 /// Runs the command of the binary `name`, and prints its error. `RUST_LOG` overrides `log_level`.
 pub fn run(name: &str, log_level: &str, command: impl FnOnce() -> anyhow::Result<()>) -> ExitCode {
     telemetry::log(EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(log_level)));
-    disable_huge_pages();
+    restrict_huge_pages();
     raise_file_limit();
     match command() {
         Ok(()) => ExitCode::SUCCESS,
@@ -20,16 +21,6 @@ pub fn run(name: &str, log_level: &str, command: impl FnOnce() -> anyhow::Result
             eprintln!("{name}: {error:#}");
             ExitCode::FAILURE
         }
-    }
-}
-
-/// Disables transparent huge pages (2 MiB), which the allocator enables. Measured 2026-12-19: an idle server
-/// uses 90 MB instead of 179 MB. With huge pages, 160 MB of queued responses took 350 MB. Graphs are built
-/// and searched at the same speed.
-fn disable_huge_pages() {
-    #[cfg(target_os = "linux")]
-    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
-        tracing::debug!(%error, "could not disable transparent huge pages");
     }
 }
 

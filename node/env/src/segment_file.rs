@@ -34,12 +34,26 @@ const PREFETCH_BYTES_MAX: usize = 128 << 10;
 /// A page fault can also map other cached pages within the aligned range of this size, which one page table
 /// covers.
 const FAULT_AROUND_BYTES_MAX: usize = 2 << 20;
+#[cfg(target_os = "linux")]
+const PR_THP_DISABLE_EXCEPT_ADVISED: usize = 2;
 
 static MAPPING_ENABLED: AtomicBool = AtomicBool::new(true);
 
 /// Sets whether files opened from now on are mapped (default) or read into memory.
 pub fn set_mapping_enabled(is_enabled: bool) {
     MAPPING_ENABLED.store(is_enabled, Ordering::Relaxed);
+}
+
+/// Disables transparent huge pages (2 MiB) for the process, except for [`SegmentFile::request_huge_pages`].
+/// Linux before 6.18 allows no exception. With them, an idle server used 179 MB instead of 90 MB (2026-12).
+pub fn restrict_huge_pages() {
+    #[cfg(target_os = "linux")]
+    for flags in [PR_THP_DISABLE_EXCEPT_ADVISED, 0] {
+        // SAFETY: the call has only integers as arguments, and changes no content of the memory.
+        if unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1_usize, flags, 0_usize, 0_usize) } == 0 {
+            break;
+        }
+    }
 }
 
 /// The content of a file that never changes. Clones share it. Access to the slice needs no call and no
@@ -96,6 +110,15 @@ impl SegmentFile {
     pub fn disable_read_ahead(&self) {
         if let Some(Err(error)) = self.mapped.as_ref().map(|mapped| mapped.map.advise(Advice::Random)) {
             tracing::debug!(%error, "cannot turn off read-ahead; reads may load more than needed");
+        }
+    }
+
+    /// Loads and maps the file in pages of 2 MiB if its file system can, which makes scattered reads faster.
+    /// Only for a file that should be in memory as a whole.
+    pub fn request_huge_pages(&self) {
+        #[cfg(target_os = "linux")]
+        if let Some(Err(error)) = self.mapped.as_ref().map(|mapped| mapped.map.advise(Advice::HugePage)) {
+            tracing::debug!(%error, "cannot request huge pages");
         }
     }
 

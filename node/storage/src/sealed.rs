@@ -68,7 +68,7 @@ pub(super) use draft_options::DraftOptions;
 use expiry_times::{EXPIRIES, ExpiryTimes};
 pub(super) use file::FileEntry;
 use flotilla_env::fs;
-use flotilla_index::{AnyIndex, InvertedIndex, VectorIndex};
+use flotilla_index::{AnyIndex, Clusters, InvertedIndex, VectorIndex};
 use flotilla_model::ids::LogIndex;
 use flotilla_model::schema::FieldType;
 pub(super) use graphs::IndexBuild;
@@ -257,6 +257,9 @@ impl SealedSegment {
         // Opening reads the start of the file.
         file.prefetch(0..INDEX_START_BYTES);
         file.disable_read_ahead();
+        if !Clusters::has_magic(&file) {
+            file.request_huge_pages();
+        }
         let mut graph =
             AnyIndex::open(file.bytes()).map_err(|error| Fault::damaged(&path, 0, error.to_string()))?;
         if let AnyIndex::Clusters(clusters) = &mut graph {
