@@ -9,6 +9,8 @@
 //! the lists with rows near its own centroid. After a list was read, the priority of its linked lists moves
 //! towards its rank.
 
+use std::cmp::Reverse;
+
 use flotilla_meter as meter;
 
 use super::format::List;
@@ -18,6 +20,7 @@ use crate::Distance;
 use crate::distance::code_kernels::{CODE_KERNELS, SLOTS};
 use crate::distance::prefetch::prefetch;
 use crate::distance::vectorized::vectorized;
+use crate::neighbor::to_ordered;
 
 /// Factor of the error bound of the centroids' sketches, times the root of their length. A list that is
 /// missed in one round can be found in the next. Short centroids have coarse sketches, and are cheap to
@@ -25,10 +28,10 @@ use crate::distance::vectorized::vectorized;
 const ERROR_FACTOR: f32 = 10.0;
 /// The weight of the linking list in the priority of a list.
 const LINK_WEIGHT: f32 = 0.45;
+/// The prefetched centroid is at least this many values ahead.
+const VALUES_AHEAD: usize = 512;
 /// Cache lines of a centroid to prefetch.
 const LINES_AHEAD: usize = 64;
-/// Number of values that are compared with a threshold at a time.
-const GROUP: usize = 16;
 
 /// A list that a search reads.
 #[derive(Clone, Debug)]
@@ -45,6 +48,8 @@ struct ComparedList {
     squared_distance: f32,
     /// See [`List::rank`].
     rank: f32,
+    /// The priority at the start of the round, and the number.
+    order: u64,
 }
 
 /// Returns lists in the order of their priority, the lowest first.
@@ -52,9 +57,9 @@ pub(super) struct ListRouter<'a> {
     body: IndexBody<'a>,
     query_squared: f32,
     /// By list, at first from its sketch. Finite until the list is returned, and then infinite.
-    priorities: Vec<f32>,
+    priorities: ListValues,
     /// The lower bound of each priority. Finite until the centroid is compared, and then infinite.
-    lower_bounds: Vec<f32>,
+    lower_bounds: ListValues,
     /// By list: the rank of the first returned list that links to it, or infinity.
     linking_ranks: Vec<f32>,
     /// The compared lists that were not returned yet.
@@ -69,15 +74,15 @@ impl<'a> ListRouter<'a> {
     pub fn new(index: &'a Clusters, tables: &Tables) -> ListRouter<'a> {
         let body = index.body();
         let count = index.header.lists as usize;
-        let mut priorities = Vec::with_capacity(count.next_multiple_of(SLOTS));
-        let mut lower_bounds = Vec::with_capacity(count.next_multiple_of(SLOTS));
+        let mut priorities = ListValues::with_capacity(count);
+        let mut lower_bounds = ListValues::with_capacity(count);
         meter::read(count * (body.width / 8 + 16));
         let query_squared = tables.length * tables.length;
         let error_factor = 2.0 * ERROR_FACTOR * tables.length / (body.width as f32).sqrt();
         vectorized(
             #[inline(always)]
             || {
-                for block in body.routing() {
+                for (start, block) in (0..count).step_by(SLOTS).zip(body.routing()) {
                     let sums = (CODE_KERNELS.sketch_sums)(&tables.counts, block.sketches);
                     let mut values = [0.0; SLOTS];
                     let mut lower = [0.0; SLOTS];
@@ -87,13 +92,16 @@ impl<'a> ListRouter<'a> {
                             finite(query_squared + block.add[slot] - 2.0 * block.scale[slot] * signed);
                         lower[slot] = finite(values[slot] - (error_factor * block.error[slot]).abs());
                     }
-                    priorities.extend_from_slice(&values);
-                    lower_bounds.extend_from_slice(&lower);
+                    if count - start < SLOTS {
+                        values[count - start..].fill(f32::INFINITY);
+                        lower[count - start..].fill(f32::INFINITY);
+                    }
+                    priorities.push(values);
+                    lower_bounds.push(lower);
                 }
             },
         );
-        priorities.resize(count, f32::MIN);
-        lower_bounds.resize(count, f32::MIN);
+        assert_eq!(priorities.blocks.len(), count.div_ceil(SLOTS), "the header determines the layout");
         ListRouter {
             body,
             query_squared,
@@ -109,35 +117,53 @@ impl<'a> ListRouter<'a> {
     /// Returns the next lists, with about `slots` slots together. Returns none only if all lists were
     /// returned.
     pub fn next_lists(&mut self, query: &[f32], slots: usize) -> Vec<RoutedList> {
-        meter::charge(self.priorities.len());
+        meter::charge(self.linking_ranks.len() / 4);
         let count = slots / self.body.index.slots_per_list() + 1;
-        let threshold = nth_lowest(&self.priorities, count);
-        self.compare(query, &positions_up_to(&self.lower_bounds, threshold));
+        let threshold = self.priorities.nth_lowest(count);
+        self.compare(query, &self.lower_bounds.lists_up_to(threshold));
         assert!(self.remaining == 0 || !self.compared.is_empty(), "no lower bound exceeds its priority");
-        let priorities = &self.priorities;
-        self.compared.sort_by(|a, b| priorities[b.number as usize].total_cmp(&priorities[a.number as usize]));
+        let unsorted = self.sort_compared(2 * count);
         let mut lists = Vec::new();
         let mut taken = 0;
         while taken < slots.max(1)
-            && let Some(ComparedList { number, squared_distance, rank }) = self.compared.pop()
+            && self.compared.len() > unsorted
+            && let Some(ComparedList { number, squared_distance, rank, .. }) = self.compared.pop()
         {
+            if let Some(later) = self.compared.iter().nth_back(1) {
+                prefetch(self.body.links(later.number), LINES_AHEAD);
+            }
             let list = self.body.list(number);
             taken += list.blocks.len() * SLOTS;
             lists.push(RoutedList { number, list, squared_distance });
-            self.priorities[number as usize] = f32::INFINITY;
+            self.priorities.set(number, f32::INFINITY);
             self.follow_links(number, rank);
         }
         self.remaining -= lists.len();
         lists
     }
 
+    /// Moves the first `count` compared lists to the end, the first one last. Returns the number of the
+    /// others.
+    fn sort_compared(&mut self, count: usize) -> usize {
+        for list in &mut self.compared {
+            list.order =
+                u64::from(to_ordered(self.priorities.get(list.number))) << 32 | u64::from(list.number);
+        }
+        let unsorted = self.compared.len().saturating_sub(count);
+        if unsorted > 0 {
+            self.compared.select_nth_unstable_by_key(unsorted, |list| Reverse(list.order));
+        }
+        self.compared[unsorted..].sort_unstable_by_key(|list| Reverse(list.order));
+        unsorted
+    }
+
     fn follow_links(&mut self, number: u32, rank: f32) {
         meter::charge(100);
-        for link in self.body.links(number).iter().map(|link| *link as usize) {
-            if self.linking_ranks.get(link) == Some(&f32::INFINITY) {
-                self.linking_ranks[link] = rank;
-                self.priorities[link] = priority(self.priorities[link], rank);
-                self.lower_bounds[link] = priority(self.lower_bounds[link], rank);
+        for &link in self.body.links(number) {
+            if self.linking_ranks.get(link as usize) == Some(&f32::INFINITY) {
+                self.linking_ranks[link as usize] = rank;
+                self.priorities.set(link, priority(self.priorities.get(link), rank));
+                self.lower_bounds.set(link, priority(self.lower_bounds.get(link), rank));
             }
         }
     }
@@ -147,14 +173,15 @@ impl<'a> ListRouter<'a> {
         let kernel = Distance::Euclidean.kernel();
         for (position, &number) in lists.iter().enumerate() {
             meter::read(size_of_val(query));
-            if let Some(next) = lists.get(position + 1) {
+            if let Some(next) = lists.get(position + VALUES_AHEAD.div_ceil(query.len())) {
                 prefetch(self.body.centroid(*next), LINES_AHEAD);
+                prefetch(&self.body.lists[*next as usize], 1);
             }
             let squared_distance = kernel.one(query, self.body.centroid(number));
             let rank = finite(self.body.list(number).rank(self.query_squared, squared_distance));
-            self.priorities[number as usize] = priority(rank, self.linking_ranks[number as usize]);
-            self.lower_bounds[number as usize] = f32::INFINITY;
-            self.compared.push(ComparedList { number, squared_distance, rank });
+            self.priorities.set(number, priority(rank, self.linking_ranks[number as usize]));
+            self.lower_bounds.set(number, f32::INFINITY);
+            self.compared.push(ComparedList { number, squared_distance, rank, order: 0 });
         }
         self.distances += lists.len() as u64;
     }
@@ -176,32 +203,68 @@ fn lower(a: f32, b: f32) -> f32 {
     if b < a { b } else { a }
 }
 
-/// Returns the lowest value but `count - 1`, at most the highest finite number.
-fn nth_lowest(values: &[f32], count: usize) -> f32 {
-    // The minima of more than `count` columns give a close upper bound in one fast pass.
-    let mut minima = vec![f32::MAX; (2 * count.min(values.len()) + 1).next_multiple_of(GROUP)];
-    for row in values.chunks(minima.len()) {
-        minima.iter_mut().zip(row).for_each(|(minimum, value)| *minimum = lower(*minimum, *value));
+/// One number per list, never NaN. The minimum of each block lets a round skip almost all of them.
+struct ListValues {
+    blocks: Vec<[f32; SLOTS]>,
+    minima: Vec<f32>,
+}
+
+impl ListValues {
+    fn with_capacity(lists: usize) -> ListValues {
+        let blocks = lists.div_ceil(SLOTS);
+        ListValues { blocks: Vec::with_capacity(blocks), minima: Vec::with_capacity(blocks) }
     }
-    let few = positions_up_to(values, select(minima, count));
-    select(few.into_iter().map(|position| values[position as usize]).collect(), count)
+
+    #[inline(always)]
+    fn push(&mut self, block: [f32; SLOTS]) {
+        self.minima.push(minimum(&block));
+        self.blocks.push(block);
+    }
+
+    fn get(&self, list: u32) -> f32 {
+        self.blocks.as_flattened()[list as usize]
+    }
+
+    fn set(&mut self, list: u32, value: f32) {
+        let block = &mut self.blocks[list as usize / SLOTS];
+        let former = std::mem::replace(&mut block[list as usize % SLOTS], value);
+        let lowest = &mut self.minima[list as usize / SLOTS];
+        *lowest = if former == *lowest { minimum(block) } else { lower(*lowest, value) };
+    }
+
+    /// Returns the lowest value but `count - 1`, at most the highest finite number.
+    fn nth_lowest(&self, count: usize) -> f32 {
+        let few = self.lists_up_to(select(self.minima.clone(), count));
+        select(few.into_iter().map(|list| self.get(list)).collect(), count)
+    }
+
+    fn lists_up_to(&self, threshold: f32) -> Vec<u32> {
+        let mut lists = Vec::with_capacity(SLOTS);
+        for (number, _) in self.minima.iter().enumerate().filter(|(_, lowest)| **lowest <= threshold) {
+            let block = &self.blocks[number];
+            let mut mask = (0..SLOTS).fold(0_u32, |mask, i| mask | u32::from(block[i] <= threshold) << i);
+            while mask != 0 {
+                lists.push((number * SLOTS) as u32 + mask.trailing_zeros());
+                mask &= mask - 1;
+            }
+        }
+        lists
+    }
+}
+
+/// Works in columns, so that the compiler vectorizes it.
+#[inline(always)]
+fn minimum(block: &[f32; SLOTS]) -> f32 {
+    let mut columns = [f32::INFINITY; 4];
+    for row in block.as_chunks::<4>().0 {
+        columns = std::array::from_fn(|column| lower(columns[column], row[column]));
+    }
+    columns.into_iter().fold(f32::INFINITY, lower)
 }
 
 fn select(mut values: Vec<f32>, count: usize) -> f32 {
-    if values.len() < count { f32::MAX } else { *values.select_nth_unstable_by(count - 1, f32::total_cmp).1 }
-}
-
-fn positions_up_to(values: &[f32], threshold: f32) -> Vec<u32> {
-    let mut positions = Vec::with_capacity(GROUP);
-    let (groups, rest) = values.as_chunks::<GROUP>();
-    let mut last = [f32::INFINITY; GROUP];
-    last[..rest.len()].copy_from_slice(rest);
-    for (start, group) in (0..).step_by(GROUP).zip(groups.iter().chain([&last])) {
-        let mut mask = (0..GROUP).fold(0_u32, |mask, i| mask | u32::from(group[i] <= threshold) << i);
-        while mask != 0 {
-            positions.push(start + mask.trailing_zeros());
-            mask &= mask - 1;
-        }
+    if values.len() < count {
+        return f32::MAX;
     }
-    positions
+    values.select_nth_unstable_by(count - 1, f32::total_cmp).1.min(f32::MAX)
 }
