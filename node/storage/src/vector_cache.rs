@@ -4,7 +4,7 @@
 //! vectors can stay on disk. The kernel caches whole pages, so a single frequently used vector occupies a
 //! whole page. If these files together exceed half of the process's memory limit, this cache therefore stores
 //! single vectors, up to a configured size. Below that, the kernel caches all of them anyway, and this cache
-//! costs one comparison.
+//! costs one comparison. Very small files are read through their maps, which saves a system call per vector.
 //!
 //! Like the kernel's page cache that it replaces, one cache serves the whole process. Its keys contain a
 //! unique number for each open file, so it needs no invalidation: vectors of closed files are no longer used,
@@ -19,6 +19,10 @@ use smart_default::SmartDefault;
 
 /// Memory per cached vector in addition to its values, in bytes.
 const ENTRY_OVERHEAD_BYTES: usize = 96;
+/// The files may become resident while they stay within this size, and within 1/16 of the memory limit. The
+/// largest graph needs about as much.
+const RESIDENT_BYTES_MAX: u64 = 512 << 20;
+const RESIDENT_LIMIT_DIVISOR: u64 = 16;
 
 static SHARED: OnceLock<VectorCache> = OnceLock::new();
 
@@ -62,6 +66,7 @@ pub struct VectorCache {
     entries: Option<Cache<VectorKey, Arc<[f32]>>>,
     files: AtomicU64,
     on_disk: AtomicU64,
+    resident_bytes_max: AtomicU64,
     is_enabled: AtomicBool,
     hits: AtomicU64,
     misses: AtomicU64,
@@ -98,6 +103,8 @@ impl VectorCache {
     /// Enables the cache if the registered files exceed half of `limit`, the process's memory limit in bytes
     /// (zero: unknown). Otherwise clears and disables it.
     pub fn set_memory_limit(&self, limit: u64) {
+        self.resident_bytes_max
+            .store(RESIDENT_BYTES_MAX.min(limit / RESIDENT_LIMIT_DIVISOR), Ordering::Relaxed);
         let is_needed =
             self.entries.is_some() && limit > 0 && self.on_disk.load(Ordering::Relaxed) > limit / 2;
         if self.is_enabled.swap(is_needed, Ordering::Relaxed) && !is_needed {
@@ -133,6 +140,11 @@ pub struct VectorFile {
 }
 
 impl VectorFile {
+    /// Whether all registered files together are small enough to be read through their maps.
+    pub fn may_be_resident(&self) -> bool {
+        self.cache.on_disk.load(Ordering::Relaxed) <= self.cache.resident_bytes_max.load(Ordering::Relaxed)
+    }
+
     /// Returns the vectors in the order of `rows`. Calls `read` once with all rows that are not cached, and
     /// caches its result.
     pub fn vectors(&self, rows: &[u32], read: impl FnOnce(&[u32]) -> Vec<Arc<[f32]>>) -> Vec<Arc<[f32]>> {
@@ -201,6 +213,18 @@ mod tests {
             cache.entries.as_ref().unwrap().run_pending_tasks();
             assert!(cache.stats().bytes <= 100 * (DIMS * 4 + ENTRY_OVERHEAD_BYTES) as u64);
         }
+    }
+
+    #[test]
+    fn files_may_be_resident_only_while_all_of_them_are_small() {
+        let cache = cache(0, Eviction::Lru);
+        let file = cache.register_file(1_000);
+        assert!(!file.may_be_resident(), "the memory limit is unknown");
+        cache.set_memory_limit(16_000);
+        assert!(file.may_be_resident());
+        assert!(!cache.register_file(1).may_be_resident());
+        cache.set_memory_limit(u64::MAX);
+        assert!(!cache.register_file(RESIDENT_BYTES_MAX).may_be_resident());
     }
 
     #[test]

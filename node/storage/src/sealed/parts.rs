@@ -132,6 +132,7 @@ impl RowReader for VectorParts {
             self.copy_rows(rows).unwrap_or_else(|| rows.iter().map(|row| read(*row).into()).collect())
         };
         Some(match self.on_disk.get()? {
+            Some(cache) if cache.may_be_resident() => return None,
             Some(cache) => cache.vectors(rows, copy),
             None => copy(rows),
         })
@@ -142,6 +143,8 @@ impl RowReader for VectorParts {
     }
 
     fn release(&self, rows: Range<usize>) {
-        self.for_each_piece(rows, SegmentFile::release);
+        if !matches!(self.on_disk.get(), Some(Some(cache)) if cache.may_be_resident()) {
+            self.for_each_piece(rows, SegmentFile::release);
+        }
     }
 }
