@@ -134,7 +134,10 @@ fn pack_components(datatype: Datatype, values: &[f32]) -> Vec<f32> {
         Datatype::I8 => {
             let mut words = vec![0.0; values.len().div_ceil(4)];
             let bytes: &mut [i8] = bytemuck::cast_slice_mut(&mut words);
-            bytes.iter_mut().zip(values).for_each(|(byte, value)| *byte = value.round_ties_even() as i8);
+            for (byte, value) in bytes.iter_mut().zip(values) {
+                // The sum has the result of `round_ties_even` in its lowest bits, without a call per value.
+                *byte = (value.clamp(-128.0, 127.0) + (3 << 22) as f32).to_bits() as i8;
+            }
             words
         }
         Datatype::Bit => {

@@ -279,7 +279,12 @@ impl VectorSpec {
         if datatype == Datatype::F32 && (squared as f32).is_finite() {
             return Ok(());
         }
-        values.iter().enumerate().try_for_each(|(index, value)| datatype.check(field, index, *value))?;
+        // This loop has no branch, so the compiler vectorizes it.
+        let fits_bytes =
+            values.iter().fold(true, |fits, value| fits & (*value >= -128.0) & (*value <= 127.0));
+        if !fits_bytes || datatype == Datatype::Bit {
+            values.iter().enumerate().try_for_each(|(index, value)| datatype.check(field, index, *value))?;
+        }
         if self.distance == Distance::Cosine
             && squared > 0.0
             && values.iter().all(|v| v.abs() <= datatype.largest_rounded_to_zero())
