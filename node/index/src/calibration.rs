@@ -45,6 +45,8 @@ const MANY_SAMPLE_STEP: usize = 8;
 const ROWS_PER_SAMPLE: usize = 200;
 const SAMPLE_ROWS_MIN: usize = 128;
 const SAMPLE_ROWS_MAX: usize = 512;
+/// A larger sample would take as long as the build of coarse clusters.
+const COARSE_SAMPLE_ROWS: usize = 32;
 const STANDARD_ERRORS: f32 = 2.0;
 /// Size of the rows that an exact scan compares with all queries at a time, in words. They stay in the
 /// processor's cache.
@@ -176,7 +178,10 @@ impl Measurement<'_> {
     /// Returns rows with different vectors, spread over all rows.
     fn sample(&self) -> Vec<SampleQuery> {
         let len = self.rows.len();
-        let count = (len / ROWS_PER_SAMPLE).clamp(SAMPLE_ROWS_MIN, SAMPLE_ROWS_MAX).min(len);
+        let count = len.min(match self.index {
+            AnyIndex::Clusters(clusters) if clusters.is_coarse() => COARSE_SAMPLE_ROWS,
+            _ => (len / ROWS_PER_SAMPLE).clamp(SAMPLE_ROWS_MIN, SAMPLE_ROWS_MAX),
+        });
         let step = len.checked_div(count).unwrap_or(0);
         let spread = (0..step).flat_map(|offset| (0..count).map(move |i| (i * len / count + offset) as u32));
         let duplicates = self.index.duplicates();

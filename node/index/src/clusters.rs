@@ -107,6 +107,23 @@ impl Clusters {
         Clusters { header, layout, space, body, duplicates, row_codes, file: None, checksums: None }
     }
 
+    /// Builds an index that a merge will probably replace before its first search. It has few, long lists, so
+    /// its build is several times as fast, and its searches are slower.
+    ///
+    /// # Errors
+    /// [`Cancelled`] if `progress` was cancelled before the end.
+    pub fn build_coarse(input: BuildInput<'_>) -> Result<Clusters, Cancelled> {
+        let rows = input.rows.len();
+        let mut index = build::build(input, build::list_count(rows).min(rows.isqrt().div_ceil(2)))?;
+        index.header.is_coarse = true;
+        Ok(index)
+    }
+
+    /// Whether it is the result of [`Clusters::build_coarse`].
+    pub fn is_coarse(&self) -> bool {
+        self.header.is_coarse
+    }
+
     /// Whether the bytes start like a cluster index.
     pub fn has_magic(bytes: &[u8]) -> bool {
         bytes.starts_with(&FORMAT.magic)
@@ -314,7 +331,7 @@ impl VectorIndex for Clusters {
     type Params = ();
 
     fn build(input: BuildInput<'_>, _: &()) -> Result<Clusters, Cancelled> {
-        build::build(input)
+        build::build(input, build::list_count(input.rows.len()))
     }
 
     fn search_distinct(&self, search: &IndexSearch<'_>, stats: &mut Stats) -> Vec<Neighbor> {

@@ -17,7 +17,7 @@
 //! **A bulk load builds few indexes.** While writes arrive and searches do not ([`PlanLimits::bulk_rows`]),
 //! rows wait for their index until there are many. Without searches, large indexes are not merged by tiers.
 //! So a small load builds one index, after its last write. A large load indexes each row twice, whatever its
-//! size: in its batch, and in the merge at rest.
+//! size: coarsely in its batch, and in the merge at rest.
 //!
 //! **A merge at rest waits about as long as it will take** ([`RestMerge::pause`]). So it does not run between
 //! the batches of an import, and takes at most half of the time if writes resume again and again. To add few

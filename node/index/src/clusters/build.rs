@@ -28,10 +28,10 @@ pub(super) fn list_count(rows: usize) -> usize {
     (rows as f64 / list_rows.max(LIST_ROWS_MIN)).ceil() as usize
 }
 
-pub(super) fn build(input: BuildInput<'_>) -> Result<Clusters, Cancelled> {
+pub(super) fn build(input: BuildInput<'_>, lists: usize) -> Result<Clusters, Cancelled> {
     let space = Space::fit(input.rows, input.distance, SEED);
     let all: Vec<u32> = (0..input.rows.len() as u32).collect();
-    let tree = CentroidTree::train(input, &space, &all, list_count(all.len()))?;
+    let tree = CentroidTree::train(input, &space, &all, lists)?;
     let encoder = RowEncoder { input, space: &space, tree: &tree };
     encoder.finish(&all, encoder.list_writer(), encoder.sketch_writer())
 }
@@ -67,6 +67,7 @@ impl RowEncoder<'_> {
             revision: REVISION,
             changed_rows: 0,
             has_removed_rows: false,
+            is_coarse: false,
         }
     }
 

@@ -3,8 +3,8 @@
 //! ```text
 //! 128 bytes    magic (8), then u32: version, distance, words per row, rows, lists, blocks, rows with
 //!              duplicates (0 or all); query length f32, seed u64, length of the row codes u64, a
-//!              [`Calibration`], then u32: [`REVISION`], changed rows, 1 after removed rows; zeros, CRC-32 of
-//!              all before
+//!              [`Calibration`], then u32: [`REVISION`], changed rows, 1 after removed rows, 1 if it is
+//!              coarse; zeros, CRC-32 of all before
 //! centre       width x f32
 //! lists        per list: first block u32, end of its blocks u32, term, stretch and squared length f32 each,
 //!              1 if it is far and else 0, u32; padded to 64 bytes
@@ -75,6 +75,7 @@ pub(super) struct ClustersHeader {
     /// Number of rows that updates have encoded or removed since the calibration.
     pub changed_rows: u32,
     pub has_removed_rows: bool,
+    pub is_coarse: bool,
 }
 
 /// The ranges of the sections up to the blocks, in bytes after the header.
@@ -149,7 +150,12 @@ impl ClustersHeader {
             [distance as u32, self.words, self.rows, self.lists, self.blocks, grouped_rows, query_length];
         let rest = [
             &self.calibration.to_bytes()[..],
-            bytemuck::cast_slice(&[self.revision, self.changed_rows, self.has_removed_rows.into()]),
+            bytemuck::cast_slice(&[
+                self.revision,
+                self.changed_rows,
+                self.has_removed_rows.into(),
+                self.is_coarse.into(),
+            ]),
         ]
         .concat();
         FORMAT.encode(&words, &[self.seed, self.codes_len], &rest)
@@ -173,6 +179,7 @@ impl ClustersHeader {
             revision: words[(CALIBRATION + calibration::BYTES) / 4],
             changed_rows: words[(CALIBRATION + calibration::BYTES) / 4 + 1],
             has_removed_rows: words[(CALIBRATION + calibration::BYTES) / 4 + 2] != 0,
+            is_coarse: words[(CALIBRATION + calibration::BYTES) / 4 + 3] != 0,
         };
         check_header(header.words > 0 && header.width() <= WIDTH_MAX && header.rows as usize <= MAX_ROWS)?;
         let covered_len = (header.duplicates().end as u64).saturating_add(header.codes_len);

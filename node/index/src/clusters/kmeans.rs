@@ -196,6 +196,15 @@ impl Lowest {
     /// Adds the scores of the positions from `first` on.
     pub fn add(&mut self, first: u32, scores: &[f32]) {
         let mut bound = self.bound();
+        // The minima of columns exclude almost all scores in one fast pass.
+        if self.entries.is_empty() && scores.len() >= GROUP * GROUP / 2 {
+            let mut minima = [f32::INFINITY; GROUP];
+            for group in scores.as_chunks::<GROUP>().0 {
+                minima = std::array::from_fn(|i| if group[i] < minima[i] { group[i] } else { minima[i] });
+            }
+            minima.sort_unstable_by(f32::total_cmp);
+            bound = minima.get(self.count - 1).map_or(bound, |minimum| minimum.next_up());
+        }
         for (start, group) in (first..).step_by(GROUP).zip(scores.chunks(GROUP)) {
             if !has_lower(group, bound) {
                 continue;
@@ -207,7 +216,7 @@ impl Lowest {
                         self.entries.partition_point(|(other, _)| other <= score),
                         (*score, position),
                     );
-                    bound = self.bound();
+                    bound = bound.min(self.bound());
                 }
             }
         }

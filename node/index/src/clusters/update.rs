@@ -80,7 +80,7 @@ impl BaseIndex<'_> {
         let is_same_kind = header.distance == input.distance
             && header.words as usize == input.rows.dims()
             && header.seed == SEED;
-        if !is_same_kind || self.index.is_outdated() || 2 * kept <= input.rows.len() {
+        if !is_same_kind || self.index.is_outdated() || header.is_coarse || 2 * kept <= input.rows.len() {
             return None;
         }
         let fitted = Space::fit(input.rows, input.distance, header.seed);

@@ -17,6 +17,8 @@ use crate::shape::IndexScale;
 pub(crate) struct IndexBuild<'a> {
     /// Vectors with fewer rows get no index.
     pub rows_min: u32,
+    /// Segments up to this number of rows get [coarse](Clusters::build_coarse) clusters.
+    pub coarse_rows_max: u64,
     pub scale: IndexScale,
     pub threads: usize,
     pub progress: &'a Progress,
@@ -45,6 +47,9 @@ impl SealedSegment {
         let input = BuildInput { rows: column.rows, distance: column.distance, threads, progress };
         let draft = options.draft.filter(|_| shape.has_clusters(scale));
         let graph = match draft.and_then(|draft| draft.largest_clusters(ordinal, &column)) {
+            _ if shape.has_clusters(scale) && u64::from(self.rows()) <= options.coarse_rows_max => {
+                Clusters::build_coarse(input).map(AnyIndex::Clusters)
+            }
             Some((index, ref new_rows)) => {
                 Clusters::update(input, BaseIndex { index, new_rows }).map(AnyIndex::Clusters)
             }
@@ -113,7 +118,7 @@ impl SealedSegment {
         graphs.retain(|graph| {
             source
                 .clusters(usize::from(graph.ordinal))
-                .is_none_or(|index| !index.is_outdated() && !index.has_removed_rows())
+                .is_none_or(|index| !index.is_outdated() && !index.is_coarse() && !index.has_removed_rows())
         });
         for GraphEntry { file, .. } in &graphs {
             fs::hard_link(&from.join(&file.name), &to.join(&file.name)).at_path(to)?;

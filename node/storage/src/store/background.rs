@@ -25,12 +25,16 @@ const RESERVE_BYTES_MAX: u64 = 64 << 20;
 /// The reason for a merge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MergeKind {
-    /// The segments need a graph, or are too many.
+    /// The segments need an index.
+    FirstIndex,
+    /// The segments are too many, or outdated.
     Regular,
     /// Runs at low priority.
     AtRest,
     /// Frees disk space, so it may use the reserve. The caller has checked the free space.
     Reclaim,
+    /// Like `Reclaim`, but also removes the centroids that deleted vectors have formed.
+    Erase,
 }
 
 struct SegmentChange {
@@ -128,9 +132,9 @@ impl Store {
     pub fn build_graph(&self, progress: &Progress) -> Result<bool, Fault> {
         let Some((claim, step)) = self.claim(&self.limits(), plan::index) else { return Ok(false) };
         let (Step::Index(_), [segment]) = (step, claim.segments.as_slice()) else {
-            return self.merge(claim, MergeKind::Regular, progress);
+            return self.merge(claim, MergeKind::FirstIndex, progress);
         };
-        let build = self.index_build(progress);
+        let build = self.index_build(MergeKind::FirstIndex, progress);
         let _build_guard = self.graph_builds.begin(segment.build_bytes(build.scale));
         let graphs = segment.build_graphs(build)?;
         let indexed = Arc::new(segment.with_graphs(&graphs));
@@ -160,7 +164,7 @@ impl Store {
         progress: &Progress,
     ) -> Result<bool, Fault> {
         assert!(!claim.segments.is_empty(), "a merge has at least one source");
-        if kind != MergeKind::Reclaim {
+        if !matches!(kind, MergeKind::Reclaim | MergeKind::Erase) {
             self.has_space_for(&claim.segments)?;
         }
         // Rows that were deleted after the durable index stay, because a replay of the log expects them.
@@ -179,14 +183,14 @@ impl Store {
                 // there are too many segments.
                 let spec = self.spec();
                 let can_wait = match kind {
-                    MergeKind::Regular => {
+                    MergeKind::FirstIndex | MergeKind::Regular => {
                         !is_crowded
                             && claim.segments.iter().all(|segment| {
                                 !segment.can_have_graphs() && !segment.lacks_index_of(&spec.fields)
                             })
                     }
                     MergeKind::AtRest => true,
-                    MergeKind::Reclaim => false,
+                    MergeKind::Reclaim | MergeKind::Erase => false,
                 };
                 let merged = if can_wait { task::run_with_low_priority(write) } else { write() };
                 let merged = self.clean_up_if_failed(number, merged)?;
@@ -269,10 +273,13 @@ impl Store {
         is_free.then(|| SegmentClaim { store: self, segments: vec![segment] })
     }
 
-    fn index_build<'a>(&self, progress: &'a Progress) -> IndexBuild<'a> {
+    fn index_build<'a>(&self, kind: MergeKind, progress: &'a Progress) -> IndexBuild<'a> {
         let rows_min = self.options.graph_rows_min();
+        let coarse_rows_max =
+            if kind == MergeKind::FirstIndex { self.state.lock().coarse_rows_max() } else { 0 };
         IndexBuild {
             rows_min,
+            coarse_rows_max,
             scale: self.index_scale(),
             threads: self.options.index_threads,
             progress,
@@ -292,10 +299,9 @@ impl Store {
         if let Some(source) = draft.complete_source() {
             merged = merged.with_graphs(&merged.link_graphs(source)?);
         }
-        let build = self.index_build(progress);
+        let build = self.index_build(kind, progress);
         let _build_guard = self.graph_builds.begin(merged.build_bytes(build.scale));
-        // An erasure must also remove the centroids of deleted vectors.
-        let draft = (kind != MergeKind::Reclaim).then_some(draft);
+        let draft = (kind != MergeKind::Erase).then_some(draft);
         let graphs = merged.build_graphs(IndexBuild { draft, ..build })?;
         Ok(merged.with_graphs(&graphs))
     }
@@ -505,6 +511,7 @@ impl State {
                 is_stale: *segment.fields() != self.spec.fields
                     || segment.has_outdated_words()
                     || segment.has_clusters_with(Clusters::is_outdated)
+                    || self.is_searched() && segment.has_clusters_with(Clusters::is_coarse)
                     || segment.has_dropped_values(&self.durable_shapes)
                     || segment.needs_rewrite(),
             }

@@ -14,6 +14,8 @@ const CLUSTER_ROWS_FACTOR: u32 = 16;
 const BULK_BACKLOG_DIVISOR: usize = 4;
 /// Without searches, segments are merged by tiers only below this fraction of [`Options::backlog_max`]: 1/64.
 const UNSEARCHED_BACKLOG_DIVISOR: usize = 64;
+/// Without searches, new segments up to this fraction of a partition get coarse clusters: 1/4.
+const COARSE_ROWS_DIVISOR: u64 = 4;
 /// A build that new rows wait for includes indexed segments up to this multiple of [`Options::seal_rows`].
 const SHORT_BUILD_SEALS: usize = 16;
 /// Rows that one merge adds to an index per second, with two threads.
@@ -87,7 +89,7 @@ impl Store {
         let rows_factor = if has_only_clusters { CLUSTER_ROWS_FACTOR } else { 1 };
         let rows_max =
             narrow(options.segment_rows_max).saturating_mul(rows_factor).min(narrow(rows_in_memory));
-        let is_unsearched = state.conditions.workload != Workload::Searches && state.has_search_indexes();
+        let is_unsearched = !state.is_searched() && state.has_search_indexes();
         let rows_per_second = if has_only_clusters {
             CLUSTER_ROWS_PER_SECOND
         } else if state.has_graphs() {
@@ -117,6 +119,16 @@ impl Store {
 }
 
 impl State {
+    pub(super) fn is_searched(&self) -> bool {
+        self.conditions.workload == Workload::Searches
+    }
+
+    /// Returns the size up to which the first index of new rows is coarse, because a merge will discard it.
+    pub(super) fn coarse_rows_max(&self) -> u64 {
+        let rows = self.sealed.iter().map(|segment| u64::from(segment.live()));
+        if self.is_searched() { 0 } else { rows.sum::<u64>() / COARSE_ROWS_DIVISOR }
+    }
+
     fn is_bulk_load(&self) -> bool {
         self.conditions.workload == Workload::BulkLoad && self.has_graphs()
     }

@@ -147,8 +147,12 @@ impl Store {
         }
         candidates.retain(|candidate| candidate.needed_bytes() <= free_bytes);
         candidates.sort_by(|a, b| b.dead_share().total_cmp(&a.dead_share()));
+        let kind = match goal {
+            ReclaimGoal::DeadShare(_) => MergeKind::Reclaim,
+            ReclaimGoal::Erase(_) => MergeKind::Erase,
+        };
         match candidates.iter().find_map(|candidate| self.claim_one(candidate.number)) {
-            Some(claim) => self.merge(claim, MergeKind::Reclaim, progress).map(|_| ReclaimOutcome::Rewritten),
+            Some(claim) => self.merge(claim, kind, progress).map(|_| ReclaimOutcome::Rewritten),
             None => Ok(ReclaimOutcome::Busy),
         }
     }

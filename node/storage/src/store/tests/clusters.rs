@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use flotilla_env::fault_injection::{Failure, inject};
 use flotilla_env::fs::FileOp;
+use flotilla_index::Clusters;
 use flotilla_model::schema;
 use flotilla_model::schema::{Datatype, Hnsw, IndexKind, Quantization, VectorForm, VectorSpec};
 
 use super::*;
+use crate::store::reclaim::ReclaimGoal;
 
 /// Returns a spec with the vector `a`.
 fn spec_with(vector: VectorSpec) -> Arc<CollectionSpec> {
@@ -220,6 +222,44 @@ fn merge_updates_the_clusters_of_its_largest_source() {
     assert_rows_find_themselves(&store);
 
     assert!(!store.is_erased(2), "the replaced vectors have formed the centroids");
-    store.reclaim(crate::store::reclaim::ReclaimGoal::Erase(2), &Progress::new()).unwrap();
+    store.reclaim(ReclaimGoal::Erase(2), &Progress::new()).unwrap();
     assert!(store.is_erased(2) && kinds(&store) == [true]);
+}
+
+/// Returns the number of segments with such clusters.
+fn count_clusters(store: &Store, property: fn(&Clusters) -> bool) -> usize {
+    store.view().segments().filter(|segment| segment.clusters("a").is_some_and(property)).count()
+}
+
+/// The source of a slot move frees its space in this way.
+#[test]
+fn rewrite_without_dead_rows_updates_the_clusters() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open_with(dir.path(), spec_with(default_vector()));
+    write(&store, 0..1_500);
+    settle(&store);
+    write(&store, 1_000..1_500);
+    store.reclaim(ReclaimGoal::DeadShare(32), &Progress::new()).unwrap();
+    assert_eq!(count_clusters(&store, Clusters::has_removed_rows), 1);
+}
+
+#[test]
+fn coarse_clusters_of_a_load_last_until_the_rest_or_the_first_search() {
+    for is_searched in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open_with(dir.path(), spec_with(default_vector()));
+        store.replace_conditions(WorkConditions { workload: Workload::BulkLoad, memory_bytes: None });
+        for (keys, coarse) in [(0..1_500, 0), (1_500..1_900, 1)] {
+            write(&store, keys);
+            settle(&store);
+            assert_eq!(count_clusters(&store, Clusters::is_coarse), coarse);
+        }
+        if is_searched {
+            store.replace_conditions(WorkConditions::default());
+            assert_eq!(settle(&store), 400);
+        } else {
+            store.merge_at_rest(Duration::MAX, super::rest::UNLIMITED, &Progress::new()).unwrap();
+        }
+        assert_eq!(count_clusters(&store, Clusters::is_coarse), 0);
+    }
 }
