@@ -177,7 +177,11 @@ impl Encoder {
 
 /// Loads the graph from memory, so that `hash` receives exactly the weights that it uses. Also returns the
 /// results of its sublayers.
-fn load_graph(files: &ModelFiles, name: &str, hash: &mut Context) -> Result<(rten::Model, Vec<NodeId>), Error> {
+fn load_graph(
+    files: &ModelFiles,
+    name: &str,
+    hash: &mut Context,
+) -> Result<(rten::Model, Vec<NodeId>), Error> {
     let graph = files.read(name)?;
     hash.update(&graph);
     let mut options = ModelOptions::with_all_ops();
