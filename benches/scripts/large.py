@@ -31,8 +31,8 @@ EFS = (16, 24, 32, 48, 64, 96, 128, 192, 256, 384, 512, 768, 1024)
 class Mixture:
     """Generates vectors. The same seed returns the same vectors."""
 
-    def __init__(self, dims):
-        random = np.random.default_rng(7)
+    def __init__(self, dims, topics=7):
+        random = np.random.default_rng(topics)
         self.centres = random.standard_normal((2_000, dims), dtype=np.float32)
         self.centres /= np.linalg.norm(self.centres, axis=1, keepdims=True)
         self.subspaces = random.standard_normal((64, 24, dims), dtype=np.float32) / np.float32(np.sqrt(dims))
