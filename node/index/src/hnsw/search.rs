@@ -21,6 +21,8 @@ use crate::metered;
 const SKETCHES_PER_VERTEX: usize = 40;
 /// It first expands at least this many vertices for each candidate.
 const VERTICES_PER_CANDIDATE_MIN: usize = 3;
+/// Until the beam is full, no sketch excludes a link, so a vertex costs this many times as much.
+const UNBOUNDED_VERTEX_COST: u64 = 8;
 
 impl Graph {
     /// Returns the `k` nearest vectors of accepted rows that a beam of `ef` (at least `k`) finds, nearest
@@ -221,7 +223,9 @@ fn search_filtered<M: QueryDistance>(
         if expanding.is_empty() {
             return (beam.found().collect(), expanded);
         }
-        if expanded > expanded_max {
+        let bounds = beam.bounds();
+        let vertex_cost = if bounds.beam == f32::INFINITY { UNBOUNDED_VERTEX_COST } else { 1 };
+        if expanded * vertex_cost > expanded_max {
             return (Vec::new(), expanded);
         }
         expanded += expanding.len() as u64;
@@ -232,7 +236,7 @@ fn search_filtered<M: QueryDistance>(
         if let Some(Reverse(next)) = candidates.peek() {
             probe.prefetch(layer, parts(*next).0);
         }
-        probe.expand(layer, expanding, beam.bounds(), visited, fresh, |row, distance| {
+        probe.expand(layer, expanding, bounds, visited, fresh, |row, distance| {
             add(row, distance, candidates, beam);
         });
     }
