@@ -45,7 +45,7 @@ pub struct Estimate {
     pub disk_all: f64,
     /// Number of shard nodes.
     pub nodes: u64,
-    /// The resource that determines the number of nodes: memory, disk, cpu or replicas.
+    /// The resource that determines the number of nodes: memory, disk, cpu, latency or replicas.
     pub nodes_limited_by: &'static str,
     /// Additional remarks.
     pub notes: Vec<String>,
@@ -58,11 +58,19 @@ impl Estimate {
     }
 }
 
+/// Returns the plan with the fewest nodes that meets the target latency, if one does.
 pub fn calculate(workload: &Workload, node: &NodeSize) -> Estimate {
+    let rank = |estimate: &Estimate| (estimate.cpus_measured.is_infinite(), estimate.nodes);
+    let others = (2..=partitions_max(workload)).map(|fan_out| with_fan_out(workload, node, fan_out));
+    others.fold(with_fan_out(workload, node, 1), |best, other| std::cmp::min_by_key(best, other, rank))
+}
+
+/// Plans searches that use one core on each of `fan_out` nodes. More nodes respond sooner, but work more.
+fn with_fan_out(workload: &Workload, node: &NodeSize, fan_out: u64) -> Estimate {
     let vectors = workload.vectors as f64;
     let raw = vectors * workload.dims as f64 * 4.0;
     let memory_formula = raw + vectors * (workload.m as f64 * 2.0 * 4.0 + 16.0);
-    let partitions = partitions(workload);
+    let partitions = partitions_min(workload).max(fan_out);
     let costs = IndexCosts::new(workload, partitions);
     let memory_measured = vectors * costs.memory_bytes.value;
     let disk = vectors * costs.disk_bytes.value + workload.records as f64 * workload.record_bytes as f64;
@@ -74,7 +82,7 @@ pub fn calculate(workload: &Workload, node: &NodeSize) -> Estimate {
         partitions,
         costs,
         cpus_rule: workload.qps / QPS_PER_CPU,
-        cpus_measured: cpus(workload, partitions),
+        cpus_measured: cpus(workload, partitions, fan_out),
         disk,
         disk_all: disk * replicas,
         nodes: 0,
@@ -95,6 +103,7 @@ pub fn calculate(workload: &Workload, node: &NodeSize) -> Estimate {
         ("memory", (memory_measured * replicas / memory_each).ceil()),
         ("disk", (estimate.disk_all / (node.disk_gb * GIB * STORAGE_UTILIZATION_MAX)).ceil()),
         ("cpu", (cpus_needed / node.cpus).ceil()),
+        ("latency", fan_out as f64),
     ];
     let limit = nodes_by_resource
         .iter()
@@ -105,22 +114,25 @@ pub fn calculate(workload: &Workload, node: &NodeSize) -> Estimate {
     estimate
 }
 
-/// Returns the number of partitions that needs the fewest CPUs at the target latency. Smaller partitions
-/// respond sooner, but each search asks all of them. If possible, no partition is larger than the largest
-/// measured one.
-fn partitions(workload: &Workload) -> u64 {
-    if !workload.has_clusters() {
-        return 1;
+fn partitions_max(workload: &Workload) -> u64 {
+    if workload.has_clusters() {
+        (workload.vectors / GRAPH_VECTORS_MAX).clamp(1, u64::from(PARTITIONS_MAX))
+    } else {
+        1
     }
-    let [.., largest] = CLUSTER_RUNS;
-    let most = (workload.vectors / GRAPH_VECTORS_MAX).clamp(1, u64::from(PARTITIONS_MAX));
-    let fewest = workload.vectors.div_ceil(largest.vectors).clamp(1, most);
-    (fewest..=most).min_by(|a, b| cpus(workload, *a).total_cmp(&cpus(workload, *b))).unwrap_or(fewest)
 }
 
-fn cpus(workload: &Workload, partitions: u64) -> f64 {
+/// If possible, no partition is larger than the largest measured one.
+fn partitions_min(workload: &Workload) -> u64 {
+    let [.., largest] = CLUSTER_RUNS;
+    workload.vectors.div_ceil(largest.vectors / largest.partitions).clamp(1, partitions_max(workload))
+}
+
+fn cpus(workload: &Workload, partitions: u64, fan_out: u64) -> f64 {
     let search_s = IndexCosts::new(workload, partitions).search_cpu_us.value / 1e6;
-    let utilization = (1.0 - P99_OVER_MEAN * search_s / (workload.p99_ms / 1_000.0)).min(CPU_UTILIZATION_MAX);
+    let latency_s = search_s * partitions.div_ceil(fan_out) as f64;
+    let utilization =
+        (1.0 - P99_OVER_MEAN * latency_s / (workload.p99_ms / 1_000.0)).min(CPU_UTILIZATION_MAX);
     if utilization > 0.0 { workload.qps * search_s * partitions as f64 / utilization } else { f64::INFINITY }
 }
 

@@ -100,21 +100,28 @@ fn graph_figure(workload: &Workload, measurement: Measurement, has_same_codes: b
 }
 
 fn clusters(workload: &Workload, partitions: u64) -> IndexCosts {
-    let [small, large] = CLUSTER_RUNS;
-    // The run with the smaller ratio to the workload.
-    let run = if workload.vectors < (small.vectors * large.vectors).isqrt() { small } else { large };
+    // The run with the smallest ratio to the workload.
+    let [smallest, larger @ ..] = CLUSTER_RUNS;
+    let run = larger.into_iter().fold(smallest, |run, next| {
+        if workload.vectors < (run.vectors * next.vectors).isqrt() { run } else { next }
+    });
     let is_same_size = workload.vectors == run.vectors && workload.dims == run.dims;
     let stored = |value| cluster_figure(&run, value, is_same_size);
-    let searched = |value| cluster_figure(&run, value, is_same_size && partitions == 1);
-    let dims_ratio = workload.dims as f64 / run.dims as f64;
-    let size_ratio = workload.vectors.div_ceil(partitions).max(GRAPH_VECTORS_MAX) as f64 / run.vectors as f64;
+    let searched = |value| {
+        cluster_figure(&run, value / run.partitions as f64, is_same_size && partitions == run.partitions)
+    };
+    let dims_factor = (workload.dims as f64 / run.dims as f64).powf(measurements::DIMS_EXPONENT);
+    let partition_vectors = workload.vectors.div_ceil(partitions).max(GRAPH_VECTORS_MAX);
+    let size_factor =
+        (partition_vectors as f64 / (run.vectors / run.partitions) as f64).powf(measurements::SIZE_EXPONENT);
+    let disk_bytes =
+        run.disk_bytes + disk_layout(workload.dims, 4) - disk_layout(run.dims, run.component_bytes);
     IndexCosts {
         memory_bytes: stored(run.memory_bytes * memory_layout(workload.dims) / memory_layout(run.dims)),
-        disk_bytes: stored(run.disk_bytes * disk_layout(workload.dims) / disk_layout(run.dims)),
-        // The number of codes that a search compares grows with about the square root of the size.
-        search_cpu_us: searched(run.search_cpu_us * dims_ratio * size_ratio.sqrt()),
-        search_read_kib: Some(searched(run.search_read_kib * dims_ratio)),
-        load_cpu_us: Some(stored(run.load_cpu_us * dims_ratio)),
+        disk_bytes: cluster_figure(&run, disk_bytes, is_same_size && run.component_bytes == 4),
+        search_cpu_us: searched(run.search_cpu_us * dims_factor * size_factor),
+        search_read_kib: Some(searched(run.search_read_kib * dims_factor)),
+        load_cpu_us: Some(stored(run.load_cpu_us * workload.dims as f64 / run.dims as f64)),
     }
 }
 
@@ -131,7 +138,7 @@ fn memory_layout(dims: u64) -> f64 {
 
 /// Returns the bytes on disk per vector: the full vector, its code in two lists, its share of the centroids,
 /// and the key.
-fn disk_layout(dims: u64) -> f64 {
+fn disk_layout(dims: u64, component_bytes: u64) -> f64 {
     let dims = dims as f64;
-    4.0 * dims + 2.0 * (dims / 8.0 + 20.0) + dims / 32.0 + 40.0
+    component_bytes as f64 * dims + 2.0 * (dims / 8.0 + 20.0) + dims / 32.0 + 40.0
 }

@@ -3,16 +3,20 @@
 //! Each value appears in a file under `benches/results`, and a test checks this. After a change,
 //! `UPDATE_GENERATED=1 cargo test -p flotilla-cli --lib sizing` updates the page "Sizing".
 
-/// The costs of one partition with clusters, with default settings.
+/// The costs of a collection with clusters, with default settings.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ClusterRun {
     pub vectors: u64,
     pub dims: u64,
+    /// Size of a stored component. Plans assume 4 bytes.
+    pub component_bytes: u64,
+    /// Each one had its own node.
+    pub partitions: u64,
     /// Bytes on disk per vector, including its key.
     pub disk_bytes: f64,
-    /// Resident bytes per vector after 1,000 searches. Plans add [`BASE_BYTES`].
+    /// Resident bytes per vector after at least 1,000 searches. Plans add [`BASE_BYTES`].
     pub memory_bytes: f64,
-    /// CPU time of the server per search for 10 hits, in microseconds.
+    /// CPU time of all processes per search for 10 hits, in microseconds.
     pub search_cpu_us: f64,
     /// KiB read per search if the full vectors are not cached.
     pub search_read_kib: f64,
@@ -23,10 +27,12 @@ pub struct ClusterRun {
 }
 
 /// The runs from which plans for clusters are scaled, ascending by size.
-pub const CLUSTER_RUNS: [ClusterRun; 2] = [
+pub const CLUSTER_RUNS: [ClusterRun; 3] = [
     ClusterRun {
         vectors: 1_000_000,
         dims: 768,
+        component_bytes: 4,
+        partitions: 1,
         disk_bytes: 3_390.0,
         memory_bytes: 287.0,
         search_cpu_us: 1_247.0,
@@ -37,6 +43,8 @@ pub const CLUSTER_RUNS: [ClusterRun; 2] = [
     ClusterRun {
         vectors: 10_000_000,
         dims: 384,
+        component_bytes: 4,
+        partitions: 1,
         disk_bytes: 1_726.0,
         memory_bytes: 124.0,
         search_cpu_us: 2_672.0,
@@ -44,7 +52,26 @@ pub const CLUSTER_RUNS: [ClusterRun; 2] = [
         load_cpu_us: 89.0,
         file: "benches/results/2026-12-26-large.txt",
     },
+    ClusterRun {
+        vectors: 100_000_000,
+        dims: 128,
+        component_bytes: 1,
+        partitions: 4,
+        disk_bytes: 217.0,
+        memory_bytes: 61.0,
+        search_cpu_us: 20_608.0,
+        search_read_kib: 2_262.0,
+        load_cpu_us: 55.0,
+        file: "benches/results/2026-12-30-nodes.txt",
+    },
 ];
+
+/// The CPU time of a search in a partition grows with this power of its vectors. The file of the largest run
+/// derives it.
+pub const SIZE_EXPONENT: f64 = 0.23;
+/// The same for the dimensions. A cautious assumption: small partitions had 0.02, because longer codes are
+/// also more accurate.
+pub const DIMS_EXPONENT: f64 = 0.25;
 
 /// Memory of a process without vectors, in bytes.
 pub const BASE_BYTES: u64 = 150 << 20;

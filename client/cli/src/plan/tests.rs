@@ -70,7 +70,8 @@ fn only_the_sizes_of_runs_are_not_extrapolated() {
     assert_eq!(bases("--preset small"), [Basis::Measured; 3]);
     for run in measurements::CLUSTER_RUNS {
         let arguments = format!("--vectors {} --dims {} --p99-ms 1000", run.vectors, run.dims);
-        assert_eq!(bases(&arguments), [Basis::Measured; 3]);
+        let disk = if run.component_bytes == 4 { Basis::Measured } else { Basis::Extrapolated };
+        assert_eq!(bases(&arguments), [Basis::Measured, disk, Basis::Measured]);
         let estimate = estimate::calculate(&workload(&arguments).unwrap(), &NODE);
         assert_eq!(estimate.memory_measured.round(), (run.memory_bytes * run.vectors as f64).round());
     }
@@ -86,11 +87,20 @@ fn nodes_keep_up_with_searches_of_many_partitions() {
         let arguments = format!("--vectors 1000000000 --qps 1000 --p99-ms {p99_ms} {node}");
         let args = plan_args(&arguments);
         let estimate = estimate::calculate(&args.workload().unwrap(), &args.node());
-        assert_eq!((estimate.partitions, estimate.nodes_limited_by), (100, "cpu"));
+        assert_eq!((estimate.partitions, estimate.nodes_limited_by), (40, "cpu"));
         assert!(estimate.nodes as f64 * 8.0 > estimate.search_cpu_ms(), "{estimate:?}");
     }
     let largest = estimate::calculate(&workload("--vectors 1000000000000 --dims 65536").unwrap(), &NODE);
     assert_eq!(largest.partitions, 256);
+}
+
+#[test]
+fn low_latency_needs_more_nodes_because_a_search_uses_one_core_of_each() {
+    let args =
+        plan_args("--vectors 1000000000 --qps 1 --p99-ms 100 --node-memory-gb 100000 --node-disk-gb 100000");
+    let estimate = estimate::calculate(&args.workload().unwrap(), &args.node());
+    assert_eq!(estimate.nodes_limited_by, "latency");
+    assert!(estimate.search_cpu_ms() / (estimate.nodes as f64) < 100.0 / 4.6, "{estimate:?}");
 }
 
 fn plan_args(arguments: &str) -> PlanArgs {
@@ -117,6 +127,7 @@ fn sizes_table() -> String {
         ("100,000", 384),
         ("1,000,000", 768),
         ("10,000,000", 384),
+        ("100,000,000", 128),
         ("100,000,000", 768),
         ("1,000,000,000", 768),
     ] {
